@@ -10,7 +10,7 @@ use aft_core::{AttemptId, Key, KeyRange, Timestamp};
 use aft_storage::Usage;
 use aft_storage::horizon::Horizon;
 use aft_store_postgres::call::{
-    Call, Decision, Failure, NewCommit, NewValue, PageCall, Reply, Server, StoredGuards,
+    Call, Decision, Failure, NewCommit, NewValue, PageCall, Reply, Server, StoredGuards, SurveyCall,
 };
 use aft_store_postgres::client::open;
 use aft_store_postgres::log::LogMark;
@@ -128,7 +128,10 @@ impl Calls {
         let commit = NewCommit {
             timestamp,
             writer: self.rng.i64(0..2),
-            write_set: format!(" with {} keys", keys.len()).into(),
+            // Look-ups omit the longest ones, and the answer to a repeated decision is cut.
+            write_set: format!(" with {} keys", keys.len())
+                .repeat([1, 30, 400][timestamp as usize % 3])
+                .into(),
             values: keys.iter().map(|key| self.value(key)).collect(),
             guards: (self.rng.u8(0..4) == 0).then(|| self.guards()),
             attempt: attempt.clone(),
@@ -164,6 +167,12 @@ impl Calls {
         match self.rng.u8(0..if self.has_groups { 25 } else { 17 }) {
             0..=4 => Call::Decide(Arc::new(self.decision())),
             5 => Call::Outcomes([self.attempt().0.transaction_id()].into()),
+            6 if number.is_multiple_of(2) => Call::Survey(Arc::new(SurveyCall {
+                ids: (0..3).map(|_| self.attempt().0.transaction_id()).collect(),
+                keys: self.keys(4).iter().map(names::key).collect(),
+                ranges: (0..self.rng.usize(0..3)).map(|_| self.range()).collect(),
+                listed_max: self.rng.i32(1..8),
+            })),
             6 => Call::Versions(self.versions(), self.rng.i64(0..60)),
             7 if self.rng.bool() => {
                 let wanted = (0..4).map(|_| (self.name(), first + self.rng.i64(0..40)));

@@ -12,6 +12,7 @@ use futures_util::stream::BoxStream;
 
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
+use aft_storage::excerpts::OmittedKeys;
 use aft_storage::hints::Reach;
 use aft_storage::horizon::Horizon;
 use aft_storage::ready::{Pick, Picked};
@@ -64,9 +65,12 @@ pub enum Call {
     /// is [`Reply::Records`], in the same order.
     LatestVersions(Arc<[Bytes]>),
     /// The same with the values of the first keys, as many as fit into this number of bytes. The answer is [`Reply::Latest`].
+    /// It omits large write sets, as the answers to [`Call::OlderVersions`], [`Call::Page`] and [`Call::Pick`] do.
     ReadLatest(Arc<[Bytes]>, i64),
     /// Reads the records for the newest version of each key before a timestamp. The answer is [`Reply::Older`].
     OlderVersions(Arc<[(Bytes, i64)]>),
+    /// Reads outcomes and latest versions at one moment. The answer is [`Reply::Surveyed`].
+    Survey(Arc<SurveyCall>),
     /// Lists the first keys of a range in order. The answer is [`Reply::Found`] with whole keys.
     Keys {
         /// The range.
@@ -185,6 +189,30 @@ pub struct PageCall {
     pub bytes_max: i64,
 }
 
+/// The arguments of [`Call::Survey`].
+#[derive(Debug)]
+pub struct SurveyCall {
+    /// The ids whose outcomes are read.
+    pub ids: Vec<TransactionId>,
+    /// Keys, named as stored.
+    pub keys: Vec<Bytes>,
+    /// The ranges whose first keys are listed.
+    pub ranges: Vec<TextRange>,
+    /// Most keys of each range.
+    pub listed_max: i32,
+}
+
+/// The answer to [`Call::Survey`]. Each list is sorted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Surveyed {
+    /// The outcomes that exist, without their write sets.
+    pub records: Vec<Bytes>,
+    /// The names of those keys that have a version, each with the timestamp of the latest one.
+    pub named: Vec<(Bytes, i64)>,
+    /// The same for the whole keys of the ranges. A key occurs once for each of its ranges.
+    pub listed: Vec<(Bytes, i64)>,
+}
+
 /// A proposal for the outcome of a transaction id.
 #[derive(Debug)]
 pub struct Decision {
@@ -256,6 +284,8 @@ pub struct StoredRecord {
     pub record: Bytes,
     /// Number of the entry in the commit log. `None` if the outcome is not in the log.
     pub entry: Option<i64>,
+    /// `Some` if the record lacks its write set, because that is large.
+    pub omitted: Option<OmittedKeys>,
 }
 
 /// The answer to a [`Call`].
@@ -316,6 +346,8 @@ pub enum Reply {
         /// No later version has superseded a version that was deleted.
         collected_up_to: i64,
     },
+    /// Outcomes and latest versions of one moment.
+    Surveyed(Surveyed),
     /// A part of the commit log.
     Log {
         /// What is visible to this call.
@@ -435,6 +467,19 @@ impl Call {
             Self::Decide(decision) => decision.bytes(),
             _ => 0,
         }
+    }
+}
+
+impl Surveyed {
+    pub(crate) fn sorted(
+        mut records: Vec<Bytes>,
+        mut named: Vec<(Bytes, i64)>,
+        mut listed: Vec<(Bytes, i64)>,
+    ) -> Self {
+        records.sort_unstable();
+        named.sort_unstable();
+        listed.sort_unstable();
+        Self { records, named, listed }
     }
 }
 

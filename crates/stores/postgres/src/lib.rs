@@ -17,6 +17,8 @@
 //! - **Guards.** The first guarded commit of a store sets a mark. From then on, each commit locks its keys in the function
 //!   `find_refusal`, and compares its timestamp with the floors of these keys. Without the mark, no commit does that.
 //! - **Ready lists** are the tables and functions of `ready.sql`.
+//! - **No lock waits for a client.** The server sends an answer before it commits, unless the answer fits into its buffer of 8 KiB.
+//!   So a statement that takes locks has a short answer, or commits first, as `pick.sql` does.
 //!
 //! # Layout
 //!
@@ -35,10 +37,11 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use aft_core::{
-    Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version, WrittenKey,
-    refuse_newer,
+    Commit, Key, KeyRange, NewerFormat, Outcome, Survey, Timestamp, TransactionId, Version,
+    WrittenKey, refuse_newer,
 };
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
+use aft_storage::excerpts::SurveyRequest;
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::hints::{Hints, Reach};
 use aft_storage::histories::Histories;
@@ -428,7 +431,8 @@ impl Storage for PostgresStore {
         let mut found = Vec::with_capacity(keys.len());
         for some in keys.chunks(VERSIONS_AT_ONCE) {
             let named: Arc<[Bytes]> = some.iter().map(names::key).collect();
-            found.extend(lookups::decode(self.latest_records(named).await?)?);
+            let commits = lookups::decode(self.latest_records(named).await?)?;
+            found.extend(commits.into_iter().map(|found| Some(found?.commit)));
         }
         Ok(found)
     }
@@ -439,6 +443,10 @@ impl Storage for PostgresStore {
         bytes_max: usize,
     ) -> Result<Vec<Option<aft_storage::LatestVersion>>, StorageError> {
         self.latest_with_values(keys, bytes_max).await
+    }
+
+    async fn survey(&self, request: &SurveyRequest) -> Result<Survey, StorageError> {
+        self.take_survey(request).await
     }
 
     async fn older_versions(

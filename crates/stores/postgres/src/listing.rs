@@ -48,8 +48,9 @@ impl PostgresStore {
             return Err(mismatch());
         };
         records.truncate(read);
-        let latest = self.latest_of(records, primary, values).await?;
-        Ok(LatestPage { page: page_of(keys, max)?, latest })
+        let page = page_of(keys, max)?;
+        let latest = self.latest_of(&page.keys, records, primary, values).await?;
+        Ok(LatestPage { page, latest })
     }
 }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use aft_core::{Commit, Key, Timestamp};
+use aft_core::{Commit, Key, Outcome, Survey, Timestamp};
+use aft_storage::excerpts::{self, FoundCommit, SurveyRequest};
 use aft_storage::{LatestVersion, OlderVersion, StorageError, codec, sizes};
 
-use crate::call::{Call, Primary, Reply, StoredRecord};
+use crate::call::{Call, Primary, Reply, StoredRecord, SurveyCall};
+use crate::names::TextRange;
 use crate::repeat::mismatch;
 use crate::sweep::signed;
 use crate::{PostgresStore, VERSIONS_AT_ONCE, names};
@@ -39,19 +41,21 @@ impl PostgresStore {
                 return Err(mismatch());
             };
             room = room.saturating_sub(sizes::total(&values));
-            all.extend(self.latest_of(records, primary, values).await?);
+            all.extend(self.latest_of(some, records, primary, values).await?);
         }
         Ok(all)
     }
 
-    /// One latest version for each record, when the standbys have them.
+    /// The latest versions of keys that one statement has found, when the standbys have them.
     pub(crate) async fn latest_of(
         &self,
+        keys: &[Key],
         records: Vec<Option<StoredRecord>>,
         primary: Option<Primary>,
         values: Vec<Option<Bytes>>,
     ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
-        let found = decode(self.confirmed(records, primary).await?)?.into_iter().zip(values);
+        let found = decode(self.confirmed(records, primary).await?)?;
+        let found = excerpts::of_one_moment(keys, found).into_iter().zip(values);
         Ok(found.map(|(commit, value)| Some(LatestVersion { commit: commit?, value })).collect())
     }
 
@@ -70,11 +74,46 @@ impl PostgresStore {
             };
             let collected_up_to = Timestamp(collected_up_to.cast_unsigned());
             let found = decode(self.confirmed(records, primary).await?)?.into_iter().zip(some);
-            all.extend(
-                found.map(|(found, (_, bound))| OlderVersion::of(found, *bound, collected_up_to)),
-            );
+            all.extend(found.map(|(found, (key, bound))| {
+                OlderVersion::of(found.map(|found| found.for_key(key)), *bound, collected_up_to)
+            }));
         }
         Ok(all)
+    }
+
+    /// See [`Storage::survey`](aft_storage::Storage::survey).
+    pub(crate) async fn take_survey(
+        &self,
+        request: &SurveyRequest,
+    ) -> Result<Survey, StorageError> {
+        let call = SurveyCall {
+            ids: request.commits.iter().map(|version| version.writer.transaction_id()).collect(),
+            keys: request.keys.iter().map(names::key).collect(),
+            ranges: request.ranges.iter().map(TextRange::of).collect(),
+            listed_max: i32::try_from(request.listed_max + 1).unwrap_or(i32::MAX),
+        };
+        let Reply::Surveyed(found) = self.server.ask(Call::Survey(call.into())).await? else {
+            return Err(mismatch());
+        };
+        let mut survey = Survey::default();
+        if found.listed.len() > request.listed_max {
+            return Ok(survey);
+        }
+        for record in found.records {
+            if let Outcome::Committed(commit) = codec::decode_any_outcome(record)? {
+                survey.commits.insert(commit.version.clone());
+            }
+        }
+        let timestamp = |stored: i64| Timestamp(stored.cast_unsigned());
+        let named: BTreeMap<_, _> = found.named.into_iter().collect();
+        for key in &request.keys {
+            survey.latest.insert(key.clone(), named.get(&names::key(key)).copied().map(timestamp));
+        }
+        for (key, latest) in found.listed {
+            survey.latest.insert(names::parse(key)?, Some(timestamp(latest)));
+        }
+        survey.ranges.clone_from(&request.ranges);
+        Ok(survey)
     }
 
     /// Returns records when the standbys have them.
@@ -95,16 +134,15 @@ impl PostgresStore {
 /// Decodes records. Keys of one commit share it.
 pub(crate) fn decode(
     records: Vec<Option<StoredRecord>>,
-) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
+) -> Result<Vec<Option<FoundCommit>>, StorageError> {
     let mut of_entry: BTreeMap<i64, Arc<Commit>> = BTreeMap::new();
-    let mut decode =
-        |StoredRecord { record, entry }: StoredRecord| -> Result<Arc<Commit>, StorageError> {
-            if let Some(known) = entry.and_then(|entry| of_entry.get(&entry)) {
-                return Ok(known.clone());
-            }
-            let commit = codec::decode_commit(record)?;
-            of_entry.extend(entry.map(|entry| (entry, commit.clone())));
-            Ok(commit)
-        };
+    let mut decode = |StoredRecord { record, entry, omitted }| {
+        if let Some(known) = entry.and_then(|entry| of_entry.get(&entry)) {
+            return Ok(FoundCommit { commit: known.clone(), omitted });
+        }
+        let commit = codec::decode_commit(record)?;
+        of_entry.extend(entry.map(|entry| (entry, commit.clone())));
+        Ok(FoundCommit { commit, omitted })
+    };
     records.into_iter().map(|found| found.map(&mut decode).transpose()).collect()
 }

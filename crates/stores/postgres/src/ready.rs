@@ -34,7 +34,7 @@ impl PostgresStore {
                 Reply::Picked { picked, records, primary, values } => {
                     let keys = pick.keys_to_read(&picked.ids).unwrap_or_default();
                     // The caller must learn of its reserved messages. Its own look-up then reports the failure.
-                    let latest = self.latest_of(records, primary, values);
+                    let latest = self.latest_of(&keys, records, primary, values);
                     let latest = within(&*self.server.runtime, CONFIRMING_MAX, latest).await;
                     let latest = latest.and_then(Result::ok).unwrap_or_default();
                     return Ok(Picked {

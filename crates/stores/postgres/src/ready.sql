@@ -439,8 +439,8 @@ BEGIN
 END
 $$;
 
--- Calls the function pick, and then looks up the keys that `Pick::keys_to_read` names. Returns a row for each key, with the
--- columns of the function read_latest. The last row has the answer of the pick. The look-up has the privileges of the caller.
+-- What version 0.5.0 calls in place of the procedure of pick.sql. Returns a row for each key, with the columns of the function
+-- read_latest. The last row has the answer of the pick.
 CREATE OR REPLACE FUNCTION aft.pick_and_read(
     its_list text, its_topic bytea, its_group bytea, purpose text, as_shared boolean, now_ms bigint,
     count_max integer, reserved_until_ms bigint, judged bytea[], tickets bigint[], findings text[], ends_ms bigint[], lanes text[],
@@ -452,23 +452,8 @@ CREATE OR REPLACE FUNCTION aft.pick_and_read(
 ) LANGUAGE plpgsql AS $$
 DECLARE
     picked record := aft.pick($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13);
-    slash CONSTANT bytea := '/';
-    message bytea;
-    path bytea;
-    whole_key bytea;
 BEGIN
-    FOREACH message IN ARRAY coalesce(picked.ids[1:messages_max], '{}') LOOP
-        path := its_topic || CASE WHEN aft.ready_tag(message, 'd') IS NULL THEN slash ELSE '.delayed/' END || message;
-        FOREACH whole_key IN ARRAY ARRAY[
-            '_aft\056groups/.state/' || its_topic || slash || its_group
-                || coalesce('/k/' || decode(aft.ready_tag(message, 'k'), 'escape'), '/m/' || message),
-            '_aft\056acknowledged/' || path || slash || its_group,
-            '_aft\056acknowledged/' || path || slash || its_group || '.deliveries',
-            '_aft\056messages/' || path
-        ] LOOP
-            names := array_append(names, aft.ready_name(whole_key));
-        END LOOP;
-    END LOOP;
+    names := names || aft.ready_names(its_topic, its_group, picked.ids[1:messages_max]);
     IF cardinality(names) > 0 THEN
         FOR found_record, found_entry, found_on, found_value IN SELECT * FROM aft.read_latest(names, bytes_max) LOOP
             RETURN NEXT;

@@ -175,9 +175,11 @@ fn decided(answer: Option<Bytes>) -> Result<Reply, Fault> {
         Some(2) => {
             answer.advance(1);
             let mut keys = Vec::new();
-            while !answer.is_empty() {
-                let size = answer.try_get_u32().map_err(short)? as usize;
-                keys.push(answer.split_to(size.min(answer.len())));
+            // The answer may be cut within a key.
+            while let Some(size) = answer.try_get_u32().ok().map(|size| size as usize)
+                && size <= answer.len()
+            {
+                keys.push(answer.split_to(size));
             }
             Ok(Reply::Overtaken(keys))
         }

@@ -3,12 +3,12 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{Either, join, join3, join4, select};
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
@@ -23,8 +23,10 @@ mod decisions;
 mod fault;
 mod hints;
 mod horizon;
+mod lookups;
 mod name_constraints;
 mod open;
+mod owners;
 mod parameters;
 mod password_file;
 mod plans;
@@ -46,6 +48,7 @@ pub use open::{ConnectOptions, OpenError, open, open_ephemeral, open_to_read, pr
 use fault::{Fault, Remedy};
 use prepared::Frequent;
 use riders::{Request, Seat};
+use schema::Amendment;
 use session::Session;
 use sessions::Sessions;
 use statements::Statements;
@@ -64,9 +67,9 @@ struct Connected {
     runtime: Handle,
     sessions: Sessions,
     seat: Seat,
-    /// The statements for a store without the amendment, and with it.
-    statements: [Statements; 2],
-    is_amended: AtomicBool,
+    /// The statements for each of [`Amendment::ALL`].
+    statements: [Statements; 3],
+    amendment: Mutex<Amendment>,
     channels: hints::Channels,
     schema: String,
 }
@@ -198,15 +201,15 @@ impl Connected {
 
     /// Runs a call. If the call fails because the tables were copied from another server, prepares its repetition.
     async fn run_and_repair(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
-        let was_amended = self.is_amended.load(Ordering::Relaxed);
+        let before = self.amendment.lock().before();
         let answer = self.run_read_committed(session, call).await;
         if answer.as_ref().is_err_and(|fault| fault.remedy == Remedy::RaiseLogBase) {
             schema::raise_log_base(&session.client, &self.schema).await?;
         }
         match answer {
             // An older dump may have been restored. The plain statements work there, too.
-            Err(Fault { failure, remedy: Remedy::DoWithoutFunctions }) if was_amended => {
-                self.is_amended.store(false, Ordering::Relaxed);
+            Err(Fault { failure, remedy: Remedy::DoWithoutFunctions }) if before.is_some() => {
+                *self.amendment.lock() = before.unwrap_or(Amendment::None);
                 Err(Fault {
                     failure: Failure::NotDone(failure.text().to_owned()),
                     remedy: Remedy::Nothing,
@@ -228,13 +231,13 @@ impl Connected {
         if let Call::Probe(reach) = call {
             return self.channels.probe(frequent, *reach).await;
         }
-        let statements = &self.statements[usize::from(self.is_amended.load(Ordering::Relaxed))];
+        let statements = &self.statements[*self.amendment.lock() as usize];
         // The client sends requests in the order of their first polls.
         let statement = pin!(statements.run(frequent, call));
         let outgoing = hints::Outgoing::of(call);
         let notice = outgoing.as_ref().and_then(|hint| self.channels.advance_notice(hint));
         let hint = pin!(self.channels.announce(frequent, outgoing));
-        if session.is_read_committed {
+        if session.is_read_committed || statements.commits_by_itself(call) {
             // A pooler may give the server's connection away when the first answer comes; see `riders`.
             let notice = notice.filter(|_| session.prepared.is_some());
             return join3(self.channels.announce(frequent, notice), statement, hint).await.1;

@@ -10,7 +10,7 @@ use aft_core::{NewerFormat, refuse_newer};
 
 use super::address::Address;
 use super::hints::Channels;
-use super::schema::{self, FORMAT, Found};
+use super::schema::{self, Amended, Amendment, FORMAT, Found};
 use super::search::Search;
 use super::sessions::Sessions;
 use super::statements::Statements;
@@ -136,33 +136,45 @@ impl OpenError {
 pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
     let sessions = sessions(options, false)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
-    let is_amended = prepare(options, &session.client, options.create).await?;
+    let amendment = prepare(options, &session.client, options.create).await?;
     sessions.give_back(session);
-    Ok(server(sessions, &options.schema, is_amended))
+    Ok(server(sessions, &options.schema, amendment))
 }
 
 /// Opens the store for an ephemeral sidecar. If the tables are in order, that takes one round trip, and privileges are not
 /// checked. The sidecar upgrades no tables, because sidecars of the older format may still run.
-pub async fn open_ephemeral(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
+/// The sidecar of a command that `only_reads` amends no tables either.
+pub async fn open_ephemeral(
+    options: &ConnectOptions,
+    only_reads: bool,
+) -> Result<PostgresServer, OpenError> {
     let sessions = sessions(options, true)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
     let (client, schema) = (&session.client, &options.schema);
-    let asked = join(schema::format(client, schema), schema::may_amend(client, schema));
+    let asked = join(schema::format(client, schema), schema::amended(client, schema));
     let found = tokio::time::timeout(options.timeout, asked).await;
-    let is_amended = match found {
-        Ok((Ok(FORMAT), Ok(may_amend @ (None | Some(false))))) => may_amend.is_none(),
+    let amendment = match found {
+        Ok((Ok(FORMAT), Ok(Amended { amendment, may_amend })))
+            if amendment == Amendment::Excerpts || !may_amend || only_reads =>
+        {
+            amendment
+        }
+        _ if only_reads && !options.create => {
+            check(options, client, &look(options, client).await?).await?;
+            Amendment::None
+        }
         _ => prepare(options, client, false).await?,
     };
     sessions.give_back(session);
-    Ok(server(sessions, schema, is_amended))
+    Ok(server(sessions, schema, amendment))
 }
 
-/// Checks the tables, and creates, upgrades or amends them as far as that is allowed. Returns whether they are amended.
+/// Checks the tables, and creates, upgrades or amends them as far as that is allowed. Returns their amendment.
 async fn prepare(
     options: &ConnectOptions,
     client: &Client,
     may_upgrade: bool,
-) -> Result<bool, OpenError> {
+) -> Result<Amendment, OpenError> {
     let schema = &options.schema;
     let mut found = look(options, client).await?;
     if !options.address.redirected_by.is_empty() {
@@ -185,9 +197,9 @@ async fn prepare(
         found = look(options, client).await?;
     }
     check(options, client, &found).await?;
-    let is_amended = amend(options, client).await?;
+    let amendment = amend(options, client).await?;
     schema::raise_log_base(client, schema).await.map_err(|error| failed(options, error))?;
-    Ok(is_amended)
+    Ok(amendment)
 }
 
 /// Connects to the primary and checks the tables, for a command that only reads. Creates, upgrades and amends nothing.
@@ -196,29 +208,30 @@ pub async fn open_to_read(options: &ConnectOptions) -> Result<PostgresServer, Op
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
     check(options, &session.client, &look(options, &session.client).await?).await?;
     sessions.give_back(session);
-    Ok(server(sessions, &options.schema, false))
+    Ok(server(sessions, &options.schema, Amendment::None))
 }
 
-fn server(sessions: Sessions, schema: &str, is_amended: bool) -> PostgresServer {
+fn server(sessions: Sessions, schema: &str, amendment: Amendment) -> PostgresServer {
     PostgresServer(Arc::new(Connected {
         runtime: tokio::runtime::Handle::current(),
         sessions,
         seat: Default::default(),
-        statements: [false, true].map(|is_amended| Statements::new(schema, is_amended)),
-        is_amended: is_amended.into(),
+        statements: Amendment::ALL.map(|amendment| Statements::new(schema, amendment)),
+        amendment: amendment.into(),
         channels: Channels::new(schema),
         schema: schema.to_owned(),
     }))
 }
 
-/// Amends the tables of an older version, if this user may. The store also works without the amendment. Returns whether it has it.
-async fn amend(options: &ConnectOptions, client: &Client) -> Result<bool, OpenError> {
-    let may_amend = schema::may_amend(client, &options.schema).await;
-    let why = match may_amend.map_err(|error| failed(options, error))? {
-        None => return Ok(true),
-        Some(false) => "this user does not own them".to_owned(),
-        Some(true) => match schema::amend(client, &options.schema).await {
-            Ok(()) => return Ok(true),
+/// Amends the tables of an older version, if this user may. The store also works without that. Returns the amendment that it has.
+async fn amend(options: &ConnectOptions, client: &Client) -> Result<Amendment, OpenError> {
+    let found = schema::amended(client, &options.schema).await;
+    let Amended { amendment, may_amend } = found.map_err(|error| failed(options, error))?;
+    let why = match may_amend {
+        _ if amendment == Amendment::Excerpts => return Ok(amendment),
+        false => "this user does not own them".to_owned(),
+        true => match schema::amend(client, &options.schema).await {
+            Ok(()) => return Ok(Amendment::Excerpts),
             Err(error) => fault::Fault::from(error).failure.text().to_owned(),
         },
     };
@@ -226,7 +239,7 @@ async fn amend(options: &ConnectOptions, client: &Client) -> Result<bool, OpenEr
         event = "format.not_amended",
         "cannot amend the tables in PostgreSQL: {why}. Reads, commits and consumers are slower, and with tables of version 0.2.0, a publication makes sweeps and serializable listings fail. Start one sidecar as their owner"
     );
-    Ok(false)
+    Ok(amendment)
 }
 
 /// Upgrades the tables of an older version.

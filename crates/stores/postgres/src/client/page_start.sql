@@ -1,6 +1,6 @@
--- The beginning of the function read_page. Most keys have few versions, and the next row of an index costs far less than a search.
+-- The beginning of the function look_up_page. Most keys have few versions, and the next row of an index costs far less than a search.
 -- So this reads the range in order for a while, and changes the parameters to what is left: the start of the range ($1), and the
--- numbers of keys to list ($3), of keys to read ($4) and of bytes ($5).
+-- numbers of keys to list ($3), of keys to read ($4) and of bytes ($5). A whole write set has at most $6 bytes.
 DECLARE
     keys_max CONSTANT integer := least($3, $4 + 1);
     one record;
@@ -10,9 +10,9 @@ BEGIN
         c2 := extract(epoch FROM pg_postmaster_start_time()) * 1000000;
     END IF;
     FOR one IN
-        SELECT key, next_key, value, entry, record, write_set
+        SELECT key, next_key, value, expires, entry, record, write_set
         FROM (
-            SELECT key, attempt, value, lead(key) OVER (ORDER BY key, "timestamp", attempt) AS next_key FROM aft.versions
+            SELECT key, attempt, value, expires, lead(key) OVER (ORDER BY key, "timestamp", attempt) AS next_key FROM aft.versions
             WHERE key >= $1 AND key < $2 ORDER BY key, "timestamp", attempt LIMIT 3 * keys_max
         ) AS stored
         LEFT JOIN LATERAL (
@@ -27,7 +27,11 @@ BEGIN
         ORDER BY key LIMIT keys_max
     LOOP
         c1 := CASE WHEN $4 > 0 THEN one.entry END;
-        c0 := CASE WHEN c1 IS NULL OR c1 = ANY (entries) THEN NULL ELSE one.record || one.write_set END;
+        -- The macro sent_record of sql.rs explains these bytes.
+        c0 := CASE WHEN c1 IS NULL THEN NULL WHEN length(one.write_set) > $6
+            THEN '\x00'::bytea || int4send(length(one.write_set)) || int8send(coalesce(one.expires, -1))
+                || CASE WHEN c1 = ANY (entries) THEN '' ELSE one.record END
+            WHEN c1 = ANY (entries) THEN NULL ELSE one.record || one.write_set END;
         entries := array_append(entries, c1);
         $5 := $5 - length(one.value);
         c3 := CASE WHEN $4 > 0 AND $5 >= 0 THEN one.value END;

@@ -3,17 +3,22 @@
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
+use super::owners;
 use super::plans::Planned;
-use super::sql::PLANNED;
-use super::statements::in_schema;
+use super::sql::{PLANNED, PLANNED_FOR_EXCERPTS};
+use super::statements::{Parameter, in_schema};
 pub(crate) use crate::FORMAT;
 
 /// The tables and functions, for the schema `aft`.
 const SQL: &str = include_str!("../schema.sql");
-/// The ready lists. With the functions of the frequent statements, they are the last step of the amendment.
+/// The ready lists.
 const READY: &str = include_str!("../ready.sql");
-/// A store that has this function has the whole amendment.
-const LAST_FUNCTION: &str = PLANNED[PLANNED.len() - 1].name;
+/// The look-up that comes with a pick.
+const PICK: &str = include_str!("../pick.sql");
+/// A store that has this function has [`Amendment::ReadyLists`].
+const MARK_OF_READY_LISTS: &str = PLANNED[PLANNED.len() - 1].name;
+/// A store that has this procedure, too, has [`Amendment::Excerpts`].
+const MARK_OF_EXCERPTS: &str = "pick_and_look_up";
 /// Changes the tables of the format before, for the schema `aft`.
 const UPGRADE: &str = include_str!("../upgrade.sql");
 /// Begins the part of [`SQL`] that an upgrade runs as well.
@@ -48,6 +53,33 @@ const PRIVILEGES: &[(&str, &str)] = &[
     ("range_floors", "INSERT"),
     ("range_floors", "DELETE"),
 ];
+
+/// What later versions have added to a store of this format. Each amendment includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Amendment {
+    None,
+    /// That of version 0.5.0: the ready lists, and the functions of the frequent statements.
+    ReadyLists,
+    /// That of version 0.6.0: the look-ups that omit large write sets, and the procedure that picks.
+    Excerpts,
+}
+
+impl Amendment {
+    pub const ALL: [Self; 3] = [Self::None, Self::ReadyLists, Self::Excerpts];
+
+    /// The amendment before this one.
+    pub fn before(self) -> Option<Self> {
+        Self::ALL.into_iter().rfind(|other| *other < self)
+    }
+}
+
+/// Which amendment a store has.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Amended {
+    pub amendment: Amendment,
+    /// Whether this user may add the rest.
+    pub may_amend: bool,
+}
 
 /// What exists, and what the user may do with it.
 #[derive(Debug)]
@@ -101,17 +133,34 @@ pub(crate) async fn look(client: &Client, schema: &str) -> Result<Found, Error> 
 /// The statements that make the schema. One message runs them in one database transaction.
 pub(crate) fn sql(schema: &str, has_schema: bool) -> String {
     let first = if has_schema { String::new() } else { format!("CREATE SCHEMA \"{schema}\";\n") };
-    first + &in_schema(SQL, schema) + &additions(schema)
+    first + &in_schema(SQL, schema) + &additions(schema, Amendment::None)
 }
 
 /// The statements that upgrade the schema from the format before. One message runs them in one database transaction.
 pub(crate) fn upgrade_sql(schema: &str) -> String {
-    in_schema(UPGRADE, schema) + "\n" + &sql_from(ALSO_IN_UPGRADE, schema) + &additions(schema)
+    let tables = in_schema(UPGRADE, schema) + "\n" + &sql_from(ALSO_IN_UPGRADE, schema);
+    tables + &additions(schema, Amendment::None) + &hand_over(schema)
 }
 
-/// What version 0.5.0 adds to the format.
-fn additions(schema: &str) -> String {
-    let functions: String = PLANNED.iter().map(Planned::definition).collect();
+/// What a store lacks that has this amendment.
+fn additions(schema: &str, found: Amendment) -> String {
+    let lists = if found < Amendment::ReadyLists { ready_lists(schema) } else { String::new() };
+    lists + &in_schema(&format!("\n{}{PICK}", definitions(&PLANNED_FOR_EXCERPTS)), schema)
+}
+
+fn definitions(statements: &[Planned]) -> String {
+    statements.iter().map(Planned::definition).collect()
+}
+
+/// The statement that gives all tables and routines to the owner of the store.
+fn hand_over(schema: &str) -> String {
+    let all = [SQL, READY, PICK, &definitions(&PLANNED), &definitions(&PLANNED_FOR_EXCERPTS)];
+    in_schema(&owners::hand_over(&all.concat()), schema)
+}
+
+/// See [`Amendment::ReadyLists`].
+fn ready_lists(schema: &str) -> String {
+    let functions = definitions(&PLANNED);
     let from_listing = sql_from(LISTING, schema);
     let listing = from_listing.split_inclusive("\n$$;\n").next().unwrap_or_default();
     let from_commits = sql_from(COMMITS, schema);
@@ -129,19 +178,33 @@ fn sql_from(mark: &str, schema: &str) -> String {
     in_schema(SQL.find(mark).and_then(|place| SQL.get(place..)).unwrap_or_default(), schema)
 }
 
-/// Whether the store lacks the amendment. `None` if the store has it, or else whether this user may amend the store.
-pub(crate) async fn may_amend(client: &Client, schema: &str) -> Result<Option<bool>, Error> {
+/// Which amendment the store has. A store without tables has none.
+pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Error> {
     let statement = "
         SELECT pg_has_role(relowner, 'USAGE') AND pg_has_role(proowner, 'USAGE')
-            AND has_schema_privilege(n.oid, 'CREATE')
+            AND has_schema_privilege(n.oid, 'CREATE'),
+            ARRAY(SELECT proname::text FROM pg_proc WHERE pronamespace = n.oid AND proname IN ($2, $3))
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
-        WHERE nspname = $1 AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = $2)";
-    let rows = client
-        .query_typed(statement, &[(&schema, Type::TEXT), (&LAST_FUNCTION, Type::TEXT)])
-        .await?;
-    rows.first().map(|row| row.try_get(0)).transpose()
+        WHERE nspname = $1";
+    let parameters: [Parameter<'_>; 3] = [
+        (&schema, Type::TEXT),
+        (&MARK_OF_READY_LISTS, Type::TEXT),
+        (&MARK_OF_EXCERPTS, Type::TEXT),
+    ];
+    let rows = client.query_typed(statement, &parameters).await?;
+    let Some(row) = rows.first() else {
+        return Ok(Amended { amendment: Amendment::None, may_amend: false });
+    };
+    let marks: Vec<&str> = row.try_get(1)?;
+    let amendment = match (marks.contains(&MARK_OF_READY_LISTS), marks.contains(&MARK_OF_EXCERPTS))
+    {
+        (true, true) => Amendment::Excerpts,
+        (true, false) => Amendment::ReadyLists,
+        (false, _) => Amendment::None,
+    };
+    Ok(Amended { amendment, may_amend: row.try_get(0)? })
 }
 
 /// Amends the store. Its format stays the same, so all versions that know this format work beside each other.
@@ -153,20 +216,23 @@ pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
     let turn =
         in_schema("SELECT pg_advisory_xact_lock('aft.store'::regclass::oid::integer, -2);", schema);
     client.batch_execute(&format!("{BESIDE_COMMITS} {turn}")).await?;
-    if has_function(client, schema, LAST_FUNCTION).await? {
+    let found = amended(client, schema).await?.amendment;
+    if found == Amendment::Excerpts {
         return Ok(());
     }
-    client.batch_execute(&format!("{BESIDE_COMMITS} {turn}\n{}", additions(schema))).await
+    let statements = additions(schema, found) + &hand_over(schema);
+    client.batch_execute(&format!("{BESIDE_COMMITS} {turn}\n{statements}")).await
 }
 
 /// The steps of the amendment that version 0.3.0 knows.
 async fn amend_commits(client: &Client, schema: &str) -> Result<(), Error> {
     let (all, second) = (sql_from(AMENDMENT, schema), sql_from(GROUPS, schema));
     let first = all.strip_suffix(&second).unwrap_or(&all);
-    client.batch_execute(&format!("{BESIDE_COMMITS}\n{first}")).await?;
+    let owned = hand_over(schema);
+    client.batch_execute(&format!("{BESIDE_COMMITS}\n{first}{owned}")).await?;
     // The lock waits for the commits that still run in the replaced function.
     let barrier = in_schema("LOCK TABLE aft.outcomes IN SHARE ROW EXCLUSIVE MODE;", schema);
-    client.batch_execute(&format!("{BESIDE_COMMITS} {barrier}\n{second}")).await
+    client.batch_execute(&format!("{BESIDE_COMMITS} {barrier}\n{second}{owned}")).await
 }
 
 /// The format of the store's tables.
@@ -212,7 +278,7 @@ mod tests {
         assert!(sql.contains("ALTER TABLE \"other\".versions ADD COLUMN expires"));
         assert!(sql.contains("FUNCTION \"other\".decide("));
         assert!(!sql.contains("CREATE TABLE \"other\".versions"), "this table is there");
-        let sql = additions("other");
+        let sql = additions("other", Amendment::None);
         assert!(sql.contains("FUNCTION \"other\".list_keys("));
         assert!(sql.contains("FUNCTION \"other\".decide_outcome("));
         assert!(!sql.contains("ALTER TABLE \"other\".range_floors"), "an earlier step has that");

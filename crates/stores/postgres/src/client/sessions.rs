@@ -313,6 +313,7 @@ fn is_of_client(call: &Call) -> bool {
             | Call::LatestVersions(_)
             | Call::ReadLatest(..)
             | Call::OlderVersions(_)
+            | Call::Survey(_)
             | Call::Keys { .. }
             | Call::Page(_)
     )

@@ -33,6 +33,20 @@ macro_rules! waits_for_standbys {
     };
 }
 
+/// The record in a look-up. Of the keys of one commit, only the first has it. A write set with more bytes than `$whole_max` is omitted.
+/// Each key then has a mark in front: the byte 0, the size of the write set in 4 bytes, and the end of its value or -1 in 8 bytes.
+macro_rules! sent_record {
+    ($whole_max:literal) => {
+        concat!(
+            "CASE WHEN length(write_set) > ",
+            $whole_max,
+            " THEN '\\x00'::bytea || int4send(length(write_set)) || int8send(coalesce(expires, -1))
+            || CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record ELSE '' END
+        WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END"
+        )
+    };
+}
+
 /// The steps that delete what the commits in `part` have written and what has ended before `$2`, unless a key has an older version.
 macro_rules! delete_ended {
     () => {
@@ -67,7 +81,9 @@ pub(super) const ABOUT_SERVER: &str = concat!(
     ", pg_is_in_recovery(), current_setting('transaction_read_only')::boolean,
         current_setting('transaction_isolation') = 'read committed', pg_backend_pid()"
 );
-pub(super) const DECIDE: &str = "SELECT aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, true)";
+/// The statements that decide hold locks until the server has sent their answers. So they cut an answer to this number of bytes.
+pub(super) const DECIDED_BYTES_MAX: usize = 4096;
+pub(super) const DECIDE: &str = "SELECT substr(aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, true), 1, 4096)";
 /// The same for a store without the amendment. The server must have the versions on which the commit relies, and the function
 /// `decide` looks only for newer ones. A version with a value stays until a newer one has arrived.
 pub(super) const DECIDE_UNAMENDED: &str = concat!(
@@ -78,7 +94,7 @@ pub(super) const DECIDE_UNAMENDED: &str = concat!(
             WHERE found.key = read.key AND (found.timestamp, found.attempt) >= (read.timestamp, read.attempt COLLATE \"C\")
             LIMIT 1
         ) IS NULL
-    ) THEN aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) ELSE '\\x02' END WHERE ",
+    ) THEN substr(aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16), 1, 4096) ELSE '\\x02' END WHERE ",
     waits_for_standbys!()
 );
 /// For ABORTED. The function `decide` refuses only late commits, but an id that is as old may have had a commit as its outcome.
@@ -87,11 +103,14 @@ pub(super) const DECIDE_ABORTED: &str = concat!(
         SELECT FROM aft.store WHERE $2 < late_before AND late_before <= extract(epoch FROM clock_timestamp()) * 1000000000
             AND NOT ",
     id_is_above_horizon!(),
-    ") THEN '\\x04' ELSE aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) END WHERE ",
+    ") THEN '\\x04' ELSE substr(aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16), 1, 4096) END WHERE ",
     waits_for_standbys!()
 );
+/// If the refusals are too long, their commits ask alone.
 pub(super) const DECIDE_GROUP: &str = concat!(
-    "SELECT aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) WHERE ",
+    "SELECT CASE WHEN pg_column_size(answers) > 4096
+        THEN ARRAY(SELECT CASE WHEN answer IS NOT NULL THEN '\\x03'::bytea END FROM unnest(answers) AS answer) ELSE answers END
+    FROM aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) AS answers WHERE ",
     waits_for_standbys!()
 );
 /// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
@@ -139,12 +158,14 @@ const LATEST_VERSIONS: &str = concat!(
     ORDER BY place"
 );
 const READ_LATEST: &str = concat!(
-    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    "SELECT ",
+    sent_record!("$3"),
+    ", entry, ",
     primary_with_standbys!(),
     ", CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $2 THEN value END
     FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
     LEFT JOIN LATERAL (
-        SELECT attempt, value FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
+        SELECT attempt, value, expires FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
     ) AS latest ON true
     LEFT JOIN LATERAL (
         SELECT entry, record, write_set FROM aft.outcomes WHERE id = split_part(latest.attempt, '.', 1) COLLATE \"C\" LIMIT 1
@@ -153,19 +174,30 @@ const READ_LATEST: &str = concat!(
 );
 /// The last column is the time of [`COLLECT`]. A sweep deletes that time like any floor, when it is before `late_before`.
 pub(super) const OLDER_VERSIONS: &str = concat!(
-    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    "SELECT ",
+    sent_record!("$3"),
+    ", entry, ",
     primary_with_standbys!(),
     ", greatest(
         (SELECT floor FROM aft.floors WHERE key = '' ORDER BY floor DESC LIMIT 1), (SELECT late_before FROM aft.store), 0
     )
     FROM unnest($1, $2) WITH ORDINALITY AS wanted (key, bound, place)
     LEFT JOIN LATERAL (
-        SELECT attempt FROM aft.versions WHERE key = wanted.key AND timestamp < wanted.bound
+        SELECT attempt, expires FROM aft.versions WHERE key = wanted.key AND timestamp < wanted.bound
         ORDER BY timestamp DESC, attempt DESC LIMIT 1
     ) AS older ON true
     LEFT JOIN aft.outcomes ON id = split_part(older.attempt, '.', 1) COLLATE \"C\"
     ORDER BY place"
 );
+/// The first column tells the three lists of [`Surveyed`](crate::call::Surveyed) apart.
+const SURVEY: &str = "
+    SELECT 0, record, NULL::bigint FROM aft.outcomes WHERE id = ANY ($1)
+    UNION ALL
+    SELECT list, whole_key, latest.timestamp FROM (
+        SELECT 1 AS list, name, name AS whole_key FROM unnest($2) AS named (name)
+        UNION ALL
+        SELECT 2, name, whole_key FROM unnest($3, $4) AS ranges (range_start, range_end), aft.list_keys(range_start, range_end, $5)
+    ) AS wanted, LATERAL (SELECT timestamp FROM aft.versions WHERE key = wanted.name ORDER BY timestamp DESC LIMIT 1) AS latest";
 const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
 /// Like the function `list_keys`, in descending order. It is no function, so that it needs no upgrade of the schema.
 macro_rules! last_keys {
@@ -193,13 +225,15 @@ pub(super) const LAST_KEYS: &str = last_keys!();
 macro_rules! page {
     ($listing:expr) => {
         concat!(
-            "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, (SELECT ",
+            "SELECT ",
+            sent_record!("$6"),
+            ", entry, (SELECT ",
             primary_with_standbys!(),
             "), CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $5 THEN value END, whole_key FROM ",
             $listing,
             " AS wanted (name, whole_key, place)
     LEFT JOIN LATERAL (
-        SELECT attempt, value FROM aft.versions WHERE key = wanted.name AND wanted.place <= $4
+        SELECT attempt, value, expires FROM aft.versions WHERE key = wanted.name AND wanted.place <= $4
         ORDER BY timestamp DESC, attempt DESC LIMIT 1
     ) AS latest ON true
     LEFT JOIN LATERAL (
@@ -332,7 +366,8 @@ const STATUS: &str = concat!(
 );
 
 const RECORD: &[&str] = &["bytea", "bigint", "bigint"];
-const PAGE_PARAMETERS: &[&str] = &["bytea", "bytea", "integer", "integer", "bigint"];
+const LATEST_COLUMNS: &[&str] = &["bytea", "bigint", "bigint", "bytea"];
+const PAGE_PARAMETERS: &[&str] = &["bytea", "bytea", "integer", "integer", "bigint", "integer"];
 const PAGE_COLUMNS: &[&str] = &["bytea", "bigint", "bigint", "bytea", "bytea"];
 
 pub(super) const PLANNED_OUTCOMES: Planned =
@@ -342,14 +377,15 @@ pub(super) const PLANNED_VERSIONS: Planned =
 pub(super) const PLANNED_LATEST_VERSIONS: Planned =
     reading("read_latest_records", LATEST_VERSIONS, &["bytea[]"], RECORD);
 pub(super) const PLANNED_READ_LATEST: Planned = Planned {
-    body: Body::Block(include_str!("read_latest.sql")),
-    ..reading(
-        "read_latest",
-        READ_LATEST,
-        &["bytea[]", "bigint"],
-        &["bytea", "bigint", "bigint", "bytea"],
-    )
+    body: Body::Block(include_str!("look_up.sql")),
+    ..reading("look_up", READ_LATEST, &["bytea[]", "bigint", "integer"], LATEST_COLUMNS)
 };
+pub(super) const PLANNED_SURVEY: Planned = reading(
+    "read_survey",
+    SURVEY,
+    &["text[]", "bytea[]", "bytea[]", "bytea[]", "integer"],
+    &["integer", "bytea", "bigint"],
+);
 pub(super) const PLANNED_KEYS: Planned =
     reading("read_keys", KEYS, &["bytea", "bytea", "integer"], &["bytea"]);
 pub(super) const PLANNED_LOG: Planned = reading(
@@ -360,28 +396,43 @@ pub(super) const PLANNED_LOG: Planned = reading(
 );
 pub(super) const PLANNED_PAGE: Planned = Planned {
     body: Body::BlockAndStatement(include_str!("page_start.sql")),
-    ..reading("read_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS)
+    ..reading("look_up_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS)
 };
 pub(super) const PLANNED_LAST_PAGE: Planned =
-    reading("read_last_page", LAST_PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
+    reading("look_up_last_page", LAST_PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
 pub(super) const PLANNED_STATUS: Planned = reading(
     "read_status",
     STATUS,
     &[],
     &["bigint", "boolean", "boolean", "boolean", "bigint", "bigint", "boolean", "boolean"],
 );
-/// All statements that have a function.
+/// The statements that have had a function since version 0.5.0. Only that version calls the three look-ups, which omit nothing.
 pub(super) const PLANNED: [Planned; 9] = [
     PLANNED_OUTCOMES,
     PLANNED_VERSIONS,
     PLANNED_LATEST_VERSIONS,
-    PLANNED_READ_LATEST,
+    reading(
+        "read_latest",
+        "SELECT * FROM aft.look_up($1, $2, 2147483647)",
+        &["bytea[]", "bigint"],
+        LATEST_COLUMNS,
+    ),
     PLANNED_KEYS,
     PLANNED_LOG,
-    PLANNED_PAGE,
-    PLANNED_LAST_PAGE,
+    whole_page("read_page", "SELECT * FROM aft.look_up_page($1, $2, $3, $4, $5, 2147483647)"),
+    whole_page(
+        "read_last_page",
+        "SELECT * FROM aft.look_up_last_page($1, $2, $3, $4, $5, 2147483647)",
+    ),
     PLANNED_STATUS,
 ];
+/// The statements whose functions the [second amendment](super::schema::Amendment::Excerpts) adds.
+pub(super) const PLANNED_FOR_EXCERPTS: [Planned; 4] =
+    [PLANNED_READ_LATEST, PLANNED_PAGE, PLANNED_LAST_PAGE, PLANNED_SURVEY];
+
+const fn whole_page(name: &'static str, text: &'static str) -> Planned {
+    reading(name, text, &["bytea", "bytea", "integer", "integer", "bigint"], PAGE_COLUMNS)
+}
 
 const fn reading(
     name: &'static str,

@@ -3,8 +3,6 @@
 //! A statement is sent with the types of its parameters, so a call takes one round trip. Behind a pooler, it leaves nothing in the
 //! session, so another session may serve the next call. The frequent statements call [functions with their plans](super::plans).
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
@@ -16,9 +14,11 @@ use super::collector::CollectorStatements;
 use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
 use super::horizon::HorizonStatements;
+use super::lookups::{latest, older, page, records, survey};
 use super::prepared::Frequent;
+use super::schema::Amendment;
 use super::{ready, sql};
-use crate::call::{Call, Failure, PageCall, Primary, Reply, Status, StoredRecord};
+use crate::call::{Call, Decision, Failure, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 
@@ -31,7 +31,7 @@ pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 /// The statements for one schema.
 #[derive(Debug)]
 pub(crate) struct Statements {
-    is_amended: bool,
+    amendment: Amendment,
     decide: String,
     decide_aborted: String,
     decide_group: String,
@@ -42,6 +42,7 @@ pub(crate) struct Statements {
     latest_versions: String,
     read_latest: String,
     older_versions: String,
+    survey: String,
     keys: String,
     last_keys: String,
     page: String,
@@ -54,7 +55,7 @@ pub(crate) struct Statements {
     forget_floors: String,
     collector: CollectorStatements,
     horizon: HorizonStatements,
-    pick: Option<String>,
+    pick: String,
     usage: String,
     status: String,
 }
@@ -65,11 +66,14 @@ pub(crate) fn in_schema(text: &str, schema: &str) -> String {
 }
 
 impl Statements {
-    /// `is_amended`: the store has the ready lists, and the functions of the frequent statements.
-    pub fn new(schema: &str, is_amended: bool) -> Self {
+    /// The statements for a store with this amendment.
+    pub fn new(schema: &str, amendment: Amendment) -> Self {
         let text = |text| in_schema(text, schema);
+        let is_amended = amendment >= Amendment::ReadyLists;
+        let has_excerpts = amendment >= Amendment::Excerpts;
         Self {
-            is_amended,
+            amendment,
+            survey: sql::PLANNED_SURVEY.statement(schema, has_excerpts),
             decide: text(if is_amended { sql::DECIDE } else { sql::DECIDE_UNAMENDED }),
             decide_aborted: text(sql::DECIDE_ABORTED),
             decide_group: text(sql::DECIDE_GROUP),
@@ -78,12 +82,12 @@ impl Statements {
             outcomes: sql::PLANNED_OUTCOMES.statement(schema, is_amended),
             versions: sql::PLANNED_VERSIONS.statement(schema, is_amended),
             latest_versions: sql::PLANNED_LATEST_VERSIONS.statement(schema, is_amended),
-            read_latest: sql::PLANNED_READ_LATEST.statement(schema, is_amended),
+            read_latest: sql::PLANNED_READ_LATEST.statement(schema, has_excerpts),
             older_versions: text(sql::OLDER_VERSIONS),
             keys: sql::PLANNED_KEYS.statement(schema, is_amended),
             last_keys: text(sql::LAST_KEYS),
-            page: sql::PLANNED_PAGE.statement(schema, is_amended),
-            last_page: sql::PLANNED_LAST_PAGE.statement(schema, is_amended),
+            page: sql::PLANNED_PAGE.statement(schema, has_excerpts),
+            last_page: sql::PLANNED_LAST_PAGE.statement(schema, has_excerpts),
             log: sql::PLANNED_LOG.statement(schema, is_amended),
             superseded: text(sql::SUPERSEDED),
             collect: text(sql::COLLECT),
@@ -92,7 +96,7 @@ impl Statements {
             forget_floors: text(sql::FORGET_FLOORS),
             collector: CollectorStatements::new(schema),
             horizon: HorizonStatements::new(schema),
-            pick: is_amended.then(|| text(ready::PICK)),
+            pick: text(if has_excerpts { ready::PICK_AND_LOOK_UP } else { ready::PICK }),
             usage: text(sql::USAGE),
             status: sql::PLANNED_STATUS.statement(schema, is_amended),
         }
@@ -104,27 +108,46 @@ impl Statements {
         let is_function = match call {
             Call::Decide(decision) => decision.commit.is_some(),
             Call::Keys { reverse, .. } => !reverse,
+            Call::ReadLatest(..) | Call::Page(_) | Call::Survey(_) => {
+                self.amendment >= Amendment::Excerpts
+            }
             Call::DecideGroup(_)
             | Call::Outcomes(_)
             | Call::Versions(..)
             | Call::LatestVersions(_)
-            | Call::ReadLatest(..)
-            | Call::Page(_)
             | Call::Log { .. }
             | Call::Pick(_)
             | Call::Status => true,
             _ => false,
         };
-        let prepared = session.prepared.filter(|_| is_function && self.is_amended);
+        let prepared = session.prepared.filter(|_| is_function && self.amendment > Amendment::None);
         self.send(Frequent { prepared, ..session }, call).await
+    }
+
+    /// Whether the statement of a call commits by itself, and so cannot run in a transaction.
+    pub fn commits_by_itself(&self, call: &Call) -> bool {
+        matches!(call, Call::Pick(_)) && self.amendment >= Amendment::Excerpts
+    }
+
+    /// Proposes an outcome. If the id has a long one already, a second statement reads it without a lock.
+    async fn decide(&self, client: Frequent<'_>, decision: &Decision) -> Result<Reply, Fault> {
+        let statement = if decision.commit.is_some() { &self.decide } else { &self.decide_aborted };
+        let reply = decide(client, statement, decision).await?;
+        if !matches!(&reply, Reply::Outcome(Some(cut)) if cut.len() == sql::DECIDED_BYTES_MAX) {
+            return Ok(reply);
+        }
+        let ids = [decision.id.as_str()];
+        let rows =
+            client.client.query_typed(&self.outcomes, &[(&&ids[..], Type::TEXT_ARRAY)]).await;
+        // The id has an outcome, so no failure may count as a refusal.
+        let record = rows.ok().and_then(|rows| bytes(rows.first()?, 0).ok()?);
+        let record = record.ok_or_else(|| Fault::unexpected("an outcome cannot be read"))?;
+        Ok(Reply::Outcome(Some(record)))
     }
 
     async fn send(&self, client: Frequent<'_>, call: &Call) -> Result<Reply, Fault> {
         match call {
-            Call::Decide(decision) if decision.commit.is_none() => {
-                decide(client, &self.decide_aborted, decision).await
-            }
-            Call::Decide(decision) => decide(client, &self.decide, decision).await,
+            Call::Decide(decision) => self.decide(client, decision).await,
             Call::DecideGroup(group) => decide_group(client, &self.decide_group, group).await,
             Call::EnableGuards => {
                 client.query_typed(&self.enable_guards, &[]).await?;
@@ -150,6 +173,7 @@ impl Statements {
                 latest(client, &self.read_latest, keys, bytes_max).await
             }
             Call::OlderVersions(wanted) => older(client, &self.older_versions, wanted).await,
+            Call::Survey(call) => survey(client, &self.survey, call).await,
             Call::Keys { range, keys_max, reverse } => {
                 let parameters: [Parameter<'_>; 3] = [
                     (&&range.start[..], Type::BYTEA),
@@ -223,10 +247,10 @@ impl Statements {
             Call::ReplaceHorizon { old, new } => {
                 self.horizon.replace(client.client, old, new).await
             }
-            Call::Pick(pick) => match &self.pick {
-                Some(statement) => ready::pick(client, statement, pick).await,
-                None => Ok(Reply::NoLists),
-            },
+            Call::Pick(_) if self.amendment == Amendment::None => Ok(Reply::NoLists),
+            Call::Pick(pick) => {
+                ready::pick(client, &self.pick, pick, self.commits_by_itself(call)).await
+            }
             Call::Probe(_) => Err(Fault::unexpected("a probe has no statement of the store")),
             Call::Usage => usage(&only(client.query_typed(&self.usage, &[]).await?)?),
             Call::Status => status(&only(client.query_typed(&self.status, &[]).await?)?),
@@ -285,70 +309,12 @@ fn confirmed(messages: &[SimpleQueryMessage]) -> Result<Reply, Fault> {
     Ok(Reply::Confirmed(Primary(started)))
 }
 
-async fn latest(
-    client: Frequent<'_>,
-    statement: &str,
-    keys: &[Bytes],
-    bytes_max: &i64,
-) -> Result<Reply, Fault> {
-    let keys = slices(keys);
-    let parameters: [Parameter<'_>; 2] = [(&keys, Type::BYTEA_ARRAY), (bytes_max, Type::INT8)];
-    let rows = client.query_typed(statement, &parameters).await?;
-    let values = rows.iter().map(|row| bytes(row, 3)).collect::<Result<_, _>>()?;
-    let (records, primary) = records(&rows)?;
-    Ok(Reply::Latest { records, primary, values })
-}
-
-async fn page(client: Frequent<'_>, statement: &str, call: &PageCall) -> Result<Reply, Fault> {
-    let parameters: [Parameter<'_>; 5] = [
-        (&&call.range.start[..], Type::BYTEA),
-        (&&call.range.end[..], Type::BYTEA),
-        (&call.keys_max, Type::INT4),
-        (&call.read_max, Type::INT4),
-        (&call.bytes_max, Type::INT8),
-    ];
-    let rows = client.query_typed(statement, &parameters).await?;
-    let column = |place| rows.iter().map(|row| bytes(row, place)).collect::<Result<Vec<_>, _>>();
-    let (values, keys) = (column(3)?, column(4)?.into_iter().flatten().collect());
-    let (records, primary) = records(&rows)?;
-    Ok(Reply::Page { keys, records, primary, values })
-}
-
-async fn older(
-    client: Frequent<'_>,
-    statement: &str,
-    wanted: &[(Bytes, i64)],
-) -> Result<Reply, Fault> {
-    let keys: Vec<&[u8]> = wanted.iter().map(|(key, _)| &key[..]).collect();
-    let bounds: Vec<i64> = wanted.iter().map(|(_, bound)| *bound).collect();
-    let parameters: [Parameter<'_>; 2] = [(&keys, Type::BYTEA_ARRAY), (&bounds, Type::INT8_ARRAY)];
-    let rows = client.query_typed(statement, &parameters).await?;
-    let collected_up_to = rows.first().map_or(Ok(0), |row| row.try_get(3))?;
-    let (records, primary) = records(&rows)?;
-    Ok(Reply::Older { records, primary, collected_up_to })
-}
-
-/// The record for each row. Rows with the same log entry share the record of the first one.
-pub(super) fn records(rows: &[Row]) -> Result<(Vec<Option<StoredRecord>>, Option<Primary>), Fault> {
-    let (mut records, mut primary) = (Vec::with_capacity(rows.len()), None);
-    let mut of_entry = HashMap::new();
-    for row in rows {
-        let entry: Option<i64> = row.try_get(1)?;
-        of_entry.extend(bytes(row, 0)?.map(|record| (entry, record)));
-        records.push(
-            of_entry.get(&entry).map(|record| StoredRecord { record: record.clone(), entry }),
-        );
-        primary = row.try_get::<_, Option<i64>>(2)?.map(Primary);
-    }
-    Ok((records, primary))
-}
-
 /// The outcomes in the order of `ids`.
 fn outcomes(ids: &[&str], rows: &[Row]) -> Result<Reply, Fault> {
     let (mut records, mut primary) = (vec![None; ids.len()], None);
     for row in rows {
         let (entry, id): (_, &str) = (row.try_get(1)?, row.try_get(3)?);
-        let found = bytes(row, 0)?.map(|record| StoredRecord { record, entry });
+        let found = bytes(row, 0)?.map(|record| StoredRecord { record, entry, omitted: None });
         for (_, record) in ids.iter().zip(&mut records).filter(|(wanted, _)| **wanted == id) {
             record.clone_from(&found);
         }

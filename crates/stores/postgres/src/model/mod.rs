@@ -11,17 +11,16 @@ use bytes::Bytes;
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::horizon::Horizon;
 use aft_storage::ready::Lists;
-use aft_storage::{Usage, sizes};
+use aft_storage::{Usage, excerpts, sizes};
 
-use crate::call::{
-    Call, Decision, Failure, NewValue, PageCall, Primary, Reply, Status, StoredRecord,
-};
+use crate::call::{Call, Decision, Failure, NewValue, Primary, Reply, Status};
 use crate::log::{LogMark, LogRow};
-use crate::names::{StoredVersion, TextRange};
+use crate::names::StoredVersion;
 use crate::sweep::signed;
 use floors::Floors;
 
 mod floors;
+mod lookups;
 mod ready;
 
 const DAY_NS: i64 = 86_400_000_000_000;
@@ -48,6 +47,8 @@ pub struct Tables {
     horizon: Option<Horizon>,
     primary: Primary,
     has_standby: bool,
+    /// Look-ups omit the write sets with more bytes.
+    whole_bytes_max: usize,
 }
 
 /// What a row of the table `versions` has beside its name.
@@ -102,6 +103,7 @@ impl Tables {
             horizon: None,
             primary: Primary(1),
             has_standby: false,
+            whole_bytes_max: excerpts::WHOLE_BYTES_MAX,
         }
     }
 
@@ -141,7 +143,7 @@ impl Tables {
                 Reply::Done
             }
             Call::Confirm => Reply::Confirmed(self.primary),
-            Call::Outcomes(ids) => self.records(ids.iter().cloned().map(Some)),
+            Call::Outcomes(ids) => self.records(ids),
             Call::Versions(wanted, bytes_max) => {
                 let values = wanted.iter().map(|version| self.value(version)).collect();
                 Reply::Found(sizes::first_within(values, *bytes_max as usize))
@@ -149,6 +151,7 @@ impl Tables {
             Call::LatestVersions(keys) => self.latest_records(keys),
             Call::ReadLatest(keys, bytes_max) => self.latest(keys, *bytes_max as usize),
             Call::OlderVersions(wanted) => self.older(wanted),
+            Call::Survey(call) => self.survey(call),
             Call::Keys { range, keys_max, reverse } => {
                 let keys = self.first_keys(range, *reverse, *keys_max).into_iter();
                 Reply::Found(keys.map(|(whole_key, _)| Some(whole_key)).collect())
@@ -214,76 +217,6 @@ impl Tables {
     /// The stored value of a version.
     pub fn value(&self, version: &StoredVersion) -> Option<Bytes> {
         Some(self.versions.get(&version.key)?.get(&place_of(version))?.value.clone())
-    }
-
-    fn records(&self, ids: impl Iterator<Item = Option<TransactionId>>) -> Reply {
-        let records = ids.map(|id| {
-            let row = self.outcomes.get(&id?)?;
-            let entry = row.live.as_ref().map(|live| live.entry);
-            Some(StoredRecord { record: row.whole_record(), entry })
-        });
-        let primary = self.has_standby.then_some(self.primary);
-        Reply::Records { records: records.collect(), primary }
-    }
-
-    fn latest_records(&self, keys: &[Bytes]) -> Reply {
-        self.records(keys.iter().map(|key| {
-            let ((_, attempt), _) = self.versions.get(key)?.last_key_value()?;
-            Some(attempt.transaction_id())
-        }))
-    }
-
-    fn latest(&self, keys: &[Bytes], bytes_max: usize) -> Reply {
-        let mut bytes = 0;
-        let values = keys.iter().map(|key| {
-            let (_, stored) = self.versions.get(key)?.last_key_value()?;
-            bytes += stored.value.len();
-            (bytes <= bytes_max).then(|| stored.value.clone())
-        });
-        match self.latest_records(keys) {
-            Reply::Records { records, primary } => {
-                Reply::Latest { records, primary, values: values.collect() }
-            }
-            other => other,
-        }
-    }
-
-    /// Each whole key, with its name.
-    fn first_keys(&self, range: &TextRange, reverse: bool, keys_max: i32) -> Vec<(Bytes, Bytes)> {
-        let mut keys: Vec<_> = self.keys_in(range).into_iter().collect();
-        if reverse {
-            keys.reverse();
-        }
-        keys.truncate(keys_max as usize);
-        keys
-    }
-
-    fn page(&self, call: &PageCall) -> Reply {
-        let (keys, mut names): (Vec<_>, Vec<_>) =
-            self.first_keys(&call.range, call.reverse, call.keys_max).into_iter().unzip();
-        names.truncate(call.read_max as usize);
-        match self.latest(&names, call.bytes_max as usize) {
-            Reply::Latest { mut records, primary, mut values } => {
-                records.resize(keys.len(), None);
-                values.resize(keys.len(), None);
-                Reply::Page { keys, records, primary, values }
-            }
-            other => other,
-        }
-    }
-
-    fn older(&self, wanted: &[(Bytes, i64)]) -> Reply {
-        let writers = wanted.iter().map(|(key, bound)| {
-            let (_, attempt) = self.versions.get(key)?.keys().rfind(|(at, _)| at < bound)?;
-            Some(attempt.transaction_id())
-        });
-        let collected_up_to = self.collected_up_to.max(self.late_before);
-        match self.records(writers) {
-            Reply::Records { records, primary } => {
-                Reply::Older { records, primary, collected_up_to }
-            }
-            other => other,
-        }
     }
 
     /// Judges all commits by the state before the group, as the server does.

@@ -132,6 +132,7 @@ fn described(call: &Call) -> Request {
         Call::Versions(..) => read("versions"),
         Call::LatestVersions(_) | Call::ReadLatest(..) => read("latest versions"),
         Call::OlderVersions(_) => read("older versions"),
+        Call::Survey(_) => read("survey"),
         Call::Keys { .. } | Call::Page(_) => read("keys"),
         Call::Log { .. } => read("log"),
         Call::CollectorState => read("collector"),

@@ -57,6 +57,7 @@ impl Servers {
         if has_standby {
             primary.require_standby();
         }
+        primary.omit_write_sets_above(super::super::whole_bytes_max(seed));
         // Each sidecar then keeps lists of its own.
         if seed % 4 == 3 {
             primary.drop_ready_lists();
