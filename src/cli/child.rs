@@ -23,6 +23,7 @@ const OF_OTHER_SIDECARS: [&str; 4] = ["AFT_IPC_DIR", "AFT_ADMIN", "AFT_HTTP", "A
 const OF_TEST: &str = "AFT_TEST_SIDECAR";
 /// Flags that only a child has. See [`child::Options`].
 pub(super) const FOR_COMMAND: &str = "for-command";
+pub(super) const ONLY_READS: &str = "only-reads";
 const RENEWS_ADDRESS: &str = "renews-address";
 
 /// Why the child does not serve, and its exit status.
@@ -62,7 +63,7 @@ fn serve(options: Vec<OsString>) -> Result<(), Failure> {
     let child = SidecarArgs::augment_args(clap::Command::new("child"))
         .mut_arg("create", |create| create.default_value("true"))
         .args(
-            [FOR_COMMAND, RENEWS_ADDRESS]
+            [FOR_COMMAND, ONLY_READS, RENEWS_ADDRESS]
                 .map(|name| Arg::new(name).long(name).action(ArgAction::SetTrue)),
         );
     let line = CommandLine::new(clap::Command::new("aft").subcommand(child), own.chain(options));
@@ -76,7 +77,8 @@ fn serve(options: Vec<OsString>) -> Result<(), Failure> {
     if !args.serves() {
         return Err(usage("--check-config and --print-config are options of aft sidecar"));
     }
-    let config = sidecar::checked(args.config).map_err(usage)?;
+    let mut config = sidecar::checked(args.config).map_err(usage)?;
+    config.store.only_reads = given.get_flag(ONLY_READS);
     let _log = logging::init(&config.logs.filter, config.logs.format).map_err(usage)?;
     parsed.doubts.log();
     let options = child::Options {

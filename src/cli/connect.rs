@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::output;
-use super::started::Started;
+use super::started::{Access, Started};
 
 /// How long a command waits for a sidecar that drains or restarts.
 const RESTART_WITHIN: Duration = Duration::from_secs(30);
@@ -46,13 +46,14 @@ impl Common {
     /// Runs `work` with a client of the sidecar, and prints its error.
     pub(super) fn run(
         &self,
+        access: Access,
         work: impl AsyncFnOnce(&Client) -> Result<ExitCode, Error>,
     ) -> ExitCode {
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => return super::fail(&error, 1),
         };
-        let done = self.start().and_then(|started| {
+        let done = self.start(access).and_then(|started| {
             let done = runtime.block_on(async { work(&Client::at(&self.address()?)?).await });
             // The child ends when the client's connections have ended.
             runtime.shutdown_background();
@@ -72,7 +73,7 @@ impl Common {
     }
 
     /// Starts a sidecar if the command is to work on a store.
-    fn start(&self) -> Result<Option<Started>, Error> {
+    fn start(&self, access: Access) -> Result<Option<Started>, Error> {
         let Some(store) = self.store.as_deref() else { return Ok(None) };
         if is_flag("--store") && is_flag("--ipc-dir") {
             return Err(invalid("give --store or --ipc-dir, and not both".to_owned()));
@@ -80,7 +81,7 @@ impl Common {
         if !is_flag("--store") && self.ipc_dir.as_ref().is_some_and(|given| !given.is_empty()) {
             return Ok(None);
         }
-        let started = Started::new(store, self.create, Vec::new()).map_err(|error| {
+        let started = Started::new(store, self.create, access, Vec::new()).map_err(|error| {
             let code =
                 if error.is_usage { ErrorCode::Invalid } else { ErrorCode::StoreUnavailable };
             Error::new(code, error.to_string())

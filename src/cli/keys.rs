@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::connect::{Common, invalid};
 use super::output;
+use super::started::Access;
 use super::text::escaped;
 
 /// A key of `aft get` has no value. Status 1 stands for failures, and 2 for a wrong command line.
@@ -112,7 +113,7 @@ pub struct ScanArgs {
 }
 
 pub fn get(args: &GetArgs) -> ExitCode {
-    args.common.run(async |client| {
+    args.common.run(Access::Read, async |client| {
         let client = if args.fresh { client.fresh() } else { client.clone() };
         let keys: Vec<&str> = args.keys.iter().map(String::as_str).collect();
         let values = args.common.outlasting(|| client.get(None, &keys)).await?;
@@ -134,7 +135,7 @@ pub fn get(args: &GetArgs) -> ExitCode {
 }
 
 pub fn put(args: &PutArgs) -> ExitCode {
-    args.common.run(async |client| {
+    args.common.run(Access::Write, async |client| {
         // `alice=90` as the only word is a key if a value comes on standard input.
         let assigned: Option<Vec<_>> = args.pairs.iter().map(assignment).collect();
         if let Some(pairs) = &assigned
@@ -168,14 +169,14 @@ pub fn put(args: &PutArgs) -> ExitCode {
 }
 
 pub fn delete(args: &DeleteArgs) -> ExitCode {
-    args.common.run(async |client| {
+    args.common.run(Access::Write, async |client| {
         let changes: Vec<_> = args.keys.iter().map(|key| (key.clone(), Change::Delete)).collect();
         commit(client, args.id.clone(), &changes, &args.common).await
     })
 }
 
 pub fn scan(args: &ScanArgs) -> ExitCode {
-    args.common.run(async |client| {
+    args.common.run(Access::Read, async |client| {
         let client = if args.fresh { client.fresh() } else { client.clone() };
         let options = Options::default();
         let transaction = args.common.outlasting(|| client.begin(&options)).await?;

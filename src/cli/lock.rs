@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use super::connect::Common;
 use super::output;
+use super::started::Access;
 use guard::{Guard, Order};
 
 const NOT_TAKEN: u8 = 75;
@@ -62,7 +63,7 @@ pub fn run(args: &LockArgs) -> ExitCode {
     if let Some(mark) = &args.guard {
         return guard::run(mark, args).unwrap_or_else(|error| super::fail(&error, 1));
     }
-    args.common.run(async |client| {
+    args.common.run(Access::Write, async |client| {
         args.common.outlasting(|| client.limits()).await?;
         let mut signals = Signals::listen().map_err(internal)?;
         let options = LockOptions::default().ttl(args.ttl).wait(args.wait.unwrap_or(Duration::MAX));

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::connect::Common;
 use super::queue::print_table;
+use super::started::Access;
 use super::{output, text};
 
 /// The lock has no holder, or another one. `aft get` has the same status for a key without a value.
@@ -49,7 +50,9 @@ enum Action {
 
 pub fn run(args: &LocksArgs) -> ExitCode {
     let common = &args.common;
-    common.run(async |client| {
+    let writes = matches!(args.action, Some(Action::Release { .. }));
+    let access = if writes { Access::Write } else { Access::Read };
+    common.run(access, async |client| {
         common.outlasting(|| client.limits()).await?;
         let locks = match &args.action {
             None | Some(Action::List { name: None }) => client.locks().await?,

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::connect::Common;
+use super::started::Access;
 use super::{output, text};
 
 /// An id of `aft queue redrive` names no dead letter. `aft get` has the same status for a key without a value.
@@ -96,7 +97,9 @@ struct RedriveArgs {
 
 pub fn run(args: &QueueArgs) -> ExitCode {
     let common = &args.common;
-    common.run(async |client| {
+    let writes = matches!(args.action, Some(Action::Redrive(_)));
+    let access = if writes { Access::Write } else { Access::Read };
+    common.run(access, async |client| {
         common.outlasting(|| client.limits()).await?;
         match &args.action {
             None => list(client, None, common).await,

@@ -13,7 +13,7 @@ use aft_store_open::{StorageKind, StoreAddress};
 use aft_tools::transfer::handout;
 use parking_lot::Mutex;
 
-use super::child::FOR_COMMAND;
+use super::child::{FOR_COMMAND, ONLY_READS};
 use super::{EXIT_USAGE, output};
 
 /// Pause between two starts of a child that has ended.
@@ -28,6 +28,13 @@ pub(super) struct NotStarted {
     why: String,
     /// Whether the address or an option is wrong.
     pub(super) is_usage: bool,
+}
+
+/// What a command does with its store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
 }
 
 /// A sidecar that serves for as long as this value lives.
@@ -57,6 +64,7 @@ impl Started {
     pub(super) fn new(
         address: &str,
         creates: bool,
+        access: Access,
         mut flags: Vec<String>,
     ) -> Result<Self, NotStarted> {
         let wrong = |why: &str| NotStarted { why: format!("--store: {why}"), is_usage: true };
@@ -73,6 +81,8 @@ impl Started {
         } else if !flags.iter().any(|flag| flag.starts_with("--collect-garbage")) {
             // The command does not know how long the application needs versions and outcomes.
             flags.push("--collect-garbage=false".to_owned());
+            // The child of an embedded store may come to serve the application, too.
+            flags.extend((access == Access::Read && !creates).then(|| format!("--{ONLY_READS}")));
         }
         let launcher = Launcher { address: address.to_owned(), flags };
         let (child, directory) = launcher.launch(&[format!("--create={creates}")])?;
@@ -83,14 +93,14 @@ impl Started {
         Ok(started)
     }
 
-    /// Starts the sidecar for a command that takes the options of a sidecar.
+    /// Starts the sidecar for a command that only reads, and takes the options of a sidecar.
     pub(super) fn with_options(address: &str, parsed: &Parsed) -> Result<Self, NotStarted> {
         let values = parsed.values.iter().filter(|value| value.is_given && !value.is_secret);
         let values = values.filter(|value| PASSED_ON.contains(&&*value.group));
         let flags = values.map(|value| format!("--{}={}", value.name, value.texts.join(",")));
         let creates =
             parsed.values.iter().any(|value| value.name == "create" && value.texts == ["true"]);
-        Self::new(address, creates, flags.collect())
+        Self::new(address, creates, Access::Read, flags.collect())
     }
 
     /// The directory of the sidecar's sockets.

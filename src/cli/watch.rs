@@ -9,6 +9,7 @@ use serde_json::json;
 use super::connect::Common;
 use super::keys::entry;
 use super::output;
+use super::started::Access;
 use super::text::escaped;
 
 /// Print keys now, and again after each change.
@@ -31,7 +32,7 @@ pub struct WatchArgs {
 }
 
 pub fn run(args: &WatchArgs) -> ExitCode {
-    args.common.run(async |client| {
+    args.common.run(Access::Read, async |client| {
         args.common.outlasting(|| client.limits()).await?;
         let mut watch = match &args.prefix {
             Some(prefix) => client.watch_prefix(prefix),

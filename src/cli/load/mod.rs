@@ -25,6 +25,7 @@ use serde_json::json;
 
 use super::connect::{Common, invalid};
 use super::output;
+use super::started::Access;
 use batches::Loader;
 
 /// The most invalid rows that the command names.
@@ -172,7 +173,7 @@ fn check_lifetime(lifetime: Duration) -> Result<(), String> {
 }
 
 pub fn run(args: &LoadArgs) -> ExitCode {
-    args.common.run(async |client| {
+    args.common.run(Access::Write, async |client| {
         let limits = args.common.outlasting(|| client.limits()).await?;
         let mut source = open(args, &limits)?;
         let (prefix, largest) = (args.add_prefix.clone(), (0, String::new()));

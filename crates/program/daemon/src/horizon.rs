@@ -46,6 +46,14 @@ impl HorizonLooks {
         }
     }
 
+    /// The looks of a command that only reads.
+    pub(super) fn of_reader(node: &Node) -> Self {
+        Self {
+            keeper: HorizonKeeper::of_reader(node.config().retention()),
+            ..Self::new(node, false)
+        }
+    }
+
     /// The look before the node reads the log and serves. After a failure, the first log scan looks again.
     pub(super) async fn at_start(&mut self, store: &dyn Storage, node: &mut Node) {
         let reading = if store.profile().is_shared { store.clock().await } else { None };

@@ -188,7 +188,10 @@ pub(super) fn serve(
     let times = ["txn-lifetime", "clock-bound", "retry-window", "orphans-after"];
     let has_default_times = child.as_ref().is_some_and(Child::is_for_command)
         && !times.iter().any(|name| loaded.is_given(name));
-    let mut horizon = crate::horizon::HorizonLooks::new(&node, has_default_times);
+    let mut horizon = match config.store.only_reads {
+        true => crate::horizon::HorizonLooks::of_reader(&node),
+        false => crate::horizon::HorizonLooks::new(&node, has_default_times),
+    };
     let loading = signals.unless_terminated(async {
         if !mode.hears_of_commits() {
             let newest = NewestOwnCommit::new(None);

@@ -18,6 +18,8 @@ pub struct HorizonKeeper {
     own: Retention,
     /// Whether the store is to keep the own times after this process has ended.
     stores_times: bool,
+    /// Whether the process leaves the record as it is.
+    only_reads: bool,
     /// The last look that has found the own times stored, or has stored them.
     last: Option<Look>,
     /// Whether the last write has failed. Only the first of a series of failures is logged.
@@ -35,12 +37,17 @@ struct Look {
 impl HorizonKeeper {
     /// The keeper of a sidecar that runs with these times.
     pub fn of_sidecar(own: Retention) -> Self {
-        Self { own, stores_times: true, last: None, is_failing: false }
+        Self { own, stores_times: true, only_reads: false, last: None, is_failing: false }
     }
 
     /// The keeper of a command. The command obeys its own times and those of the store, and leaves the latter as they are.
     pub fn of_command(own: Retention) -> Self {
         Self { stores_times: false, ..Self::of_sidecar(own) }
+    }
+
+    /// The keeper of a command that only reads. It changes nothing.
+    pub fn of_reader(own: Retention) -> Self {
+        Self { only_reads: true, ..Self::of_command(own) }
     }
 
     /// Makes the next look due.
@@ -68,6 +75,7 @@ impl HorizonKeeper {
         let found = Horizon::decode(&stored).unwrap_or_default();
         let asked = if self.stores_times { self.own.kept_by(store) } else { Retention::default() };
         let horizon = match store.commit_refusal() {
+            _ if self.only_reads => found,
             Some(_) => found,
             None => {
                 let raised =

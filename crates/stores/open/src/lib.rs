@@ -66,6 +66,9 @@ pub struct Store {
     #[arg(long, value_name = "BOOL", default_value = "false", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", action = ArgAction::Set)]
     pub create: bool,
+    /// Whether an ephemeral sidecar serves a command that only reads. It then leaves a shared store as it is.
+    #[arg(skip)]
+    pub only_reads: bool,
     /// Options of the store in Anna.
     #[command(flatten)]
     pub anna: Anna,

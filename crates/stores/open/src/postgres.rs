@@ -147,7 +147,7 @@ pub(super) async fn open_ephemeral(store: &Store) -> Result<Arc<dyn Storage>, St
     use aft_store_postgres::client::{OpenError, open_ephemeral};
 
     let connect = connect_options(store)?;
-    let open = async || open_ephemeral(&connect, false).await;
+    let open = async || open_ephemeral(&connect, store.only_reads).await;
     let opened = super::wait::available_within(WAIT_MAX, "PostgreSQL", OpenError::may_pass, open);
     store_on(opened.await?, store)
 }

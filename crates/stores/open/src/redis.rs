@@ -200,7 +200,7 @@ pub(super) async fn open_ephemeral(store: &Store) -> Result<Arc<dyn Storage>, St
     use aft_store_redis::{OpenError, RedisStore};
 
     let options = options(&store.redis, None)?;
-    let open = async || RedisStore::open_ephemeral(options.clone()).await;
+    let open = async || RedisStore::open_ephemeral(options.clone(), store.only_reads).await;
     Ok(Arc::new(super::wait::available_within(WAIT_MAX, "Redis", OpenError::may_pass, open).await?))
 }
 

@@ -13,8 +13,11 @@ use aft_storage::{ClockReading, StorageError};
 
 impl RedisStore {
     /// Opens the store for an ephemeral sidecar. If the prefix is claimed already, that takes one round trip, and permissions are
-    /// not checked.
-    pub async fn open_ephemeral(options: RedisOptions) -> Result<Self, OpenError> {
+    /// not checked. The sidecar of a command that `only_reads` claims no prefix, and stores no summaries.
+    pub async fn open_ephemeral(
+        options: RedisOptions,
+        only_reads: bool,
+    ) -> Result<Self, OpenError> {
         let failed = |fault| OpenError::of(&*options.servers, fault);
         let timeout = options.timeout;
         let target = Target { topology: Topology::One, purpose: Purpose::Read, timeout };
@@ -41,14 +44,17 @@ impl RedisStore {
         let names = if claim? == Some((open::FORMAT, 1)) {
             Names::new(&options.prefix, 1)
         } else {
-            permissions::look(&options, true).await?;
-            open::claim(&server, &options, true).await?.0
+            permissions::look(&options, !only_reads).await?;
+            open::claim(&server, &options, !only_reads).await?.0
         };
         // Such a store was copied out of a cluster.
         if names.partitions().len() > 1 {
             return Err(OpenError::EphemeralCluster(options.servers.to_string()));
         }
-        let store = Self::on(Arc::new(server), options, names, false);
+        let mut store = Self::on(Arc::new(server), options, names, false);
+        if only_reads {
+            store.omit_write_sets_above(usize::MAX);
+        }
         store.answer_without_log();
         Ok(store)
     }

@@ -141,7 +141,7 @@ impl SimulatedStore for Redis {
         let whole_bytes_max = self.whole_bytes_max;
         Box::pin(async move {
             let store = match is_ephemeral {
-                true => RedisStore::open_ephemeral(options).await,
+                true => RedisStore::open_ephemeral(options, false).await,
                 false => RedisStore::open(options).await,
             };
             let mut store = store.map_err(|why| StorageError::Refused(why.to_string()))?;
