@@ -122,7 +122,7 @@ def test_postgres_gets_prepared_statements_unless_a_pooler_is_in_between(stores,
         client.put_many(KEYS)
         for _ in range(TRIES):
             transfer_under_an_id(client, keys=["a", "b"])
-    texts = b"".join(requests).count(b'SELECT "aft".decide_outcome(')
+    texts = b"".join(requests).count(b'"aft".decide_outcome($1')
     assert (texts > TRIES) == is_pooled
 
 

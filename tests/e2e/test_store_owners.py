@@ -1,4 +1,4 @@
-"""A command that only reads changes nothing, and what another command adds belongs to the store's owner."""
+"""A command that only reads changes nothing, and what others add belongs to the store's owner."""
 
 from __future__ import annotations
 
@@ -43,6 +43,8 @@ def look_at(url: str) -> None:
 
 
 def test_looks_leave_postgres_as_it_is(server: Postgres) -> None:
+    # No call can read a restored store until its log has new numbers.
+    server.sql("UPDATE aft.store SET log_base = 1000000")
     before = server.dump()
     look_at(server.url)
     assert server.dump() == before

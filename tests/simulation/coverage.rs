@@ -43,6 +43,15 @@ fn every_fault_of_redis_and_postgres_happens() {
     }
 }
 
+#[test]
+fn reads_of_excerpts_need_surveys_and_whole_records() {
+    let floors = [("result: survey", 1), ("result: whole records", 1)];
+    for store in [StoreKind::Redis, StoreKind::Postgres] {
+        assert_happen(&Options { nodes: 2, ephemeral: true, ..on(store) }, &[&floors]);
+    }
+    assert_happen(&on(StoreKind::Embedded), &[&floors[..1]]);
+}
+
 const FAULTS_OF_CALLS: &[&str] = &[
     "fails before",
     "fails after",
