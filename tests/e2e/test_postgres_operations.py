@@ -215,4 +215,4 @@ def test_guarded_commits_read_few_floors_beside_a_long_transaction(
         versions = "array_agg('k'::bytea), array_agg(n * 1000000000::bigint), array_agg(''::text)"
         server.sql(f"SELECT aft.collect({versions}) FROM generate_series(1, 3000) AS n")
     # The keys from the byte FD on are records of the store.
-    assert server.sql("SELECT count(*) FROM aft.floors WHERE key < '\\xfd'") == "1"
+    assert server.sql("SELECT count(*) FROM aft.floors WHERE key > '' AND key < '\\xfd'") == "1"

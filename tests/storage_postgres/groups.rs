@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aft_core::{Key, KeyRange, Timestamp, Version};
-use aft_storage::{CommitBatch, Guards, Share, Storage, StorageError, Sweep};
+use aft_storage::horizon::{self, Horizon};
+use aft_storage::{CommitBatch, Guards, OlderVersion, Share, Storage, StorageError, Sweep};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -133,6 +134,30 @@ async fn a_follower_misses_no_commit_of_a_group() {
         assert!(read.is_ok(), "the follower has missed a commit: {seen:?}");
         assert!(group.iter().chain([&alone]).all(Result::is_ok));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_mark_for_commits_counts_as_collected_only_after_the_sweep_of_an_older_release() {
+    let server = PostgresServer::start(&[]);
+    let store = open_at(&server.url()).await;
+    let first = writing("first", 100, "k");
+    store.commit(first.clone()).await.unwrap();
+    let raise = async |mark: u64| {
+        let raised = |old: &Horizon| Horizon { commits_before: Timestamp(mark), ..*old };
+        horizon::change(&*store, raised).await.unwrap();
+    };
+    let before = async |bound: u64| {
+        let wanted = [(Key::parse("k").unwrap(), Timestamp(bound))];
+        store.older_versions(&wanted).await.unwrap().remove(0)
+    };
+    raise(500).await;
+    assert_eq!(before(200).await, OlderVersion::Committed(first.commit.clone()));
+
+    server.sql("DELETE FROM aft.floors WHERE floor < (SELECT late_before FROM aft.store)");
+    assert_eq!(before(200).await, OlderVersion::Collected);
+    raise(900).await;
+    assert_eq!(before(200).await, OlderVersion::Collected);
+    assert_eq!(before(600).await, OlderVersion::Committed(first.commit));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::StoreUnderTest;
 use crate::horizon::{self, Horizon, Retention};
-use crate::{StorageError, clock};
-use aft_core::{IdSource, Outcome};
+use crate::{OlderVersion, StorageError, clock};
+use aft_core::{IdSource, Outcome, Timestamp};
 
 const HOUR_NS: u64 = 3_600_000_000_000;
 const TIMES: Retention = Retention {
@@ -38,6 +38,13 @@ async fn nothing_is_decided_below_the_marks(on: &StoreUnderTest) {
     let earlier = dated("before the marks", 1);
     let committed = store.commit(earlier.clone()).await.expect("committing");
     horizon::change(store, |old| old.advanced(TIMES, now_ns)).await.expect("raising the marks");
+
+    // The marks alone delete nothing, so a long transaction still finds the version before its bound.
+    let (key, at) = (earlier.commit.keys[0].key.clone(), earlier.commit.version.timestamp);
+    if store.profile().index_is_cache {
+        let older = store.older_versions(&[(key, Timestamp(at.0 + 1))]).await;
+        assert_eq!(older, Ok(vec![OlderVersion::Committed(earlier.commit.clone())]));
+    }
 
     let again = horizon::commit_or_abort(store, earlier).await;
     assert_eq!(again, Ok(committed), "a repetition below the marks finds its outcome");

@@ -3,6 +3,10 @@
 //! The record is a key of the table `floors`, behind the byte FD, which no user's key has. So a store needs no new table. Its
 //! greatest floor keeps a sweep from deleting the row. The mark for commits is also in `late_before`, where the functions that
 //! decide commits find it.
+//!
+//! The floor of the empty key is the time up to which versions were collected. A sweep before 0.6.0 deletes that row when it is
+//! before `late_before`, and a look-up must then take `late_before` for that time. The floor 1 of the empty key is a *witness*: such
+//! a sweep deletes it first. Each new record restores a missing witness, and counts all that may have been deleted as collected.
 
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -72,6 +76,12 @@ impl HorizonStatements {
                     AND EXISTS (SELECT FROM unchanged)
             ), added AS (
                 INSERT INTO aft.floors (key, floor) SELECT decode('fd{new}', 'hex'), 9223372036854775807 FROM unchanged
+                ON CONFLICT DO NOTHING
+            ), witnessed AS (
+                INSERT INTO aft.floors (key, floor)
+                SELECT ''::bytea, floor FROM unchanged, aft.store,
+                    unnest(ARRAY[1, least(late_before, (extract(epoch FROM clock_timestamp()) * 1000000000)::bigint)]) AS floor
+                WHERE floor > 0 AND NOT EXISTS (SELECT FROM aft.floors WHERE key = '' AND floor = 1)
                 ON CONFLICT DO NOTHING
             )
             UPDATE aft.store SET late_before = {late_before} FROM unchanged RETURNING true"

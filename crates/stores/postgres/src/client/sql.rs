@@ -172,14 +172,16 @@ const READ_LATEST: &str = concat!(
     ) AS outcome ON true
     ORDER BY place"
 );
-/// The last column is the time of [`COLLECT`]. A sweep deletes that time like any floor, when it is before `late_before`.
+/// The last column is the time of [`COLLECT`]. A sweep before 0.6.0 deletes that time when it is before `late_before`, together
+/// with its [witness](super::horizon).
 pub(super) const OLDER_VERSIONS: &str = concat!(
     "SELECT ",
     sent_record!("$3"),
     ", entry, ",
     primary_with_standbys!(),
     ", greatest(
-        (SELECT floor FROM aft.floors WHERE key = '' ORDER BY floor DESC LIMIT 1), (SELECT late_before FROM aft.store), 0
+        (SELECT floor FROM aft.floors WHERE key = '' ORDER BY floor DESC LIMIT 1), 0,
+        (SELECT late_before FROM aft.store WHERE NOT EXISTS (SELECT FROM aft.floors WHERE key = '' AND floor = 1))
     )
     FROM unnest($1, $2) WITH ORDINALITY AS wanted (key, bound, place)
     LEFT JOIN LATERAL (
@@ -305,7 +307,7 @@ pub(super) const COLLECT: &str = "
         WHERE NOT EXISTS (SELECT FROM aft.floors WHERE key = '' AND floor >= $4) ON CONFLICT DO NOTHING
     ), replaced AS (
         DELETE FROM aft.floors
-        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.floors WHERE key = '' AND floor < $4 FOR UPDATE SKIP LOCKED))
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.floors WHERE key = '' AND floor > 1 AND floor < $4 FOR UPDATE SKIP LOCKED))
     )
     SELECT * FROM aft.collect($1, $2, $3)";
 /// The part also ends with the commit of its 2,000th version, and then counts as full. Commits that another process has locked are
@@ -335,7 +337,7 @@ pub(super) const FORGET_FLOORS: &str = "
     ), part AS (
         SELECT ctid, key, floor FROM aft.floors WHERE (key, floor) > ($1, $2) ORDER BY key, floor LIMIT $3
     ), of_keys AS (
-        DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(SELECT ctid FROM part WHERE floor < (SELECT * FROM late)))
+        DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(SELECT ctid FROM part WHERE key <> '' AND floor < (SELECT * FROM late)))
     ), of_ranges AS (
         DELETE FROM aft.range_floors
         WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.range_floors WHERE floor < (SELECT * FROM late) LIMIT $3))

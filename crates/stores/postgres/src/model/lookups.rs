@@ -101,7 +101,10 @@ impl Tables {
         Reply::Older {
             records: records.collect(),
             primary: self.primary_with_standby(),
-            collected_up_to: self.collected_up_to.max(self.late_before),
+            collected_up_to: match self.horizon {
+                Some(_) => self.collected_up_to,
+                None => self.collected_up_to.max(self.late_before),
+            },
         }
     }
 

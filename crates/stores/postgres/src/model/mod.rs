@@ -282,6 +282,9 @@ impl Tables {
         if self.horizon.map(|stored| stored.encode()).unwrap_or_default() != *old {
             return Reply::Busy;
         }
+        if self.horizon.is_none() {
+            self.collected_up_to = self.collected_up_to.max(self.late_before).max(1);
+        }
         let mark = signed(new.commits_before);
         self.late_before = if new.reopens(old) { mark } else { self.late_before.max(mark) };
         self.horizon = Some(*new);
