@@ -204,6 +204,8 @@ pub struct History {
     pub without_effect: BTreeMap<TransactionId, WithoutEffect>,
     /// The committed attempts without writes.
     pub empty: BTreeSet<AttemptId>,
+    /// When a client first asked for the commit of each attempt.
+    pub commit_asked: BTreeMap<AttemptId, Duration>,
     /// The outcomes that were reported as the answer to a start.
     pub id_verdicts: Vec<(TransactionId, ReportedVerdict)>,
     /// The time for which the store keeps outcomes.
@@ -225,6 +227,8 @@ pub struct History {
 pub struct WithoutEffect {
     /// Time of the commit.
     pub at: Duration,
+    /// See [`History::protects_from`].
+    pub protects_from: Duration,
     /// Whether the store has the commit as the outcome of the id.
     pub is_stored: bool,
 }
@@ -261,11 +265,17 @@ impl History {
     /// Notes that an attempt without writes has committed.
     pub(super) fn note_empty(&mut self, attempt: &AttemptId, at: Duration, is_stored: bool) {
         self.empty.insert(attempt.clone());
-        let without = self.without_effect.entry(attempt.transaction_id());
-        without.or_insert(WithoutEffect { at, is_stored }).is_stored |= is_stored;
+        let first = WithoutEffect { at, protects_from: self.protects_from(attempt, at), is_stored };
+        self.without_effect.entry(attempt.transaction_id()).or_insert(first).is_stored |= is_stored;
     }
 
-    /// Whether the outcome that an id got at the time `since` may be forgotten at the time `at`. An outcome
+    /// The time from which the retry window of a commit counts, if the commit became durable at the time `at`. The promise counts
+    /// from the client's try, so a request that is on its way for long does not extend the window.
+    pub fn protects_from(&self, attempt: &AttemptId, at: Duration) -> Duration {
+        self.commit_asked.get(attempt).map_or(at, |asked| at.min(*asked))
+    }
+
+    /// Whether an outcome that protects its id from the time `since` on may be forgotten at the time `at`. An outcome
     /// is forgotten only after the retry window, and only if the id does not say when it was made.
     pub fn may_be_forgotten(&self, id: &TransactionId, since: Duration, at: Duration) -> bool {
         id.created_ns().is_none() && at > since + self.retry_window

@@ -338,11 +338,11 @@ impl World<'_> {
         wanted.iter().map(value).collect()
     }
 
-    /// Remembers the request that waits for a commit, if the flaw is going to answer it.
+    /// Notes the time of a request for a commit. Remembers the request, too, if the flaw is going to answer it.
     pub(super) fn watch_commit(&mut self, event: &Event) {
-        if self.options.flaw == Some(Flaw::Tardy)
-            && let Event::Commit { request_id, txn, .. } = event
-        {
+        let Event::Commit { request_id, txn, .. } = event else { return };
+        self.history.commit_asked.entry(txn.clone()).or_insert(self.elapsed);
+        if self.options.flaw == Some(Flaw::Tardy) {
             self.commit_waiters.entry(txn.clone()).or_default().push(*request_id);
         }
     }

@@ -150,7 +150,7 @@ impl<'a> Judge<'a> {
         let mut ids: BTreeMap<TransactionId, Duration> = BTreeMap::new();
         for landed in &self.history.landed {
             let writer = &landed.commit.version.writer;
-            let before = ids.insert(writer.transaction_id(), landed.at);
+            let before = ids.insert(writer.transaction_id(), self.protects_from(landed));
             let is_known = |before| {
                 !self.history.may_be_forgotten(&writer.transaction_id(), before, landed.at)
             };

@@ -1,5 +1,7 @@
 //! Judges the answers about outcomes.
 
+use std::time::Duration;
+
 use super::{Judge, name};
 use crate::history::{Attempt, DurableCommit, OperationKind, ReportedVerdict, Verdict};
 use aft_core::{AttemptId, TransactionId};
@@ -19,7 +21,7 @@ impl Judge<'_> {
             attempt.operations.iter().any(|op| matches!(op.what, OperationKind::Write { .. }));
         let says_committed = |told: &ReportedVerdict| told.verdict == Verdict::Committed;
         let without = base.as_ref().and_then(|base| self.history.without_effect.get(base));
-        let since = own.map(|own| own.at).or(without.map(|without| without.at));
+        let since = own.map(|own| self.protects_from(own)).or(without.map(|one| one.protects_from));
         let may_be_forgotten = |told: &ReportedVerdict| {
             let since = since.zip(base.as_ref());
             since.is_some_and(|(at, base)| self.history.may_be_forgotten(base, at, told.at))
@@ -104,12 +106,47 @@ impl Judge<'_> {
         let of_id = own.or_else(|| self.by_base.get(id?).copied());
         let without_effect = id.and_then(|id| self.history.without_effect.get(id));
         let stored = without_effect.filter(|without| without.is_stored);
-        let since = of_id.map(|landed| landed.at).or(stored.map(|without| without.at));
-        let Some((since, id)) = since.zip(id) else { return };
-        if !self.history.may_be_forgotten(id, since, told.at)
-            && !self.history.may_be_forgotten(id, told.at, since)
+        let times = of_id.map(|landed| (self.protects_from(landed), landed.at));
+        let times = times.or(stored.map(|without| (without.protects_from, without.at)));
+        let Some(((protects_from, durable_at), id)) = times.zip(id) else { return };
+        if !self.history.may_be_forgotten(id, protects_from, told.at)
+            && !self.history.may_be_forgotten(id, told.at, durable_at)
         {
             self.broken(AGREE, format!("{name} was reported as ABORTED, but its id has committed"));
         }
+    }
+
+    pub(super) fn protects_from(&self, landed: &DurableCommit) -> Duration {
+        self.history.protects_from(&landed.commit.version.writer, landed.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::History;
+    use crate::judge::judge;
+
+    /// Whether the judge objects to these seconds: a client asks for a commit, the commit lands, and its id is reported as ABORTED.
+    fn objects(id: &str, [asked, landed, told]: [u64; 3]) -> bool {
+        let at = Duration::from_secs;
+        let attempt = AttemptId::parse(&format!("{id}.1")).unwrap();
+        let mut history = History { retry_window: at(50), ..History::default() };
+        history.commit_asked.insert(attempt.clone(), at(asked));
+        history.note_empty(&attempt, at(landed), true);
+        let verdict = ReportedVerdict { verdict: Verdict::SettledAborted, at: at(told) };
+        history.id_verdicts.push((attempt.transaction_id(), verdict));
+        !judge(&history).is_empty()
+    }
+
+    #[test]
+    fn a_commit_that_lands_late_does_not_extend_the_retry_window() {
+        assert!(!objects("order", [36, 226, 242]));
+        assert!(objects("order", [200, 226, 242]));
+        assert!(objects("order", [36, 226, 200]), "ABORTED protects the id for a window, too");
+        assert!(
+            objects("01a0c451-2c11-75ad-884d-8f705e0dcbc6", [36, 226, 242]),
+            "it tells its age"
+        );
     }
 }
