@@ -4,6 +4,7 @@
 //! The store breaks the promises about those commits. All other promises hold: see [`super::judge`].
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Flaw;
@@ -130,11 +131,14 @@ impl World<'_> {
         if self.history.landed.iter().any(|landed| landed.at + SPREADS_WITHIN > began) {
             return;
         }
+        // Each node judges by its own clock whether a value has expired.
+        let margin = self.elapsed - began + super::clock::CLOCK_BOUND;
+        let around_now = around(self.right_ns(), margin);
         for (site, old) in shown {
-            let pairs = old.iter().flatten().zip(&new);
-            let differing = pairs.filter(|(old, _)| !self.expires_since(old, began));
-            let mut differing = differing.filter(|(old, new)| old != new);
-            if let Some((old, new)) = differing.next() {
+            let mut pairs = old.iter().flatten().zip(&new);
+            let landed = &self.history.landed;
+            if let Some((old, new)) = pairs.find(|(old, new)| !agree(old, new, landed, &around_now))
+            {
                 let what = format!("node {} shows {old}, and a new one {new}", site + 1);
                 self.broken("nodes agree after a failover", what);
             }
@@ -149,15 +153,50 @@ impl World<'_> {
         let OperationKind::Read { observations, .. } = &read.what else { return None };
         Some(observations.clone())
     }
+}
 
-    /// Whether the lifetime of an observed value has ended between the time `since` and now.
-    fn expires_since(&self, Observation { key, value }: &Observation, since: Duration) -> bool {
-        let margin = (self.elapsed - since + super::clock::CLOCK_BOUND).as_nanos();
-        let mut writers =
-            self.history.landed.iter().filter(|landed| landed.value_of(key) == *value);
-        writers.any(|landed| {
-            let expires = landed.commit.written(key).map(|written| written.expires.0);
-            expires.is_some_and(|expires| u128::from(expires.abs_diff(self.right_ns())) <= margin)
-        })
+fn around(time_ns: u64, margin: Duration) -> RangeInclusive<u64> {
+    let margin_ns = u64::try_from(margin.as_nanos()).unwrap_or(u64::MAX);
+    time_ns.saturating_sub(margin_ns)..=time_ns.saturating_add(margin_ns)
+}
+
+/// Whether two nodes show the same, apart from a value that only one of them takes for expired. Such a value ends within `now_ns`.
+fn agree(
+    one: &Observation,
+    other: &Observation,
+    landed: &[DurableCommit],
+    now_ns: &RangeInclusive<u64>,
+) -> bool {
+    let ((Some(value), None) | (None, Some(value))) = (one.value, other.value) else {
+        return one == other;
+    };
+    let writers = landed.iter().filter(|landed| landed.value_of(&one.key) == Some(value));
+    let mut written = writers.filter_map(|landed| landed.commit.written(&one.key));
+    written.any(|written| now_ns.contains(&written.expires.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aft_core::{AttemptId, Commit, Timestamp, Version, WrittenKey};
+
+    use super::*;
+    use crate::world::key;
+
+    #[test]
+    fn either_node_may_be_the_first_to_find_a_value_expired() {
+        let version =
+            Version { timestamp: Timestamp(40), writer: AttemptId::parse("t.0").unwrap() };
+        let written = WrittenKey { expires: Timestamp(50), ..WrittenKey::new(key(4), false) };
+        let commit = Arc::new(Commit::new(version, vec![written], "node".into()));
+        let landed = [DurableCommit::with(Duration::ZERO, commit, vec![Some(277)])];
+        let [value, missing, older] =
+            [Some(277), None, Some(9)].map(|value| Observation { key: key(4), value });
+        for (old, new) in [(&value, &missing), (&missing, &value)] {
+            assert!(agree(old, new, &landed, &(45..=60)));
+            assert!(!agree(old, new, &landed, &(0..=45)), "no right clock shows the end yet");
+        }
+        assert!(!agree(&value, &older, &landed, &(45..=60)));
     }
 }
