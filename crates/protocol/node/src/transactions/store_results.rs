@@ -156,12 +156,13 @@ impl Transactions {
         let is_forgotten = matches!(error, StorageError::Forgotten(_));
         let is_hopeless = is_forgotten || matches!(error, StorageError::Unsuitable(_));
         let is_over = turn.now.elapsed > op.since + self.config.retry_window;
-        if let StoreRequest::Commit(batch, _) = &op.request
-            && (is_over
-                || (is_hopeless
-                    && is_old(&self.config, self.replication.not_after(turn.now), batch)))
-        {
-            return self.look_for_late_commit(turn, id);
+        if let StoreRequest::Commit(batch, _) = &op.request {
+            // The store's word counts. A wrong clock may have dated the commit, and then takes it for young.
+            let is_late = is_forgotten
+                || is_hopeless && is_old(&self.config, self.replication.not_after(turn.now), batch);
+            if is_over || is_late {
+                return self.look_for_late_commit(turn, id);
+            }
         }
         if let StoreContinuation::GiveUp { attempt, .. } = &op.continuation
             && (is_over || is_forgotten)
@@ -205,8 +206,8 @@ impl Transactions {
         }
     }
 
-    /// Looks up the outcome of a commit that was repeated for longer than the retry window. The commit is not sent
-    /// again. Its id may have been settled as ABORTED, and the store may have forgotten that outcome.
+    /// Looks up the outcome of a commit that the store calls too old, or that was repeated for longer than the retry window. The
+    /// commit is not sent again. Its id may have been settled as ABORTED, and the store may have forgotten that outcome.
     fn look_for_late_commit(&mut self, turn: &mut Turn<'_>, id: OpId) {
         let Some(StoreOp {
             continuation: StoreContinuation::Commit { attempt },
