@@ -79,6 +79,56 @@ def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, star
     until(lambda: sweep()["outcomes"] == 1, 60)
 
 
+def times_of(*store):
+    return {name: time for name, time in command("retention", *store).items() if name.endswith("_s")}
+
+
+@pytest.mark.parametrize("kind", STORES)
+def test_the_times_travel_with_backups_and_exports(kind, stores, start, place):
+    store = store_options(kind, stores)
+    served = () if kind == "embedded" else (*store, "--port-offset", free_offset())
+    service = start(*served, "--txn-lifetime", "1h", "--retry-window", "7d")
+    with aft.Client(service.ipc) as client:
+        client.put("paid", b"30")
+    command("backup", *store, str(place / "running"))
+    assert service.terminate() == 0
+    command("backup", *store, str(place / "stopped"))
+    times = times_of(*store)
+    assert times["retry_window_s"] == 7 * 86_400
+    for backup in ("running", "stopped"):
+        assert times_of("--data-dir", str(place / backup)) == times
+
+    restored = ("--data-dir", str(place / "new")) if kind == "embedded" else store_options(kind, stores)
+    imported(exported("--data-dir", str(place / "running")), *restored)
+    assert times_of(*restored) == times
+
+
+@pytest.mark.parametrize(("source", "copy"), [("embedded", "postgres"), ("redis", "embedded")])
+def test_a_copy_does_not_reopen_an_id_that_its_source_has_forgotten(source, copy, stores, start):
+    def sidecar(kind, store, *options):
+        served = () if kind == "embedded" else (*store, "--port-offset", free_offset())
+        return start(*served, *options, **({} if kind == "embedded" else {"name": kind}))
+
+    store, new = store_options(source, stores), store_options(copy, stores)
+    brief = ("--txn-lifetime", "0.1", "--clock-bound", "0.25", "--retry-window", "1")
+    service = sidecar(source, store, *brief)
+    with aft.Client(service.ipc) as client:
+        paid = client.run(lambda txn: txn.put("paid", b"30")).id
+        client.put("paid", b"0")
+    assert service.terminate() == 0
+
+    def is_forgotten():
+        command("gc", "--once", *store, *brief)
+        return command("inspect", *store)["usage"]["outcomes"] == 1
+
+    until(is_forgotten, 60)
+    imported(exported(*store), *new)
+    with aft.Client(sidecar(copy, new, "--retry-window", "7d").ipc) as client:
+        with pytest.raises(aft.InvalidRequest, match="may be forgotten"):
+            client.run(lambda txn: txn.put("paid", b"30"), id=paid)
+        assert client.get("paid") == b"0"
+
+
 @pytest.mark.parametrize("kind", STORES)
 def test_a_command_stores_its_default_times_only_in_a_store_without_any(kind, stores):
     store = ("--store", stores.url(kind))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::horizon::Retention;
 use super::{CommitBatch, StorageError};
 use aft_core::{Commit, Timestamp, TransactionId};
 
@@ -16,6 +17,8 @@ pub enum SnapshotItem {
     Aborted(TransactionId),
     /// The store may have forgotten the outcomes of ids that were made before this time.
     ForgottenBefore(Timestamp),
+    /// The times for which the store keeps garbage and outcomes. This item comes before all commits.
+    Times(Retention),
     /// A reader that has stored all earlier items can give this text to a later snapshot of the same store.
     Checkpoint(String),
 }

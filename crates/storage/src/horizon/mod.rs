@@ -67,6 +67,11 @@ impl Retention {
     pub fn commit_delay(&self) -> Duration {
         self.clock_bound + (self.txn_lifetime / 4).max(COMMIT_DELAY_MIN)
     }
+
+    /// How far the store's clock may be ahead of the clock that dates a commit. Beyond that, the commit comes too late.
+    pub fn store_ahead_max(&self) -> Duration {
+        self.commit_delay() - COMMIT_DELAY_MIN / 2
+    }
 }
 
 impl std::fmt::Display for Retention {
@@ -81,10 +86,10 @@ impl std::fmt::Display for Retention {
 }
 
 /// The record of a store. The default is that of a store which has none yet. Marks are in nanoseconds since the Unix epoch.
-/// They are 0 in a store without a clock.
+/// A store without a clock has only those that an import has brought.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Horizon {
-    /// The store refuses each commit with an older timestamp. No other mark is greater.
+    /// The store refuses each commit with an older timestamp. No other mark is greater, unless an import has brought it.
     pub commits_before: Timestamp,
     /// The store decides no outcome for a transaction id that was made before this time.
     pub ids_before: Timestamp,
@@ -204,6 +209,24 @@ impl Horizon {
 pub async fn read(store: &dyn Storage) -> Result<Option<Horizon>, StorageError> {
     let stored = store.horizon_record().await?;
     Ok(stored.map(|stored| Horizon::decode(&stored).unwrap_or_default()))
+}
+
+/// Gives a copy the times of its source, unless the copy has longer ones.
+pub async fn keep_times(store: &dyn Storage, times: Retention) -> Result<(), StorageError> {
+    change(store, |old| Horizon { retention: old.retention.longest(times), ..*old }).await.map(drop)
+}
+
+/// Notes in a copy that its source may have forgotten the outcomes of ids that were made before this time.
+pub async fn keep_forgotten(store: &dyn Storage, before: Timestamp) -> Result<(), StorageError> {
+    if !store.profile().is_shared {
+        return store.note_forgotten(before).await;
+    }
+    let raised = |old: &Horizon| Horizon {
+        ids_before: old.ids_before.max(before),
+        outcomes_before: old.outcomes_before.max(before),
+        ..*old
+    };
+    change(store, raised).await.map(drop)
 }
 
 /// Like [`Storage::commit`], but makes ABORTED the outcome of a commit that is below the horizon, if its id is young enough.

@@ -16,6 +16,7 @@ use super::machine::{Moment, Table, TableView};
 use super::names;
 use super::outcome_record::OutcomeRecord;
 use aft_core::{Commit, Outcome, Timestamp, TransactionId, WrittenKey};
+use aft_storage::horizon::Horizon;
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, StorageError, codec};
 
@@ -82,6 +83,8 @@ impl EmbeddedSnapshot {
             logged_keys: 0,
             stored_keys: 0,
         };
+        // A reader before 0.6.0 takes the times for a checkpoint, so the real one follows them.
+        reader.ready.push_back(engine.horizon_record().map(|stored| times(&stored)));
         reader.checkpoint(received_before);
         let moment = engine.tables().moment()?;
         // Read after the moment: the time only grows, and a later time is safe.
@@ -211,6 +214,11 @@ impl Reader {
             ))),
         }
     }
+}
+
+/// A damaged record counts as none.
+fn times(horizon_record: &[u8]) -> SnapshotItem {
+    SnapshotItem::Times(Horizon::decode(horizon_record).unwrap_or_default().retention)
 }
 
 fn outcome(id: &[u8], record: Bytes) -> Item {

@@ -9,7 +9,8 @@ use super::unfinished::Mark;
 use super::{Item, Totals, TransferError, stream};
 use crate::offline::{OpenStore, patiently};
 use aft_config::Config;
-use aft_core::{Commit, Outcome};
+use aft_core::{Commit, Outcome, Timestamp};
+use aft_storage::clock::wall_ns;
 use aft_storage::horizon::{self, Horizon};
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, LogPosition, LogScope, Storage, StorageError};
@@ -69,11 +70,22 @@ pub(super) fn copy(
     mut progress: impl FnMut(&Totals),
 ) -> Result<Totals, TransferError> {
     let (mut totals, mut group, mut written_bytes) = (Totals::default(), Vec::new(), 0);
+    let mut last_items = Vec::new();
     for item in items {
         let item = item?;
         totals.add(&item);
         let checkpoint = match item {
             SnapshotItem::Checkpoint(checkpoint) => Some(checkpoint),
+            // A store that may be the wrong one stays as it is. Any other one must keep the first commits for these times.
+            SnapshotItem::Times(_) if !must_overlap => {
+                write_group(store, vec![item], &mut must_overlap)?;
+                None
+            }
+            // The mark for ids would refuse old outcomes, and an old commit removes all marks.
+            SnapshotItem::Times(_) | SnapshotItem::ForgottenBefore(_) => {
+                last_items.push(item);
+                None
+            }
             item => {
                 group.push(item);
                 None
@@ -88,6 +100,7 @@ pub(super) fn copy(
         checkpoint.map_or(Ok(()), |checkpoint| reached(&checkpoint))?;
     }
     write_group(store, group, &mut must_overlap)?;
+    last_items.iter().try_for_each(|item| store.block_on(write(&*store.storage, item)))?;
     Ok(totals)
 }
 
@@ -141,7 +154,12 @@ async fn write(store: &dyn Storage, item: &SnapshotItem) -> Result<(), TransferE
             Err(error) => Err(failed(error)),
         },
         SnapshotItem::ForgottenBefore(time) => {
-            patiently(|| store.note_forgotten(*time)).await.map_err(failed)
+            // Nothing would take a mark in the future back from a shared store, and it would refuse each new id.
+            let latest = if store.profile().is_shared { Timestamp(wall_ns()) } else { *time };
+            patiently(|| horizon::keep_forgotten(store, latest.min(*time))).await.map_err(failed)
+        }
+        SnapshotItem::Times(times) => {
+            patiently(|| horizon::keep_times(store, *times)).await.map_err(failed)
         }
         SnapshotItem::Checkpoint(_) => Ok(()),
     }

@@ -12,6 +12,7 @@ use super::{Item, Totals, TransferError};
 use crate::offline::{OpenStore, patiently};
 use aft_core::{Commit, Key, Timestamp, Version, WrittenKey};
 use aft_storage::clock::wall_ns;
+use aft_storage::horizon::{self, Horizon};
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, LogPosition, LogScope, Storage, StorageError};
 
@@ -38,8 +39,25 @@ impl LogWalk {
     pub(super) fn begin(store: Arc<OpenStore>) -> Result<Self, TransferError> {
         let (commits, latest, ready) = Default::default();
         let mut walk = Self { store, commits, latest, position: None, ready, commits_at_once: 1 };
+        let times = walk.horizon()?.retention;
+        walk.ready.push_back(Ok(SnapshotItem::Times(times)));
         walk.position = Some(walk.read_log(LogPosition::default())?.0);
         Ok(walk)
+    }
+
+    fn horizon(&self) -> Result<Horizon, TransferError> {
+        let found = self.store.block_on(patiently(|| horizon::read(&*self.store.storage)));
+        Ok(found.map_err(TransferError::of_source)?.unwrap_or_default())
+    }
+
+    /// The ids for which the store decides no outcome any more. The mark only rises, so it is read at the end of the walk.
+    fn forgotten_before(&self) -> Item {
+        let mut horizon = self.horizon()?;
+        // A store without a clock has no marks, and its sidecars forget by their own clocks.
+        if !horizon.has_marks() && !horizon.retention.retry_window.is_zero() {
+            horizon = horizon.advanced(horizon.retention, wall_ns());
+        }
+        Ok(SnapshotItem::ForgottenBefore(horizon.ids_before.min(Timestamp(wall_ns()))))
     }
 
     /// Reads the log to its end. Returns that position, and whether any key has a newer version than before.
@@ -91,7 +109,8 @@ impl LogWalk {
         match self.position.take().map(|position| self.read_log(position)) {
             Some(Ok((_, true))) => self.ready.push_back(Err(TransferError::Changed)),
             Some(Err(error)) => self.ready.push_back(Err(error)),
-            Some(Ok((_, false))) | None => {}
+            Some(Ok((_, false))) => self.ready.push_back(self.forgotten_before()),
+            None => {}
         }
     }
 }

@@ -141,7 +141,9 @@ impl Totals {
                 self.keys_resumed += commit.keys.len() as u64;
             }
             SnapshotItem::Aborted(_) => {}
-            SnapshotItem::Checkpoint(_) | SnapshotItem::ForgottenBefore(_) => return,
+            SnapshotItem::Checkpoint(_)
+            | SnapshotItem::ForgottenBefore(_)
+            | SnapshotItem::Times(_) => return,
         }
         self.outcomes += 1;
     }

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Item, TransferError};
 use aft_core::{Timestamp, TransactionId};
+use aft_storage::horizon::Horizon;
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, VALUE_BYTES_MAX, codec};
 
@@ -32,7 +33,9 @@ const RECEIVED: u8 = b'R';
 const ABORTED: u8 = b'A';
 /// A time in nanoseconds since the Unix epoch, in decimal digits.
 const FORGOTTEN_BEFORE: u8 = b'T';
-const CHECKPOINT: u8 = b'P';
+/// A checkpoint, or [`TIMES`] and the record of a horizon without marks. An import before 0.6.0 passes over this kind.
+const NOTE: u8 = b'P';
+const TIMES: &str = "times ";
 /// The text of [`TransferError::Damaged`], and that of an error which ends the stream.
 const DAMAGED: u8 = b'D';
 const FAILED: u8 = b'F';
@@ -63,7 +66,11 @@ impl<W: Write> Writer<W> {
             Ok(SnapshotItem::ForgottenBefore(time)) => {
                 self.frame(FORGOTTEN_BEFORE, time.0.to_string().as_bytes())
             }
-            Ok(SnapshotItem::Checkpoint(text)) => self.frame(CHECKPOINT, text.as_bytes()),
+            Ok(SnapshotItem::Checkpoint(text)) => self.frame(NOTE, text.as_bytes()),
+            Ok(SnapshotItem::Times(retention)) => {
+                let record = Horizon { retention: *retention, ..Horizon::default() }.encode();
+                self.frame(NOTE, &[TIMES.as_bytes(), &record].concat())
+            }
             Err(TransferError::Damaged(what)) => self.frame(DAMAGED, what.as_bytes()),
             Err(TransferError::Source(why)) => self.frame(FAILED, why.as_bytes()),
             Err(error) => self.frame(FAILED, error.to_string().as_bytes()),
@@ -141,7 +148,11 @@ impl<R: BufRead> Reader<R> {
             FORGOTTEN_BEFORE => SnapshotItem::ForgottenBefore(Timestamp(
                 text().parse().map_err(|why| self.damaged(why))?,
             )),
-            CHECKPOINT => SnapshotItem::Checkpoint(text()),
+            NOTE => match payload.strip_prefix(TIMES.as_bytes()).map(Horizon::decode) {
+                Some(Some(horizon)) => SnapshotItem::Times(horizon.retention),
+                Some(None) => return Err(self.damaged("its times cannot be read")),
+                None => SnapshotItem::Checkpoint(text()),
+            },
             DAMAGED => return Err(TransferError::Damaged(text())),
             FAILED => return Err(TransferError::Source(text())),
             END if self.input.fill_buf().map_err(unreadable)?.is_empty() => return Ok(None),
@@ -226,6 +237,7 @@ mod tests {
     use std::sync::Arc;
 
     use aft_core::{AttemptId, Commit, Key, Version, WrittenKey};
+    use aft_storage::horizon::Retention;
 
     use super::*;
 
@@ -236,7 +248,9 @@ mod tests {
         let values = vec![Bytes::from("value"), Bytes::new()];
         let batch =
             CommitBatch { commit: commit.clone(), values, fast_ballot: false, guards: None };
+        let retry_window = std::time::Duration::from_secs(9);
         vec![
+            Ok(SnapshotItem::Times(Retention { retry_window, ..Retention::default() })),
             Ok(SnapshotItem::Checkpoint("here".into())),
             Ok(SnapshotItem::Commit(batch)),
             Ok(SnapshotItem::Received(commit)),
