@@ -6,12 +6,14 @@ use std::time::Duration;
 use aft_core::{Commit, Key, ReadAtomic, Timestamp, TransactionId, Version, WrittenKey};
 use aft_node::store_requests;
 use aft_node::{
-    ClientReply, Effect, Event, GossipBatch, Node, NodeConfig, Now, Origin, PeerMessage, Refusal,
-    RequestId,
+    ClientReply, ClockSkew, Effect, Event, GossipBatch, Node, NodeConfig, Now, Origin, PeerMessage,
+    Refusal, RequestId,
 };
-use aft_storage::ClockReading;
+use aft_storage::horizon;
 use aft_storage::memory::MemoryStore;
+use aft_storage::{ClockReading, StorageError};
 use bytes::Bytes;
+use futures_util::FutureExt;
 
 const NOON_NS: u64 = 1_790_000_000_000_000_000;
 const MINUTE: i64 = 60;
@@ -23,6 +25,8 @@ struct One {
     store: Arc<MemoryStore>,
     elapsed: Duration,
     ahead_s: i64,
+    /// Whether the next request to the store is lost.
+    loses_request: bool,
     answers: Vec<ClientReply>,
 }
 
@@ -46,6 +50,7 @@ impl One {
             store: Arc::new(MemoryStore::new()),
             elapsed: Duration::ZERO,
             ahead_s: 0,
+            loses_request: false,
             answers: Vec::new(),
         };
         if peers > 0 {
@@ -65,6 +70,14 @@ impl One {
         for effect in effects {
             match effect {
                 Effect::Reply { answer, .. } => self.answers.push(answer),
+                Effect::Store { op, request } if self.loses_request => {
+                    self.loses_request = false;
+                    let error = StorageError::Unconfirmed("no answer".into());
+                    self.handle(Event::Stored {
+                        op,
+                        result: store_requests::failed(&request, &error),
+                    });
+                }
                 Effect::Store { op, request } => {
                     let answer = store_requests::execute(self.store.clone(), request);
                     let runtime = tokio::runtime::Builder::new_current_thread().build();
@@ -224,6 +237,22 @@ fn the_stores_clock_decides_between_two() {
 }
 
 #[test]
+fn most_nodes_outvote_the_stores_clock_only_while_their_commits_are_safe() {
+    let mut one = One::new(true, 2);
+    one.hear(0, 0, Vec::new());
+    one.hear(1, 0, Vec::new());
+    let safe = [-110 * MINUTE, -10 * MINUTE, 0, 3 * MINUTE];
+    for ahead_s in [10 * MINUTE, YEAR, -130 * MINUTE, -YEAR].into_iter().chain(safe) {
+        let reading = ClockReading { wall_ns: noon_and(ahead_s), slack: Duration::ZERO };
+        one.handle(Event::StoreClock(reading));
+        let skew = ClockSkew { from: "the store".into(), ahead_ms: -1_000 * ahead_s };
+        let skew = Some(skew).filter(|_| !safe.contains(&ahead_s));
+        assert_eq!(one.put("k").err(), skew.clone().map(Refusal::ClockSkew), "{ahead_s}");
+        assert_eq!(one.node.status().clock_off, skew);
+    }
+}
+
+#[test]
 fn the_clock_of_a_silent_node_is_forgotten_after_a_minute() {
     let mut one = One::new(true, 1);
     one.hear(0, -90, Vec::new());
@@ -358,6 +387,22 @@ fn commits_go_on_when_a_clock_is_set_back() {
     let late = far_commit(&one, "late", -60 * MINUTE + 301);
     assert!(one.store.has_record(&late.version));
     assert_eq!(one.put("k"), Ok(()));
+}
+
+/// The node knows no other clock, so it cannot tell that the commit is old.
+#[test]
+fn an_unconfirmed_commit_ends_when_the_store_calls_it_too_old() {
+    let mut one = One::new(true, 0);
+    let times = NodeConfig::default().retention();
+    let marked = horizon::change(&*one.store, |old| old.advanced(times, NOON_NS));
+    marked.now_or_never().unwrap().unwrap();
+    (one.ahead_s, one.loses_request) = (-40 * YEAR, true);
+    let writes = vec![(key("k"), Bytes::from_static(b"v").into())];
+    one.handle(Event::Put { request_id: RequestId(1), txn: None, writes });
+    assert_eq!(one.node.status().store_operations, 1);
+    one.pass(1);
+    assert!(one.node.is_idle(), "{:?}", one.node.status());
+    assert!(!one.reads("k"));
 }
 
 #[test]

@@ -6,6 +6,7 @@ the wall clock only, or all clocks.
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,6 +20,7 @@ from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, until
 from ministack import CREDENTIALS, S3, DynamoDb
 from ports import free_offset
+from postgres_server import Postgres
 from redis_server import Redis
 from wire import COMMITTED, Raw
 
@@ -247,6 +249,33 @@ def test_the_clocks_of_amazon_decide(
             overwrite(raw, 0)
     finally:
         server.kill()
+
+
+def test_a_store_whose_clock_is_far_off_is_named_until_it_is_set(
+    launch: Callable[..., Daemon], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The three nodes agree with each other."""
+    with contextlib.closing(Postgres()) as postgres:
+        wall = Wall(postgres.place / "wall")
+        with monkeypatch.context() as patch:
+            for name, value in wall.environment.items():
+                patch.setenv(name, value)
+            postgres.start()
+        names = [name for name, _ in on_this_machine(3)]
+        shared = (*options_of(postgres.url), "--peer", ",".join(names))
+        nodes = [launch(*shared, *at(name), name=f"node-{n}") for n, name in enumerate(names)]
+        first, *_ = (node.wait_until_ready() for node in nodes)
+        with Raw(first.ipc) as raw:
+            raw.write({"k": b"0"})
+            for number, ahead_s in enumerate([600, 5 * 3600, -5 * 3600]):
+                wall.set(ahead_s)
+                until(lambda: "that of the store" in clock_check(first))
+                assert "that of the store" in try_to_write(raw, "k", b"never")
+                assert raw.get("k") == {"k": b"%d" % number}
+                first.wait_for_log("commits are refused until the wrong clock is set")
+                wall.set(0)
+                until(lambda: clock_check(first) == "ok")
+                overwrite(raw, number)
 
 
 class Pair:

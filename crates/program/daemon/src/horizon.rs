@@ -97,12 +97,14 @@ impl HorizonLooks {
         store: &dyn Storage,
         reading: Option<ClockReading>,
     ) -> Option<Option<Horizon>> {
-        let mut found = self.keeper.look(store, reading, clock::since_boot()).await;
+        let mut found =
+            self.keeper.look_at(store, reading, clock::wall_ns(), clock::since_boot()).await;
         // In a store without times, nothing else would keep the outcomes of a command's ids.
-        let has_none = matches!(&found, Ok(Some(one)) if one.retention == Retention::default());
+        let has_none = matches!(&found, Ok(Some(one)) if lacks_times(store, one.retention));
         if has_none && std::mem::take(&mut self.are_defaults) {
             self.keeper = keeper(self.own, false);
-            found = self.keeper.look(store, reading, clock::since_boot()).await;
+            found =
+                self.keeper.look_at(store, reading, clock::wall_ns(), clock::since_boot()).await;
         }
         let found = self.error_log.note(found)?;
         if let Some(horizon) = &found {
@@ -131,6 +133,12 @@ impl HorizonLooks {
             );
         }
     }
+}
+
+/// Whether no sidecar has stored its times. An import from an embedded store brings only the retry window.
+fn lacks_times(store: &dyn Storage, stored: Retention) -> bool {
+    let is_shared = store.profile().is_shared;
+    if is_shared { stored.txn_lifetime.is_zero() } else { stored.retry_window.is_zero() }
 }
 
 fn keeper(own: Retention, are_defaults: bool) -> HorizonKeeper {

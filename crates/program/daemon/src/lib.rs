@@ -9,6 +9,7 @@ mod change_note;
 mod check_ins;
 pub mod child;
 mod clock_behind;
+mod clock_log;
 pub mod counters;
 mod drain;
 mod endpoints;

@@ -121,7 +121,7 @@ pub enum Refusal {
     LatePut(Arc<str>),
     /// The clock of this node differs too much from the clocks of other machines.
     #[error(
-        "this node commits nothing until its clock is right: {0} (clock-bound); the transaction was aborted, set the clock and start it again"
+        "this node commits nothing until the clocks agree: {0} (clock-bound); the transaction was aborted, set the wrong clock and start it again"
     )]
     ClockSkew(ClockSkew),
     /// The transaction read or overwrites a version whose timestamp is too far ahead of the clocks. A commit is

@@ -55,14 +55,26 @@ impl HorizonKeeper {
         self.last = None;
     }
 
-    /// Returns the present horizon if a look is due. `clock` is a new reading of the store's clock.
-    ///
-    /// # Errors
-    /// The reason why the record cannot be read. A store that takes no write still serves reads, so that failure is only logged.
+    /// [`look_at`](Self::look_at) for a process that has found its own clock to agree with the store's.
     pub async fn look(
         &mut self,
         store: &dyn Storage,
         clock: Option<ClockReading>,
+        since_boot: Duration,
+    ) -> Result<Option<Horizon>, StorageError> {
+        self.look_at(store, clock, u64::MAX, since_boot).await
+    }
+
+    /// Returns the present horizon if a look is due. `clock` is a new reading of the store's clock, and `wall_ns` is the time on
+    /// this machine.
+    ///
+    /// # Errors
+    /// The reason why the record cannot be read. A store that takes no write still serves reads, so that failure is only logged.
+    pub async fn look_at(
+        &mut self,
+        store: &dyn Storage,
+        clock: Option<ClockReading>,
+        wall_ns: u64,
         since_boot: Duration,
     ) -> Result<Option<Horizon>, StorageError> {
         let now_ns = clock.map(|reading| reading.wall_ns);
@@ -79,7 +91,8 @@ impl HorizonKeeper {
             Some(_) => found,
             None => {
                 let raised =
-                    change_from(store, stored, |old| self.raised(old, asked, now_ns)).await;
+                    change_from(store, stored, |old| self.raised(old, asked, now_ns, wall_ns))
+                        .await;
                 self.note_write(raised).unwrap_or(found)
             }
         };
@@ -97,10 +110,21 @@ impl HorizonKeeper {
     }
 
     /// What this process would make of a horizon.
-    fn raised(&self, old: &Horizon, asked: Retention, now_ns: Option<u64>) -> Horizon {
+    fn raised(
+        &self,
+        old: &Horizon,
+        asked: Retention,
+        now_ns: Option<u64>,
+        wall_ns: u64,
+    ) -> Horizon {
         let timed = Horizon { retention: old.retention.longest(asked), ..*old };
         let Some(now_ns) = now_ns else { return timed };
-        let new = timed.advanced(timed.retention.longest(self.own), now_ns);
+        let kept = timed.retention.longest(self.own);
+        // The store's clock may be the wrong one. Marks in the future would count live ids and keys as forgotten.
+        if now_ns.saturating_sub(wall_ns) > nanos(kept.store_ahead_max()) {
+            return timed;
+        }
+        let new = timed.advanced(kept, now_ns);
         // Many processes look at about the same time, and one write is enough.
         let step = new.commits_before.0.abs_diff(old.commits_before.0);
         if step < nanos(self.look_each() / 2) { timed } else { new }
@@ -185,6 +209,15 @@ mod tests {
         let found = look(&mut HorizonKeeper::of_command(WEEK), &store, 1_000 * HOUR).unwrap();
         assert_eq!(found.retention, Retention::default());
         assert_eq!(found.outcomes_before.0, (1_000 - 14 * 24) * HOUR);
+    }
+
+    #[test]
+    fn a_store_whose_clock_is_far_ahead_gets_no_marks_in_the_future() {
+        let (store, mut keeper) = (MemoryStore::new().shared(), HorizonKeeper::of_sidecar(USUAL));
+        let right = look(&mut keeper, &store, 1_000 * HOUR);
+        let ahead = Some(ClockReading { wall_ns: 1_005 * HOUR, slack: Duration::ZERO });
+        let found = keeper.look_at(&store, ahead, 1_000 * HOUR, Duration::ZERO).now_or_never();
+        assert_eq!(found, Some(Ok(right)));
     }
 
     #[test]

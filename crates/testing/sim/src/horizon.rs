@@ -22,7 +22,7 @@ impl World<'_> {
         let reading = ClockReading { wall_ns: self.right_ns(), slack: Duration::ZERO };
         let (reading, now) = (self.has_marks().then_some(reading), self.now(site));
         let keeper = self.sites[site].keeper.as_mut()?;
-        at_once(keeper.look(&*self.store, reading, now.elapsed)).ok()?
+        at_once(keeper.look_at(&*self.store, reading, now.wall_ns, now.elapsed)).ok()?
     }
 
     /// Executes a commit as the driver of a node does.

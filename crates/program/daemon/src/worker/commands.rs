@@ -90,7 +90,8 @@ impl Worker {
                     self.handle_event(self.clock.now(), Event::LogScanStarted);
                 }
                 Command::LogScanFinished => {
-                    self.handle_event(self.clock.now(), Event::LogScanFinished)
+                    self.handle_event(self.clock.now(), Event::LogScanFinished);
+                    self.clock_log.note(&self.node, self.clock.now());
                 }
                 Command::HintsArrive(reach) => self.tell_door(|door| door.hints_arrive(reach)),
                 Command::Hint(hint) => self.tell_door(|door| door.hinted(&hint)),

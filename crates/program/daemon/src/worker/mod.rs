@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, watch};
 
 use super::change_note::ChangeNote;
+use super::clock_log::ClockLog;
 use super::counters::SocketStatus;
 use super::history::HistoryWriter;
 use super::observer::Observer;
@@ -72,6 +73,7 @@ pub(super) struct Worker {
     /// The sockets for other nodes. `None` if this node is not part of a cluster.
     peers: Option<PeerSockets>,
     bad_messages: BadMessageLog,
+    clock_log: ClockLog,
     store: StoreDriver,
     clock: Clock,
     observer: Observer,
@@ -143,6 +145,7 @@ impl Worker {
             urgent_log_scan: Arc::default(),
             hint_wishes: watch::Sender::new(None),
             wanted_hints: None,
+            clock_log: ClockLog::default(),
             requests: Arc::default(),
             effects: Vec::new(),
             drain_until: None,

@@ -122,7 +122,8 @@ impl Replication {
     }
 
     /// Compares this node's clock with the other clocks. Returns a difference if this node must not commit: because
-    /// most of the clocks differ, or because the node has just started and knows no other clock yet.
+    /// most of the clocks differ, because the store's clock differs by far, or because the node has just started and knows no other
+    /// clock yet.
     pub(crate) fn clock_off(&self, now: Now) -> Option<ClockSkew> {
         if !self.config.shares_store {
             return None;
@@ -135,12 +136,21 @@ impl Replication {
         let mut off: Vec<_> = votes.iter().map(differs).filter(|(by, _)| *by != 0).collect();
         let (all, agreeing) = (votes.len() + 1, votes.len() + 1 - off.len());
         if agreeing * 2 > all || (agreeing * 2 == all && self.wins_a_tie(&votes, &off)) {
-            return None;
+            let store = off.iter().find(|(_, who)| &**who == STORE);
+            return store.filter(|(by_ns, _)| !self.may_outvote_store(*by_ns)).map(skew);
         }
         off.sort();
-        let (by_ns, who) = off.swap_remove(off.len() / 2);
-        let ahead_ms = i64::try_from(by_ns / 1_000_000).unwrap_or(i64::MAX);
-        Some(ClockSkew { from: who.to_string(), ahead_ms })
+        off.get(off.len() / 2).map(skew)
+    }
+
+    /// Whether commits are safe while this node's clock is ahead of the store's by `ahead_ns`, which may be negative.
+    ///
+    /// The store judges by its own clock, however many nodes disagree. If that clock is far ahead, each commit comes too late. If
+    /// it is far behind, the outcomes that it dates would be forgotten as soon as it is corrected.
+    fn may_outvote_store(&self, ahead_ns: i128) -> bool {
+        let kept = self.retention();
+        let most = if ahead_ns < 0 { kept.store_ahead_max() } else { kept.retry_window };
+        ahead_ns.unsigned_abs() <= most.as_nanos()
     }
 
     /// Decides a tie, in which as many clocks agree with this node as differ from it. The side of the store's clock
@@ -256,6 +266,12 @@ impl Replication {
     pub(crate) fn clock_bound_ns(&self) -> u64 {
         nanos(self.config.clock_bound)
     }
+}
+
+/// The difference to another clock, of which this node's clock is ahead by some nanoseconds.
+fn skew((by_ns, who): &(i128, Address)) -> ClockSkew {
+    let ahead_ms = i64::try_from(by_ns / 1_000_000).unwrap_or(i64::MAX);
+    ClockSkew { from: who.to_string(), ahead_ms }
 }
 
 /// What a clock shows when the time `passed` has gone by since the clock showed `wall_ns`.

@@ -131,7 +131,7 @@ impl Driver {
             });
         }
         let reading = if store.profile().is_shared { store.clock().await } else { None };
-        let horizon = keeper.look(&*store, reading, self.runtime.since_boot()).await.ok().flatten();
+        let horizon = self.look(&mut keeper, &*store, reading).await.ok().flatten();
         loop {
             let read = || store.commits_since(&position, LogScope::All);
             let LogPage { commits: found, next, end, damaged } =
@@ -263,6 +263,15 @@ impl Driver {
         }
     }
 
+    async fn look(
+        &self,
+        keeper: &mut HorizonKeeper,
+        store: &dyn Storage,
+        reading: Option<ClockReading>,
+    ) -> Result<Option<Horizon>, StorageError> {
+        keeper.look_at(store, reading, self.runtime.wall_ns(), self.runtime.since_boot()).await
+    }
+
     /// Returns `false` if a look was due and has failed.
     async fn look_at_horizon(
         &self,
@@ -270,7 +279,7 @@ impl Driver {
         store: &dyn Storage,
         reading: Option<ClockReading>,
     ) -> bool {
-        let found = keeper.look(store, reading, self.runtime.since_boot()).await;
+        let found = self.look(keeper, store, reading).await;
         found.iter().flatten().for_each(|horizon| self.tell(Event::StoreHorizon(*horizon)));
         found.is_ok()
     }
