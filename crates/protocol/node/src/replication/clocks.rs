@@ -268,7 +268,7 @@ impl Replication {
     }
 }
 
-/// The difference to another clock, of which this node's clock is ahead by some nanoseconds.
+/// The skew of a node whose clock is `by_ns` ahead of the clock of `who`.
 fn skew((by_ns, who): &(i128, Address)) -> ClockSkew {
     let ahead_ms = i64::try_from(by_ns / 1_000_000).unwrap_or(i64::MAX);
     ClockSkew { from: who.to_string(), ahead_ms }
