@@ -132,6 +132,9 @@ struct MisbehaviourArgs {
     /// Let look-ups wait for this fraction of new keys, as in Anna while a storage node is dead. 1,000 of them block routing
     #[arg(long, value_name = "FRACTION", default_value_t)]
     lost_factors: f64,
+    /// Send a member that returns only the first 50 of its keys, as Anna does
+    #[arg(long)]
+    short_rejoin: bool,
     /// Seed of the random numbers. With the same seed, the same requests in the same order meet the same faults
     #[arg(long, value_name = "SEED", default_value_t)]
     seed: u64,
@@ -142,7 +145,7 @@ const CONTROL: &str = r#"Control over HTTP (--admin):
   POST /misbehave  replace the misbehaviour; faults that are not named end, so {} ends all:
                    {"drop_requests": 0.1, "drop_replies": 0.1, "delay_ms": [0, 50], "twice": 0.1,
                     "reorder": 0.1, "wrong_thread": 0.05, "no_servers": false, "silent": false,
-                    "lost_factors": 0.5, "seed": 1}
+                    "lost_factors": 0.5, "short_rejoin": true, "seed": 1}
   POST /forget     discard all values and all memory of keys, like a restart of Anna's memory tier
   POST /move       move keys and their values to another storage thread:
                    {"keys": ["a", "b"], "to": 1}, or all keys to the next thread: {"rotate": 1}
@@ -184,6 +187,7 @@ impl From<MisbehaviourArgs> for Misbehaviour {
             no_servers: args.no_servers,
             silent: args.silent,
             lost_factors: args.lost_factors,
+            short_rejoin: args.short_rejoin,
             seed: Some(args.seed),
         }
     }

@@ -29,6 +29,8 @@ pub struct ClientConfig {
     pub message_bytes_max: usize,
     /// Number of keys whose addresses the client remembers.
     pub addresses_max: usize,
+    /// Whether a read writes the value again to the replicas that lack it. Default: `false`.
+    pub repairs: bool,
 }
 
 impl Default for ClientConfig {
@@ -45,6 +47,7 @@ impl Default for ClientConfig {
             bytes_max: 256 << 20,
             message_bytes_max: 256 << 20,
             addresses_max: 64 * 1024,
+            repairs: false,
         }
     }
 }

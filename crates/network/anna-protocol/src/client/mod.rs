@@ -29,6 +29,7 @@
 //! - Requests to one storage thread that are ready at the same time share one message.
 //! - The client bounds the open answers of each thread, so that its death blocks no thread. Further requests wait.
 //! - The client bounds the unanswered look-ups, so that a dead storage node blocks no routing thread.
+//! - With [`ClientConfig::repairs`], a read writes the value again to the replicas that lack it.
 //!
 //! The logic is a state machine without I/O ([`core`]). A [`Driver`] runs the state machine: [`Client::open`] uses a thread
 //! with ZeroMQ sockets, and the simulator uses a simulated network ([`Client::with_driver`]).
@@ -128,8 +129,20 @@ impl Client {
     /// Reads a key from one replica after the other until one has a value. Returns `None` only if no replica has a
     /// value. Replicas that have not answered for a long time are left out.
     pub async fn get_until_found(&self, key: &str) -> Result<Option<Lattice>, ClientError> {
+        Ok(self.get_or_deletion(key).await?.filter(|value| !is_deletion(value)))
+    }
+
+    /// Like [`get_until_found`](Self::get_until_found), but returns the empty value of a deleted key, with its timestamp.
+    pub async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, ClientError> {
         check(key)?;
         self.0.run(key, Operation::Get { policy: ReadPolicy::UntilFound }).await
+    }
+
+    /// Like [`get_merged`](Self::get_merged), but waits for silent replicas, too. With [`ClientConfig::repairs`], returns when
+    /// each replica has the merged value.
+    pub async fn get_and_repair(&self, key: &str) -> Result<Option<Lattice>, ClientError> {
+        check(key)?;
+        self.0.run(key, Operation::Get { policy: ReadPolicy::Repair }).await
     }
 
     /// Reads a key from all replicas and merges their values: the newest value, or the union of all sets. Replicas that
@@ -186,6 +199,11 @@ impl Client {
     pub fn counters(&self) -> Counters {
         self.0.counters()
     }
+}
+
+/// Whether a value is the empty one that stands for a deletion.
+pub fn is_deletion(value: &Lattice) -> bool {
+    matches!(value, Lattice::Lww { value, .. } if value.is_empty())
 }
 
 /// Rejects keys that the store cannot take. An empty key ends Anna's storage process, which loses all keys that it

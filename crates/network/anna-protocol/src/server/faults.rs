@@ -30,6 +30,8 @@ pub struct Misbehaviour {
     /// Fraction of the keys whose replication factors are on a dead storage node. As in Anna, a look-up of such a new key waits
     /// until this fault ends, and a routing thread with more than 1,000 waiting look-ups answers nothing.
     pub lost_factors: f64,
+    /// Whether a server that returns gets only the first 50 of its keys from this server, as in Anna.
+    pub short_rejoin: bool,
     /// Seed of the random numbers. With the same seed, requests in the same order meet the same faults. If a change of
     /// misbehaviour names no seed, the server continues with its present random numbers.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -20,6 +20,8 @@ use aft_wire::anna::{KeyRequest, KeyTuple, RequestType};
 
 /// Approximate limit for the keys and values of one message, in bytes.
 const BYTES_MAX: usize = 1 << 20;
+/// Number of keys that Anna sends to a server that returns.
+const SHORT_REJOIN_KEYS: usize = 50;
 
 /// Writes that are still to be sent; see the [module's page](self).
 pub(super) struct Gossip {
@@ -43,14 +45,17 @@ impl Gossip {
         }
     }
 
-    /// Notes that another server has started. That server gets all keys that it keeps at once.
+    /// Notes that another server has started. That server gets the keys that it keeps at once: all, or the first few.
     pub fn joined<'a>(
         &mut self,
         member: Member,
         keys: impl Iterator<Item = &'a str>,
         placement: &Placement,
+        is_short: bool,
     ) {
-        for key in keys.filter(|key| placement.replicas(key).contains(&member)) {
+        let kept: BTreeSet<_> =
+            keys.filter(|key| placement.replicas(key).contains(&member)).collect();
+        for key in kept.into_iter().take(if is_short { SHORT_REJOIN_KEYS } else { usize::MAX }) {
             self.tell(member, key);
         }
         self.hurry();

@@ -294,7 +294,8 @@ impl Server {
         };
         if self.placement.set_departed(member, false).is_ok() {
             self.counters.joins += 1;
-            self.gossip.joined(member, self.store.keys(), &self.placement);
+            let is_short = self.faults.settings().short_rejoin;
+            self.gossip.joined(member, self.store.keys(), &self.placement, is_short);
         }
     }
 

@@ -45,6 +45,7 @@
 //! - Routing keeps naming a dead server until [`Control::depart`] is called for that server.
 //! - Routing knows a new key at once. Anna's routing first asks a storage thread: [`Misbehaviour::lost_factors`] imitates
 //!   the death of that thread.
+//! - A server that returns gets all its keys. Anna sends only 50 of them, as [`Misbehaviour::short_rejoin`] does.
 
 #[cfg(feature = "server")]
 pub mod admin;

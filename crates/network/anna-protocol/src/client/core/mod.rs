@@ -19,6 +19,7 @@ mod operations;
 mod peers;
 mod probes;
 mod questions;
+mod repairs;
 mod routing;
 mod storage;
 #[cfg(test)]
@@ -43,6 +44,7 @@ use self::op::PendingOperation;
 pub use self::op::{Operation, ReadPolicy};
 use self::peers::Peers;
 use self::questions::Questions;
+use self::repairs::Repairs;
 use self::timers::Timer;
 use self::vetting::Vetting;
 use self::windows::Windows;
@@ -133,6 +135,16 @@ pub struct Counters {
     pub probes: u64,
     /// Number of answers of the routing tier that it knows no storage server.
     pub empty_routings: u64,
+    /// Number of answers in which a replica lacked a name that another replica had.
+    pub names_lacking: u64,
+    /// Number of values that were written again because a replica lacked them.
+    pub repairs: u64,
+    /// Number of reads with [`ReadPolicy::Repair`].
+    pub thorough_reads: u64,
+    /// Number of reads with [`ReadPolicy::Repair`] whose key has only one replica.
+    pub unreplicated_reads: u64,
+    /// In how many of its last 100 answers the replica that is furthest behind has lacked a name.
+    pub lag_percent: u64,
     /// Number of storage threads that are given up now: they did not answer, and reads do not wait for them.
     pub replicas_given_up: u64,
     /// Number of keys whose addresses are in the cache now.
@@ -190,6 +202,7 @@ pub struct Core {
     vetting: Vetting,
     /// Keys that have passed their vetting since the last [`flush`](Self::flush).
     vetted: Vec<Arc<str>>,
+    repairs: Repairs,
     routing: Routing,
     cache: AddressCache,
     peers: Peers,
@@ -221,6 +234,7 @@ impl Core {
             questions: Questions::new(config.routing.len()),
             vetting: Vetting::new(config.routing.len()),
             vetted: Vec::new(),
+            repairs: Repairs::new(config.repairs),
             routing,
             cache: AddressCache::new(config.addresses_max),
             peers,
@@ -256,6 +270,7 @@ impl Core {
     /// Sends the collected requests to storage threads. Call this after all events that arrived together, so that their
     /// requests share messages.
     pub fn flush(&mut self, now: Duration, effects: &mut Vec<Effect>) {
+        self.start_repairs(now, effects);
         self.ask_for_vetted(now, effects);
         self.unpark(now, effects);
         for ((to, kind), ready) in std::mem::take(&mut self.ready) {
@@ -282,6 +297,7 @@ impl Core {
             addresses_cached: self.cache.len() as u64,
             operations_open: self.ops.len() as u64,
             replicas_given_up: self.peers.given_up() as u64,
+            lag_percent: self.repairs.lag_percent(),
             ..self.counters
         }
     }

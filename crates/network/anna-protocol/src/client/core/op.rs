@@ -19,10 +19,12 @@ use aft_wire::lattice::Lattice;
 pub enum ReadPolicy {
     /// One replica.
     Any,
-    /// One replica after the other, until one has a value.
+    /// One replica after the other, until one has a value. If none has, the result is the newest deletion.
     UntilFound,
     /// All replicas at once.
     All,
+    /// All replicas at once, also silent ones. The read ends after its repair, which also replaces older values.
+    Repair,
 }
 
 /// What an operation does.
@@ -56,14 +58,17 @@ impl Operation {
     /// Whether the operation asks all replicas at once.
     pub(super) fn is_broadcast(&self) -> bool {
         match self {
-            Self::Get { policy } => *policy == ReadPolicy::All,
+            Self::Get { policy } => matches!(policy, ReadPolicy::All | ReadPolicy::Repair),
             Self::Put { acks, .. } => *acks != Acks::Any,
         }
     }
 
     /// Whether the operation can end without an answer from the replicas that are given up.
     pub(super) fn tolerates_silence(&self) -> bool {
-        !matches!(self, Self::Put { acks: Acks::All, .. })
+        !matches!(
+            self,
+            Self::Put { acks: Acks::All, .. } | Self::Get { policy: ReadPolicy::Repair }
+        )
     }
 
     pub(super) fn kind(&self) -> Kind {
@@ -120,6 +125,10 @@ pub(super) struct PendingOperation {
     pub(super) refusal: Option<ClientError>,
     /// Merged value of all replicas that have answered.
     pub(super) found: Option<Lattice>,
+    /// The object of each replica that has answered a read. Empty if the key has only one replica.
+    pub(super) answers: Vec<(Addr, Option<Lattice>)>,
+    /// Replicas that were known to store the key when the read began.
+    pub(super) stored_before: Addrs,
     /// Replicas that left a request of this operation unanswered, the latest one last.
     pub(super) silent: Addrs,
     /// Numbers of the requests that may still be answered.
@@ -158,6 +167,12 @@ impl PendingOperation {
         if !self.responded.contains(addr) {
             self.responded.push(addr.clone());
         }
+    }
+
+    /// Notes what a replica has answered to a read.
+    pub(super) fn note_answer(&mut self, addr: &Addr, object: Option<Lattice>) {
+        self.answers.retain(|(other, _)| other != addr);
+        self.answers.push((addr.clone(), object));
     }
 
     /// Merges the value of one more replica into the result.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::addresses::{Addr, Addrs};
-use super::op::{Operation, PendingOperation, Stage};
+use super::op::{Operation, PendingOperation, ReadPolicy, Stage};
 use super::peers::Unanswered;
 use super::timers::Timer;
 use super::vetting::is_vetting;
 use super::{Core, Effect, OpId, PAUSE_MAX, Request, Tuple};
-use crate::client::ClientError;
+use crate::client::{ClientError, is_deletion};
 use crate::metadata::factor_name;
 use aft_wire::lattice::Lattice;
 
@@ -29,6 +29,18 @@ impl Core {
         operation: Operation,
         effects: &mut Vec<Effect>,
     ) {
+        self.admit(now, id, key, operation);
+        self.begin(now, id, effects);
+    }
+
+    /// Adds an operation, which the caller then [begins](Self::begin).
+    pub(super) fn admit(
+        &mut self,
+        now: Duration,
+        id: OpId,
+        key: Arc<str>,
+        operation: Operation,
+    ) -> &mut PendingOperation {
         let deadline = now + self.operation_timeout;
         let op = PendingOperation {
             key,
@@ -46,12 +58,13 @@ impl Core {
             refusals: 0,
             refusal: None,
             found: None,
+            answers: Vec::new(),
+            stored_before: Addrs::new(),
             silent: Addrs::new(),
             requests: SmallVec::new(),
             sent: false,
         };
-        self.ops.insert(id, op);
-        self.begin(now, id, effects);
+        self.ops.entry(id).insert_entry(op).into_mut()
     }
 
     /// Begins a try. Asks the replicas if the cache has the key's addresses, otherwise looks the addresses up first.
@@ -94,6 +107,10 @@ impl Core {
             return;
         };
         op.replicas = replicas;
+        if op.replicas.len() > 1 && op.round == 0 && op.answers.is_empty() {
+            let has_stored = |addr: &&Addr| self.repairs.has_stored(addr, &op.key);
+            op.stored_before = op.replicas.iter().filter(has_stored).cloned().collect();
+        }
         if op.operation.needs_all_replicas() && op.has_all_replies(&self.peers) {
             return self.finish_with_merged(id, effects);
         }
@@ -281,10 +298,10 @@ impl Core {
             let partly = ClientError::PartlyStored { key: op.key.to_string() };
             return self.done(id, Err(if is_nowhere { refusal } else { partly }), effects);
         }
-        let found = op.found.take();
-        let is_deleted =
-            |value: &Lattice| matches!(value, Lattice::Lww { value, .. } if value.is_empty());
-        self.done(id, Ok(found.filter(|value| !is_deleted(value))), effects);
+        let keeps_deletion =
+            matches!(op.operation, Operation::Get { policy: ReadPolicy::UntilFound });
+        let found = op.found.take().filter(|value| keeps_deletion || !is_deletion(value));
+        self.done(id, Ok(found), effects);
     }
 
     pub(super) fn done(
@@ -294,9 +311,15 @@ impl Core {
         effects: &mut Vec<Effect>,
     ) {
         let Some(op) = self.forget(id) else { return };
-        match is_vetting(id) {
-            true => self.vetting_ended(&op.key, result.is_ok()),
-            false => effects.push(Effect::Done { op: id, result }),
+        if is_vetting(id) {
+            return self.vetting_ended(&op.key, result.is_ok());
+        }
+        if self.repairs.end(id) {
+            return;
+        }
+        let goes_on = result.is_ok() && self.compare_replicas(id, &op);
+        if !goes_on {
+            effects.push(Effect::Done { op: id, result });
         }
     }
 

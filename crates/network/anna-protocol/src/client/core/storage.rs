@@ -143,7 +143,16 @@ impl Core {
         if message_bytes > 2 * tuple.payload.len() + 1024 {
             tuple.payload = Bytes::copy_from_slice(&tuple.payload);
         }
-        match answer::interpret_reply(&op.operation, tuple) {
+        let outcome = answer::interpret_reply(&op.operation, tuple);
+        if op.replicas.len() > 1 {
+            self.repairs.note_reply(from, op, &outcome);
+        }
+        if let ReplyOutcome::Missing(Some(deletion)) = &outcome
+            && !op.operation.is_broadcast()
+        {
+            op.merge(deletion.clone());
+        }
+        match outcome {
             ReplyOutcome::Found(value) | ReplyOutcome::Missing(Some(value))
                 if op.operation.is_broadcast() =>
             {
