@@ -130,11 +130,12 @@ def test_what_was_read_elsewhere_binds(cluster_of: Callable[..., Cluster]) -> No
 
 def test_what_was_missing_elsewhere_binds(cluster: Cluster) -> None:
     a, b, _ = cluster
+    b.raw.write({"l": b"0"})
     tid = begin(a)
     assert a.raw.get("k", tid) == {"k": None}
     b.raw.write({"k": b"1", "l": b"1"})
     go_on(tid, b, a)
-    assert b.raw.get("l", tid) == {"l": None}, "otherwise the transaction would see half of a commit"
+    assert b.raw.get("l", tid) == {"l": b"0"}, "otherwise the transaction would see half of a commit"
     commit(tid, b)
 
 

@@ -100,6 +100,9 @@ pub enum StorageError {
     /// The store returned data that cannot be decoded.
     #[error("the store holds damaged data: {0}")]
     Damaged(String),
+    /// The store has lost the latest value of this key. Only a new commit gives the key a value again.
+    #[error("the store has lost the value of {}", .0.abbreviated())]
+    Lost(Key),
     /// A newer version of aft wrote the store. The operation wrote nothing and will write nothing later.
     #[error(transparent)]
     Newer(#[from] NewerFormat),
@@ -217,6 +220,17 @@ pub struct PlainValue {
     pub lattice: LatticeType,
     /// Whether a sidecar published this value after a commit. If `false`, another program wrote the value.
     pub published: bool,
+    /// Whether the publication may have overwritten a value of another program. The key then must not read as missing.
+    pub may_hide_foreign: bool,
+    /// With `may_hide_foreign`: the commit of the published value or a later commit of the key, if the store has found one.
+    pub commit: Option<Arc<Commit>>,
+}
+
+impl PlainValue {
+    /// A value that another program has written.
+    pub fn foreign(timestamp: u64, lattice: LatticeType, value: Bytes) -> Self {
+        Self { timestamp, value, lattice, published: false, may_hide_foreign: false, commit: None }
+    }
 }
 
 /// A durable store of versions and commits.

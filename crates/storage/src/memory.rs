@@ -315,23 +315,21 @@ impl MemoryStore {
 
     /// [`Storage::publish`], synchronously.
     pub fn publish_now(&self, key: &Key, version: &Version, value: &Bytes) {
-        self.put_plain(
-            key,
-            PlainValue {
-                timestamp: version.timestamp.0,
-                value: value.clone(),
-                published: true,
-                lattice: LatticeType::Lww,
-            },
-        );
+        let plain = PlainValue::foreign(version.timestamp.0, LatticeType::Lww, value.clone());
+        let published = {
+            let state = self.state.lock();
+            let is_foreign = |old: &PlainValue| !old.published || old.may_hide_foreign;
+            let may_hide_foreign = state.plain.get(key).is_some_and(is_foreign);
+            let commit = state.entry_of.get(version).and_then(|entry| state.log.get(entry));
+            let commit = commit.filter(|_| may_hide_foreign).cloned();
+            PlainValue { published: true, may_hide_foreign, commit, ..plain }
+        };
+        self.put_plain(key, published);
     }
 
     /// Writes a plain value, as a program other than a sidecar does.
     pub fn plant_foreign(&self, key: &Key, timestamp: u64, value: Bytes) {
-        self.put_plain(
-            key,
-            PlainValue { timestamp, value, published: false, lattice: LatticeType::Lww },
-        );
+        self.put_plain(key, PlainValue::foreign(timestamp, LatticeType::Lww, value));
     }
 
     /// [`Storage::plain_values`], synchronously.

@@ -116,5 +116,5 @@ fn pair_of(key: &Key, stored: Bytes) -> Option<KeyValuePair> {
 
 fn plain_value(timestamp: i64, value: Bytes) -> PlainValue {
     let timestamp = u64::try_from(timestamp).unwrap_or(0);
-    PlainValue { timestamp, value, lattice: LatticeType::Lww, published: false }
+    PlainValue::foreign(timestamp, LatticeType::Lww, value)
 }

@@ -52,16 +52,16 @@ pub fn kind(error: &StorageError) -> &'static str {
         StorageError::Unsuitable(_) => "unsuitable",
         StorageError::Forgotten(_) => "forgotten",
         StorageError::Unconfirmed(_) => "unconfirmed",
-        StorageError::Damaged(_) => "damaged",
+        StorageError::Damaged(_) | StorageError::Lost(_) => "damaged",
         StorageError::Newer(_) => "newer_format",
         StorageError::Conflict(_) => "conflict",
         StorageError::Stale(_) => "stale",
     }
 }
 
-/// Whether the store has failed. A store that finds a conflict works as it should.
+/// Whether the store has failed. A store that finds a conflict works as it should, and a lost key stops no other key.
 pub fn is_failure(error: &StorageError) -> bool {
-    !matches!(error, StorageError::Conflict(_) | StorageError::Stale(_))
+    !matches!(error, StorageError::Conflict(_) | StorageError::Stale(_) | StorageError::Lost(_))
 }
 
 /// The counter of the failures of one kind of background work on the store.

@@ -40,6 +40,7 @@ pub(crate) fn refused(why: &Refusal) -> Failure {
     match why {
         R::NoConsistentVersion(key)
         | R::Collected(key)
+        | R::ValueLost(key)
         | R::ForeignChanged(key)
         | R::ForeignNotGuarded(key)
         | R::Conflict(key)

@@ -63,6 +63,11 @@ pub enum Refusal {
         "the version of {key} that this transaction must read is no longer stored; the transaction was aborted, start it again", key = .0.abbreviated()
     )]
     Collected(Key),
+    /// The store has lost the latest value of the key.
+    #[error(
+        "the store has lost the value of {key}, so no retry can read it; write the key again", key = .0.abbreviated()
+    )]
+    ValueLost(Key),
     /// The store has begun a new history, or lacks a version that the transaction has read.
     #[error(
         "the store may have lost commits that this transaction has read, as in a failover; the transaction was aborted, start it again"
@@ -383,6 +388,7 @@ impl Refusal {
             | Self::TooManyRequiredCommits { .. }
             | Self::TooOld(_)
             | Self::OtherLattice(..)
+            | Self::ValueLost(_)
             | Self::Ephemeral
             | Self::NoSuchPeer(_) => Advice::Correct,
             Self::BuffersFull { .. }
@@ -407,6 +413,7 @@ impl Refusal {
             Self::NotStored(error) | Self::Storage(error) => error.to_string().len(),
             Self::NoConsistentVersion(key)
             | Self::Collected(key)
+            | Self::ValueLost(key)
             | Self::ForeignChanged(key)
             | Self::ForeignNotGuarded(key)
             | Self::Conflict(key)
@@ -428,6 +435,7 @@ impl Refusal {
             Self::Lifetime(_) => "lifetime",
             Self::NoConsistentVersion(_) => "no_fit",
             Self::Collected(_) => "collected",
+            Self::ValueLost(_) => "value_lost",
             Self::FailedOver => "failed_over",
             Self::ForeignChanged(_) => "foreign_changed",
             Self::NotStored(_) => "not_stored",

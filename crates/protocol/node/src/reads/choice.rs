@@ -113,6 +113,9 @@ impl Chooser<'_> {
     ) -> Result<Vec<Chosen>, ChooseError> {
         let reports = reads.reports();
         let revisited = self.forget_missing(get, reads);
+        if self.config.plain_keys {
+            get.revisited = revisited.iter().map(|(key, _)| key.clone()).collect();
+        }
         let may_be_read = |key: &Key| {
             reads.pinned(key).is_none()
                 && (!self.replication.index().known(key).versions.is_empty()
@@ -233,6 +236,9 @@ impl Chooser<'_> {
     ) -> Result<Option<Chosen>, ChooseError> {
         if reads.missing_since(key).is_some() {
             // Another request of the transaction has reported the key as missing since this one arrived.
+            if self.may_be_unlisted_foreign(get, key, reads) {
+                return Err(ChooseError::Abort(Refusal::NoConsistentVersion(key.clone())));
+            }
             let nothing = ReadValue::new(None, ValueSource::Nothing);
             return Ok(Some(Chosen::Here(nothing)));
         }
@@ -379,6 +385,13 @@ impl Chooser<'_> {
         wanted.into_iter().collect()
     }
 
+    /// Whether a listing may have reported a key as missing whose foreign value a commit has overwritten.
+    fn may_be_unlisted_foreign(&self, get: &Get, key: &Key, reads: &ReadSet) -> bool {
+        let follows_listing = get.scan.is_none() && !reads.listed().is_empty();
+        let has_commit = !self.replication.index().known(key).versions.is_empty();
+        self.config.plain_keys && follows_listing && has_commit
+    }
+
     fn must_look_up(&self, key: &Key, get: &Get, reads: &ReadSet) -> bool {
         self.config.plain_keys
             && !get.plain.contains_key(key)
@@ -393,6 +406,7 @@ impl Chooser<'_> {
         found: Option<PlainValue>,
         reads: &mut ReadSet,
     ) -> Result<ReadValue, ChooseError> {
+        let hides_foreign = found.as_ref().is_some_and(|plain| plain.may_hide_foreign);
         // A value that a sidecar has published is a committed version, not a foreign value.
         let foreign = found.filter(|plain| !plain.published);
         let pin = foreign.as_ref().map(|plain| pin_of(plain, get.plain_hashes.get(key)));
@@ -400,6 +414,12 @@ impl Chooser<'_> {
             && pin.as_ref() != Some(before)
         {
             return Err(ChooseError::Abort(Refusal::ForeignChanged(key.clone())));
+        }
+        // The key's commit does not fit, and has overwritten the value that would. A listing promises no foreign values.
+        // For the same reason, only an earlier get proves that the key had no value.
+        let had_no_value = get.revisited.contains(key) && reads.listed().is_empty();
+        if hides_foreign && get.scan.is_none() && !had_no_value {
+            return Err(ChooseError::Abort(Refusal::NoConsistentVersion(key.clone())));
         }
         let Some(PlainValue { timestamp, value, .. }) = foreign else {
             if self.consistency.binds_reads() {

@@ -40,6 +40,8 @@ pub(crate) struct Get {
     pub(super) keys: Vec<Key>,
     /// How many reports of missing keys the transaction had received when this request arrived.
     pub(super) reports: u64,
+    /// The keys that the transaction has found missing before, and that this get asks for again.
+    pub(super) revisited: BTreeSet<Key>,
     /// Writes of the transaction on other nodes, fetched for this get.
     pub(super) elsewhere: Map<Key, Write>,
     /// Plain values that were looked up for this get; none for a key without a plain value.
@@ -81,6 +83,7 @@ impl Get {
             request_id: asked.request_id,
             asked_at: asked.at,
             reports: 0,
+            revisited: BTreeSet::new(),
             txn,
             as_of,
             keys,
@@ -414,6 +417,10 @@ impl Reads {
             if plain.is_none() && !key.is_future() {
                 self.absent.note(key.clone(), turn.now.elapsed);
             }
+            // This node may lag behind the commit that has overwritten a foreign value.
+            if let Some(commit) = plain.as_ref().and_then(|plain| plain.commit.as_ref()) {
+                txns.replication.learn_confirmed(turn, commit);
+            }
             let hash = plain
                 .as_ref()
                 .and_then(|plain| self.foreign_hashes.of_large(&plain.value, turn.now.elapsed));
@@ -626,7 +633,10 @@ impl Reads {
         request_id: RequestId,
         error: Option<StorageError>,
     ) {
-        let why = Refusal::not_served(error, self.config.request_timeout);
+        let why = match error {
+            Some(StorageError::Lost(key)) => Refusal::ValueLost(key),
+            error => Refusal::not_served(error, self.config.request_timeout),
+        };
         turn.reply(request_id, ClientReply::Refused(why));
     }
 }

@@ -16,6 +16,7 @@ use crate::replication::Replication;
 use crate::transactions::Transactions;
 use crate::{StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key};
+use aft_storage::StorageError;
 
 /// What follows the result of a store request.
 #[derive(Debug)]
@@ -99,7 +100,12 @@ impl Reads {
         result: StoreResult,
     ) {
         if let Some(error) = result.error().cloned() {
-            return self.store_ops.failed(turn, id, Some(error));
+            let is_final = matches!(error, StorageError::Lost(_));
+            self.store_ops.failed(turn, id, Some(error));
+            if is_final {
+                self.give_up(turn, &mut txns.replication, id);
+            }
+            return;
         }
         let Some(op) = self.store_ops.close(turn, id) else { return };
         match (op.continuation, op.request, result) {
