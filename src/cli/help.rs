@@ -7,7 +7,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Daily work", &["dev", "get", "put", "delete", "scan", "watch", "lock", "queue", "load"]),
     ("Serve", &["sidecar", "grpc", "child", "token", "manager", "lb", "keys"]),
     ("Watch", &["health", "page", "top", "explain", "txns", "locks", "log-level"]),
-    ("Look after a store", &["backup", "check", "export", "import", "inspect", "gc", "retention"]),
+    (
+        "Look after a store",
+        &["backup", "check", "export", "import", "inspect", "gc", "retention", "anna-fill"],
+    ),
     ("Test and measure", &["cluster", "anna-server", "sim", "bench"]),
     ("Set up a shell", &["completions", "man"]),
 ];

@@ -2,6 +2,8 @@
 
 mod admin;
 #[cfg(feature = "anna")]
+mod anna_fill;
+#[cfg(feature = "anna")]
 mod anna_server;
 mod balancer;
 #[cfg(feature = "bench")]
@@ -112,6 +114,8 @@ enum Command {
     Inspect(Box<inspect::InspectArgs>),
     Gc(Box<gc::GcArgs>),
     Retention(Box<retention::RetentionArgs>),
+    #[cfg(feature = "anna")]
+    AnnaFill(Box<anna_fill::AnnaFillArgs>),
     #[cfg(feature = "sim")]
     Sim(sim::SimArgs),
     #[cfg(feature = "bench")]
@@ -134,6 +138,8 @@ impl Command {
         use Command::{Backup, Check, Export, Gc, Import, Inspect, Retention};
         match self {
             Inspect(args) => args.node.is_none(),
+            #[cfg(feature = "anna")]
+            Command::AnnaFill(_) => true,
             _ => {
                 matches!(self, Backup(_) | Check(_) | Export(_) | Import(_) | Gc(_) | Retention(_))
             }
@@ -208,6 +214,8 @@ pub fn run() -> ExitCode {
         Command::Inspect(args) => inspect::run(*args),
         Command::Gc(args) => gc::run(*args),
         Command::Retention(args) => retention::run(*args),
+        #[cfg(feature = "anna")]
+        Command::AnnaFill(args) => anna_fill::run(*args),
         #[cfg(feature = "sim")]
         Command::Sim(args) => sim::run(args),
         #[cfg(feature = "bench")]

@@ -29,10 +29,10 @@ NEVER_S = "3600"
 class Replicas:
     """Two servers that keep every key in memory."""
 
-    def __init__(self, gossip: str = GOSSIP_S) -> None:
+    def __init__(self, gossip: str = GOSSIP_S, more: tuple[str, ...] = ()) -> None:
         offsets = [free_anna_offset(), free_anna_offset()]
         members = ",".join(f"{IP}+{offset}" for offset in offsets)
-        more = ("--members", members, "--replication", "2", "--gossip", gossip)
+        more = ("--members", members, "--replication", "2", "--gossip", gossip, *more)
         self.servers = [Server(offset=offset, more=more) for offset in offsets]
         self.one, self.two = self.servers
 

@@ -21,7 +21,7 @@ use super::objects::{delete, read_max, string_set, write_max};
 use super::pack::DecodedOutcome;
 use super::paxos::{self, ConsensusState};
 use super::recover::DeadLogContents;
-use super::{AnnaStore, held, log, names, read};
+use super::{AnnaStore, entry, held, names, read};
 use aft_core::Commit;
 use aft_storage::{StorageError, Sweep};
 use aft_wire::{LogBucket, LogState};
@@ -144,5 +144,5 @@ impl<K: KeyValue> AnnaStore<K> {
 /// will hardly decide them any more.
 fn is_over(bucket: &LogBucket, sweep: &Sweep) -> bool {
     let mut open = bucket.entries.iter().filter(|entry| entry.state() == LogState::Open);
-    bucket.closed && open.all(|e| log::timestamp(e).is_some_and(|at| at < sweep.orphans_before))
+    bucket.closed && open.all(|e| entry::timestamp(e).is_some_and(|at| at < sweep.orphans_before))
 }

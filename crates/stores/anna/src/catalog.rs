@@ -17,11 +17,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::chain::Chain;
 use super::held::Source;
 use super::kv::KeyValue;
-use super::log::{self, READ_AHEAD};
+use super::log::READ_AHEAD;
 use super::names::LogName;
 use super::objects::read_max;
 use super::read::{self, Extent, ReadBucket};
-use super::{together, tombstones};
+use super::{entry, together, tombstones};
 use aft_core::{Timestamp, TransactionId};
 use aft_storage::StorageError;
 use aft_wire::{Grave, GraveBucket, LogBucket, LogEntry, LogState};
@@ -145,7 +145,7 @@ impl Catalog {
         known.entries.extend(entries.map(|one| (hash(&one.id), number, !one.outcome.is_empty())));
         known
             .timestamps
-            .extend(bucket.entries.iter().filter_map(log::timestamp).map(|at| (at, number)));
+            .extend(bucket.entries.iter().filter_map(entry::timestamp).map(|at| (at, number)));
         if bucket.closed {
             known.closed.insert(number);
             known.advance();
@@ -469,7 +469,7 @@ impl Known {
 fn entries_with(read: ReadBucket, at: Timestamp) -> impl Iterator<Item = FoundEntry> {
     let ReadBucket { bucket, source, .. } = read;
     let is_wanted = move |entry: &LogEntry| {
-        log::timestamp(entry) == Some(at) && entry.state() != LogState::Void
+        entry::timestamp(entry) == Some(at) && entry.state() != LogState::Void
     };
     bucket
         .entries

@@ -1,11 +1,16 @@
 //! A chain of numbered buckets whose names are used again: the log of an incarnation, or its tombstones.
 //!
 //! Anna keeps each name for ever. So the buckets go round a *ring* of names. When half of the ring is in use, the owner
-//! begins a ring of twice the size. An object of its own lists the rings. A chain without rings, as in the format 1, uses
-//! each name once.
+//! looks up the names of a ring of twice the size, and then begins that ring. An object of its own lists the rings. A chain
+//! without rings, as in the format 1, uses each name once.
+//!
+//! While a storage node is dead, Anna serves no new ring. The owner then stays in its ring, and lets the buckets grow as the
+//! free names run out.
 //!
 //! The high bits of an object's timestamp tell which bucket it is, and the low bits count the writes of this bucket. So
 //! no late write or deletion harms a later bucket, and a reader with an old list of rings takes no bucket for another one.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -22,6 +27,12 @@ use aft_wire::{Ring, Rings};
 const GENERATION_BITS: u32 = 26;
 /// The generation of a deleted bucket. No write has a greater one.
 const DELETED: u64 = (1 << GENERATION_BITS) - 1;
+/// Most new names that are looked up at once. Each one that gets no answer leaves questions in Anna.
+const LOOKED_UP_AT_ONCE: u64 = 8;
+/// A ring begins this many buckets after it is planned, so that no commit waits for the list of rings.
+const RING_LEAD: u64 = 2;
+/// How often the size of a bucket doubles while the second half of a ring fills.
+const DOUBLINGS_MAX: u64 = 8;
 
 /// Where the buckets of a chain are.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +67,16 @@ impl Chain {
     /// The name of a bucket's object.
     pub(super) fn object_name(&self, number: u64) -> String {
         self.name.bucket(self.index(number))
+    }
+
+    /// The names that the next buckets take in turn.
+    pub(super) fn names_of_last_ring(&self) -> impl Iterator<Item = String> {
+        let Ring { start, size } = self.last_ring();
+        (start..start.saturating_add(size)).map(|index| self.name.bucket(index))
+    }
+
+    fn last_ring(&self) -> Ring {
+        self.rings.last().copied().unwrap_or_default()
     }
 
     fn index(&self, number: u64) -> u64 {
@@ -119,18 +140,30 @@ struct Placement {
     chain: Chain,
     /// Number of rings that the store has confirmed.
     stored: usize,
-    /// Whether all readers know rings.
-    may_reuse: bool,
     /// Number of the first bucket that is not deleted.
     first: u64,
     /// Number of the first bucket that has no name yet.
     unplaced: u64,
+    /// Anna has served the names that buckets will take, up to this index.
+    served: u64,
+    /// Whether half of the last ring has been in use.
+    needs_larger_ring: bool,
+    /// Whether a look-ahead has begun and has not succeeded.
+    awaits_names: bool,
 }
 
 impl OwnChain {
     pub(super) fn new(name: ChainName, first_size: u64) -> Self {
         let chain = Chain { name, rings: vec![Ring::default()] };
-        let state = Placement { chain, stored: 0, may_reuse: false, first: 0, unplaced: 0 };
+        let state = Placement {
+            chain,
+            stored: 0,
+            first: 0,
+            unplaced: 0,
+            served: 0,
+            needs_larger_ring: false,
+            awaits_names: false,
+        };
         Self { first_size, state: Mutex::new(state) }
     }
 
@@ -139,9 +172,64 @@ impl OwnChain {
         self.state.lock().chain.clone()
     }
 
-    /// Lets the next buckets use names again.
+    /// Lets the next buckets use names again. All readers must know rings.
     pub(super) fn reuse_names(&self) {
-        self.state.lock().may_reuse = true;
+        let state = &mut *self.state.lock();
+        if state.chain.last_ring().size == 0 {
+            state.begin_ring(Ring { start: state.unplaced, size: self.first_size });
+        }
+    }
+
+    /// The factor by which the next bucket may exceed the usual size. It is 1 unless the ring fills while Anna serves no larger one.
+    pub(super) fn stretch(&self) -> usize {
+        let state = self.state.lock();
+        let half = state.chain.last_ring().size / 2;
+        let beyond_half = state.used().saturating_sub(half);
+        let doublings = (DOUBLINGS_MAX * beyond_half).checked_div(half).unwrap_or_default();
+        if state.awaits_names { 1 << doublings.min(DOUBLINGS_MAX) } else { 1 }
+    }
+
+    /// Whether [`Self::look_ahead`] has something to do.
+    pub(super) fn lacks_names(&self) -> bool {
+        let state = self.state.lock();
+        state.needs_larger_ring || state.awaits_names || !state.unserved().is_empty()
+    }
+
+    /// Reads each name that the next buckets will take and that may be new to Anna. Then begins a larger ring, if one is due.
+    pub(super) async fn look_ahead(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+        self.state.lock().awaits_names = true;
+        // After a failure, the first name is the one that has got no answer, or is close to it.
+        let mut at_once = 1;
+        while let Some((names, end)) = self.next_names_or_ring(at_once) {
+            super::together(names.iter().map(|name| kv.get_newest(name))).await?;
+            self.state.lock().served = end;
+            at_once = LOOKED_UP_AT_ONCE.min(2 * at_once);
+        }
+        self.state.lock().awaits_names = false;
+        self.store_new_rings(kv).await
+    }
+
+    /// The next names to look up, and the index behind them. If there are none, begins the larger ring that is due.
+    fn next_names_or_ring(&self, count: u64) -> Option<(Vec<String>, u64)> {
+        let state = &mut *self.state.lock();
+        let unserved = state.unserved();
+        if unserved.is_empty() {
+            if state.needs_larger_ring {
+                state.begin_ring(state.larger_ring());
+            }
+            return None;
+        }
+        let end = unserved.end.min(unserved.start + count);
+        Some(((unserved.start..end).map(|index| state.chain.name.bucket(index)).collect(), end))
+    }
+
+    /// Writes the list of rings, unless the store has confirmed all of them.
+    pub(super) async fn store_new_rings(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+        let is_stored = {
+            let state = self.state.lock();
+            state.stored == state.chain.rings()
+        };
+        if is_stored { Ok(()) } else { self.store_rings(kv).await }
     }
 
     /// Frees the names of the buckets before `first`. The store must have confirmed that the chain begins there.
@@ -160,9 +248,10 @@ impl OwnChain {
     ) -> Result<(String, Lattice), StorageError> {
         let (name, timestamp, is_listed) = {
             let state = &mut *self.state.lock();
-            state.place_up_to(number, self.first_size);
+            state.place_up_to(number);
             let chain = &state.chain;
-            let is_listed = state.stored == chain.rings();
+            let ring = chain.rings.iter().rposition(|ring| ring.start <= number);
+            let is_listed = ring.is_some_and(|ring| ring < state.stored);
             (chain.object_name(number), chain.timestamp(number, generation), is_listed)
         };
         if !is_listed {
@@ -184,15 +273,40 @@ impl OwnChain {
 }
 
 impl Placement {
-    fn place_up_to(&mut self, last: u64, first_size: u64) {
-        for number in self.unplaced..=last {
-            let Ring { start, size } = self.chain.rings.last().copied().unwrap_or_default();
-            // Readers look ahead of the last bucket, and should find empty objects there.
-            let is_half_full = number.saturating_sub(self.first.max(start)) >= size / 2;
-            if self.may_reuse && is_half_full {
-                self.chain.rings.push(Ring { start: number, size: first_size.max(2 * size) });
+    fn place_up_to(&mut self, last: u64) {
+        while self.unplaced <= last {
+            let size = self.chain.last_ring().size;
+            // The bucket's name would be that of a bucket that still exists.
+            if size > 0 && self.used() >= size {
+                self.begin_ring(self.larger_ring());
             }
-            self.unplaced = number + 1;
+            self.unplaced += 1;
+            // Readers look ahead of the last bucket, and should find empty objects there.
+            self.needs_larger_ring |= size > 0 && self.used() > self.chain.last_ring().size / 2;
         }
+    }
+
+    /// Number of names of the last ring that buckets have now.
+    fn used(&self) -> u64 {
+        self.unplaced.saturating_sub(self.first.max(self.chain.last_ring().start))
+    }
+
+    /// The ring that would follow the last one now.
+    fn larger_ring(&self) -> Ring {
+        let size = self.chain.last_ring().size;
+        let lead = RING_LEAD.min(size.saturating_sub(self.used()));
+        Ring { start: self.unplaced + lead, size: 2 * size }
+    }
+
+    fn begin_ring(&mut self, ring: Ring) {
+        self.chain.rings.push(ring);
+        self.needs_larger_ring = false;
+    }
+
+    /// The indexes that Anna must still serve: those of the last ring, and afterwards those of the larger ring that is due.
+    fn unserved(&self) -> Range<u64> {
+        let of = |Ring { start, size }| self.served.max(start)..start + size;
+        let of_last = of(self.chain.last_ring());
+        if of_last.is_empty() && self.needs_larger_ring { of(self.larger_ring()) } else { of_last }
     }
 }

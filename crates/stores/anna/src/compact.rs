@@ -123,6 +123,10 @@ impl<K: KeyValue> AnnaStore<K> {
                 self.log.flush(&*self.kv, flush_point).await?;
                 return Ok(deleted);
             }
+            if let Some((generation, entries)) = self.log.take_recent(number) {
+                self.log.restore(number, generation, entries);
+                continue;
+            }
             let Some(read) = read::bucket(&*self.kv, &self.log.chain.view(), number).await? else {
                 going.iter().for_each(|gone| self.log.forget(&gone.commit.version.writer, number));
                 return Ok(deleted);

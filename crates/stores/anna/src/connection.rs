@@ -3,29 +3,48 @@
 use async_trait::async_trait;
 
 use super::kv::KeyValue;
-use aft_anna::client::{Acks, Client, ClientError};
+use aft_anna::client::{Acks, Client, ClientError, is_deletion};
 use aft_storage::{StorageError, StoreMetric};
 use aft_wire::lattice::Lattice;
+
+/// Number of tries of a read that repairs. A storage node that returns is busy.
+const REPAIR_TRIES: usize = 3;
 
 /// A client of Anna that serves as a store of objects.
 pub struct Connection {
     client: Client,
     acks: Acks,
+    /// Whether a read of the newest value waits until all replicas have that value.
+    is_repairing: bool,
 }
 
 impl Connection {
     /// Creates a connection. `acks` says which replicas must acknowledge a write before it is complete.
     pub fn new(client: Client, acks: Acks) -> Self {
-        Self { client, acks }
+        Self { client, acks, is_repairing: false }
+    }
+
+    /// Creates a connection for [`read_all_names`](super::read_all_names). Each read needs the answers of all replicas.
+    pub fn repairing(client: Client) -> Self {
+        Self { client, acks: Acks::All, is_repairing: true }
+    }
+
+    async fn repair(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        let mut found = self.client.get_and_repair(key).await;
+        for _ in 1..REPAIR_TRIES {
+            if matches!(found, Err(ClientError::TimedOut { .. })) {
+                found = self.client.get_and_repair(key).await;
+            }
+        }
+        found.map_err(read_failed)
     }
 
     /// Which replicas must acknowledge the write of this value.
     fn acks(&self, value: &Lattice) -> Acks {
-        let is_deletion = matches!(value, Lattice::Lww { value, .. } if value.is_empty());
         match self.acks {
             // Anna's replicas forward values to each other, but not empty values. So every live replica must receive a
             // deletion from the client.
-            Acks::Any if is_deletion => Acks::Living,
+            Acks::Any if is_deletion(value) => Acks::Living,
             acks => acks,
         }
     }
@@ -34,12 +53,22 @@ impl Connection {
 #[async_trait]
 impl KeyValue for Connection {
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if self.is_repairing {
+            return self.repair(key).await;
+        }
         // Replicas forward values to each other with a delay, so another replica may have a value that the first one
         // lacks.
         self.client.get_until_found(key).await.map_err(read_failed)
     }
 
+    async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        self.client.get_or_deletion(key).await.map_err(read_failed)
+    }
+
     async fn get_newest(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if self.is_repairing {
+            return self.repair(key).await;
+        }
         // This reads all replicas even if every acknowledged write is on all replicas. Another reader may already have
         // seen an unacknowledged write on a single replica.
         self.client.get_merged(key).await.map_err(read_failed)
@@ -104,12 +133,22 @@ impl KeyValue for Connection {
                 c.resets,
             ),
             ("probes", "Number of checks whether a silent storage thread answers again", c.probes),
+            (
+                "replica_repairs",
+                "Number of values written again because a replica lacked them",
+                c.repairs,
+            ),
         ];
         let gauges = [
             (
                 "replicas_given_up",
                 "Number of silent storage threads that reads skip",
                 c.replicas_given_up,
+            ),
+            (
+                "replica_lag_percent",
+                "Percentage of its last 100 reads in which the replica that is furthest behind lacked a value",
+                c.lag_percent,
             ),
             ("addresses_cached", "Number of keys with known storage threads", c.addresses_cached),
             ("operations_open", "Number of operations on Anna that run now", c.operations_open),

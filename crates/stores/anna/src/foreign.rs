@@ -13,10 +13,12 @@ use aft_storage::{LatticeType, PlainValue, StorageError};
 
 /// A smaller value is read anew each time.
 const KEPT_BYTES_MIN: usize = 256 << 10;
+/// The set in which Cloudburst names the keys of its functions.
+pub(super) const FUNCTIONS: &str = "funcs/index-allfuncs";
 /// The objects that prove foreign values, and what they prove.
 const PROOFS: [(&str, &str); 3] = [
     (original::TRANSACTIONS, "data of the original AFT"),
-    ("funcs/index-allfuncs", "functions and objects of Cloudburst"),
+    (FUNCTIONS, "functions and objects of Cloudburst"),
     (names::FOREIGN, "sets, or values that other programs have written"),
 ];
 

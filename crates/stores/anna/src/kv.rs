@@ -17,6 +17,14 @@ pub trait KeyValue: Send + Sync + 'static {
     /// [`StorageError::Unconfirmed`] if no replica answered.
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError>;
 
+    /// Like [`get`](Self::get), but returns the empty value of a deleted key, with its timestamp.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get).
+    async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        self.get(key).await
+    }
+
     /// Reads the newest value of a key that is written repeatedly: the merged values of all replicas that can be
     /// reached.
     ///

@@ -18,11 +18,12 @@
 //! - **Garbage collection** (`compact.rs`) writes a tombstone before it reduces an outcome (`tombstones.rs`), because
 //!   Anna cannot list old objects. A sweep of this incarnation's log finds garbage that was not collected (`sweep.rs`).
 //! - **Plain keys** (`plain.rs`) contain the newest committed value of each key, for other programs (`publish.rs`), or
-//!   values of these programs (`foreign.rs`).
+//!   values of these programs (`foreign.rs`), which a publication overwrites (`overwritten.rs`).
 //!
 //! A later incarnation takes over the logs of the earlier ones (`recover.rs`), and looks after their tombstones
 //! (`inherited.rs`). Other nodes take over the logs of nodes that do not come back (`adopt.rs`).
 //! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`).
+//! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
 //! The backend reads the data of the original AFT where it is (`original.rs`).
 //!
 //! | name | object |
@@ -56,6 +57,8 @@ mod chain;
 mod commit;
 mod compact;
 mod connection;
+mod entry;
+mod fill;
 mod foreign;
 mod format;
 mod futures;
@@ -68,15 +71,18 @@ mod kv;
 mod latest_versions;
 mod lease;
 mod log;
+mod look_ahead;
 mod names;
 mod objects;
 mod original;
 mod outage;
+mod overwritten;
 mod pack;
 mod paxos;
 mod plain;
 mod publish;
 mod read;
+mod recent_buckets;
 mod recover;
 mod registration;
 mod salvage;
@@ -88,16 +94,18 @@ mod usage;
 mod values;
 mod witnesses;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::{join3, join4};
+use futures_util::future::join4;
 use parking_lot::Mutex;
 
 pub use connection::Connection;
+pub use fill::read_all_names;
 pub use format::check_format;
 pub use inspect::{ids_in, published_value, stored_outcome, stored_values};
 pub use kv::KeyValue;
@@ -116,6 +124,7 @@ use foreign::Foreign;
 use ids::Ids;
 use inherited::Inherited;
 use log::Log;
+use look_ahead::LookAhead;
 use names::LogName;
 use original::Original;
 use outage::Outage;
@@ -159,6 +168,8 @@ pub struct AnnaOptions {
     pub bucket_entries: usize,
     /// Most bytes of large foreign values that stay in memory until [`Storage::maintain_plain_keys`] runs. Default: 0.
     pub foreign_bytes_max: usize,
+    /// Time of the start, in nanoseconds since the Unix epoch. The names of the first commits depend on it. Default: 0.
+    pub started_ns: u64,
 }
 
 impl Default for AnnaOptions {
@@ -172,6 +183,7 @@ impl Default for AnnaOptions {
             collects: true,
             bucket_entries: 64,
             foreign_bytes_max: 0,
+            started_ns: 0,
         }
     }
 }
@@ -186,6 +198,11 @@ pub struct AnnaStore<K> {
     ids: Ids,
     original: Original,
     foreign: Mutex<Foreign>,
+    /// The plain keys that other programs have emptied, with the timestamps of these writes.
+    emptied_by_others: Mutex<BTreeSet<(Key, u64)>>,
+    look_ahead: LookAhead,
+    /// Held while names are looked up ahead.
+    looking_ahead: tokio::sync::Mutex<()>,
     /// `None` if the store is only read.
     duties: Option<Mutex<Duties>>,
     outage: Mutex<Outage>,
@@ -248,6 +265,7 @@ impl<K: KeyValue> AnnaStore<K> {
         // After an error, the maintenance runs read the signal.
         let _ = store.signal.refresh(&*store.kv).await;
         store.begin_upgrade().await;
+        store.prepare_first_commits().await;
         Ok(store)
     }
 
@@ -265,6 +283,9 @@ impl<K: KeyValue> AnnaStore<K> {
             ids: Ids::default(),
             original: Original::default(),
             foreign: Mutex::default(),
+            emptied_by_others: Mutex::default(),
+            look_ahead: LookAhead::default(),
+            looking_ahead: tokio::sync::Mutex::default(),
             duties: None,
             outage: Mutex::default(),
             losses: Losses::default(),
@@ -329,7 +350,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         &self,
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.read_versions(wanted).await
+        self.read_unless_lost(wanted).await
     }
 
     async fn commits_since(
@@ -421,14 +442,19 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn publish_commit(&self, batch: &CommitBatch) -> Result<(), StorageError> {
-        if publish::is_urgent(batch) && self.log.is_published(&batch.commit.version.writer) {
-            return Ok(());
+        if !publish::is_urgent(batch) || !self.log.is_published(&batch.commit.version.writer) {
+            self.publish_own(batch).await?;
         }
-        self.publish_own(batch).await
+        // No client waits for this call.
+        self.look_ahead_unless_stalled().await;
+        // After a failure, the next maintenance run stores the marks.
+        let _ = self.log.flush_marks(&*self.kv).await;
+        Ok(())
     }
 
     async fn maintain_plain_keys(&self, wall_ns: u64) -> Result<(), StorageError> {
         self.foreign.lock().forget_values();
+        self.prepare_watermarks(wall_ns);
         // The marks in this log tell other nodes that they need not publish its commits.
         let (marks, others, expired, foreign) = join4(
             self.log.flush_all(&*self.kv),
@@ -480,8 +506,8 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             let refreshed = self.signal.refresh(&*self.kv).await;
             refreshed.and(self.ask_witnesses().await)
         };
-        let (registered, signalled, ()) =
-            join3(self.keep_registered(), signal, self.probe_new_names()).await;
+        let (registered, signalled, (), ()) =
+            join4(self.keep_registered(), signal, self.probe_new_names(), self.look_ahead()).await;
         registered?;
         self.follow_upgrade().await?;
         self.tombstones.flush(&*self.kv).await.and(signalled)

@@ -16,6 +16,7 @@
 //! the oldest buckets to the end of the log and removes these buckets. So the length of the log stays proportional to
 //! the number of live entries. Readers keep their positions, and a bucket never loses an entry.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -27,18 +28,17 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::Catalog;
 use super::chain::OwnChain;
+use super::entry::{holding_entry, holds_commit, new_entry};
 use super::kv::KeyValue;
 use super::names::LogName;
-use aft_core::{AttemptId, Commit, Timestamp};
-use aft_storage::{StorageError, codec};
+use super::recent_buckets::RecentBuckets;
+use aft_core::{AttemptId, Commit};
+use aft_storage::StorageError;
 use aft_wire::{LogBucket, LogEntry, LogState};
 
 /// Size in bytes at which a bucket is closed. A bucket is also closed when it has `AnnaOptions::bucket_entries`
 /// entries.
 const BUCKET_BYTES_MAX: usize = 16 * 1024;
-/// Maximum size of a commit record that is stored in its log entry, in bytes. Readers take a larger record from the
-/// outcome.
-const RECORD_BYTES_MAX: usize = 4 * 1024;
 /// Maximum number of concurrent writes of one log. Each write of a bucket contains all entries of the earlier writes of
 /// this bucket.
 const WRITERS: usize = 2;
@@ -53,6 +53,8 @@ const BUCKETS_KEPT_MAX: usize = 1024;
 /// Compaction starts when the log has more dead than live entries. The difference must exceed this number of full
 /// buckets.
 const SPARSE_BUCKETS_MIN: usize = 4;
+/// Number of finished buckets whose marks are stored together, so that most commits run beside no such write.
+const MARKED_AT_ONCE: usize = 4;
 /// Maximum number of buckets that one step of a compaction removes.
 pub(super) const BUCKETS_AT_ONCE: usize = 16;
 
@@ -70,6 +72,7 @@ pub(super) struct Log {
 struct State {
     /// Buckets that may still change, by number.
     buckets: BTreeMap<u64, Bucket>,
+    recent: RecentBuckets,
     /// Number of the bucket that receives new entries.
     current: u64,
     /// Positions of the entries that may still change, by attempt id.
@@ -102,6 +105,19 @@ struct Bucket {
     sending: Vec<u64>,
     /// Newest generation that the store may have, of the writes that have ended.
     maybe_stored: u64,
+}
+
+/// The size at which a bucket is closed.
+#[derive(Clone, Copy)]
+struct Limits {
+    entries: usize,
+    bytes: usize,
+}
+
+impl Limits {
+    fn are_reached_by(self, bucket: &Bucket) -> bool {
+        bucket.entries.len() >= self.entries || bucket.bytes >= self.bytes
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -143,13 +159,27 @@ impl Log {
         Self { name, chain, catalog, bucket_entries, state: Mutex::default(), writers }
     }
 
+    fn limits(&self) -> Limits {
+        let stretch = self.chain.stretch();
+        Limits { entries: self.bucket_entries * stretch, bytes: BUCKET_BYTES_MAX * stretch }
+    }
+
+    /// Closes the current bucket if it has grown beyond today's limits. No compaction would remove its entries otherwise.
+    pub(super) fn close_if_full(&self) {
+        let limits = self.limits();
+        let state = &mut *self.state.lock();
+        let current = state.buckets.get_mut(&state.current);
+        if let Some(bucket) = current.filter(|bucket| limits.are_reached_by(bucket)) {
+            bucket.generation += 1;
+            state.close_current();
+        }
+    }
+
     /// Adds a commit to the log in memory. Adding the same commit again changes nothing.
     pub(super) fn append(&self, commit: &Commit, log_state: LogState) -> FlushPoint {
         let state = &mut *self.state.lock();
         let known = state.flush_point_of(&commit.version.writer);
-        known.unwrap_or_else(|| {
-            state.enter(commit, new_entry(commit, log_state), self.bucket_entries)
-        })
+        known.unwrap_or_else(|| state.enter(commit, new_entry(commit, log_state), self.limits()))
     }
 
     /// Like [`Self::append`], for an entry that holds its outcome. It replaces an entry of the commit that holds none.
@@ -163,7 +193,7 @@ impl Log {
         let writer = &commit.version.writer;
         let known = state.flush_point_of(writer).filter(|_| state.holder(writer).is_some());
         let entry = || holding_entry(commit, log_state, outcome);
-        known.unwrap_or_else(|| state.enter(commit, entry(), self.bucket_entries))
+        known.unwrap_or_else(|| state.enter(commit, entry(), self.limits()))
     }
 
     /// Adds a published commit, also if the log seems to have it. Another node may have adopted that entry.
@@ -172,7 +202,7 @@ impl Log {
             Some(outcome) => holding_entry(commit, LogState::Published, outcome),
             None => new_entry(commit, LogState::Published),
         };
-        self.state.lock().enter(commit, entry, self.bucket_entries);
+        self.state.lock().enter(commit, entry, self.limits());
     }
 
     /// Voids an open entry unless a write with this entry may have reached the store. Returns whether it did.
@@ -239,6 +269,11 @@ impl Log {
         });
     }
 
+    /// Takes the generation and the entries of a finished bucket, if this log still has a copy.
+    pub(super) fn take_recent(&self, number: u64) -> Option<(u64, Vec<LogEntry>)> {
+        self.state.lock().recent.take(number)
+    }
+
     /// Replaces outcomes that a bucket holds by what `reduce` leaves of them. `reduce` also says whether the entry is dead
     /// then. Returns `None` if the bucket is not in memory.
     pub(super) fn reduce(
@@ -259,9 +294,7 @@ impl Log {
         }
         let generation = bucket.generation;
         // Otherwise the write takes a restored bucket out of memory again.
-        if bucket.is_final() && bucket.durable == generation {
-            state.buckets.remove(&number);
-        }
+        state.retire_if_finished(number);
         Some(FlushPoint { bucket: number, generation })
     }
 
@@ -430,7 +463,7 @@ impl Log {
                 continue;
             }
             let writer = AttemptId::parse(&entry.id).ok();
-            let (flush_point, index) = state.append(entry, self.bucket_entries, true);
+            let (flush_point, index) = state.append(entry, self.limits(), true);
             if let Some(position) = writer.and_then(|writer| state.positions.get_mut(&writer)) {
                 (position.flush_point, position.index) = (flush_point, index);
             }
@@ -444,6 +477,7 @@ impl Log {
         while state.first < first {
             state.closed_entries -= state.sizes.pop_front().unwrap_or_default();
             state.buckets.remove(&state.first);
+            state.recent.take(state.first);
             state.first += 1;
         }
         self.chain.free_before(first);
@@ -461,6 +495,24 @@ impl Log {
         let all: Vec<_> = self.state.lock().buckets.iter().map(flush_point).collect();
         for flush_point in all {
             self.flush(kv, flush_point).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the marks of the finished buckets, if several wait for that. A reader writes a bucket with open entries again.
+    pub(super) async fn flush_marks(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+        let finished: Vec<_> = {
+            let state = self.state.lock();
+            let newest = state.buckets.iter().rev().take(2 * MARKED_AT_ONCE);
+            let finished = newest.filter(|(_, one)| one.is_final() && one.sending.is_empty());
+            finished
+                .map(|(at, one)| FlushPoint { bucket: *at, generation: one.generation })
+                .collect()
+        };
+        if finished.len() >= MARKED_AT_ONCE {
+            for flush_point in finished {
+                self.flush(kv, flush_point).await?;
+            }
         }
         Ok(())
     }
@@ -508,9 +560,7 @@ impl Log {
             return;
         };
         bucket.durable = bucket.durable.max(generation);
-        if bucket.is_final() && bucket.durable == bucket.generation {
-            state.buckets.remove(&number);
-        }
+        state.retire_if_finished(number);
     }
 }
 
@@ -545,9 +595,9 @@ impl State {
     }
 
     /// Adds the entry of a commit. A published entry is a copy, and does not change any more.
-    fn enter(&mut self, commit: &Commit, entry: LogEntry, bucket_entries: usize) -> FlushPoint {
+    fn enter(&mut self, commit: &Commit, entry: LogEntry, limits: Limits) -> FlushPoint {
         let is_copy = entry.state() == LogState::Published;
-        let (flush_point, index) = self.append(entry, bucket_entries, is_copy);
+        let (flush_point, index) = self.append(entry, limits, is_copy);
         if !is_copy {
             let position = EntryPosition { flush_point, index, unpublished: commit.keys.len() };
             self.positions.insert(commit.version.writer.clone(), position);
@@ -557,12 +607,7 @@ impl State {
     }
 
     /// Adds an entry to the current bucket. Returns its flush point and its index in the bucket.
-    fn append(
-        &mut self,
-        entry: LogEntry,
-        bucket_entries: usize,
-        is_copy: bool,
-    ) -> (FlushPoint, usize) {
+    fn append(&mut self, entry: LogEntry, limits: Limits, is_copy: bool) -> (FlushPoint, usize) {
         let number = self.current;
         let bucket = self.buckets.entry(number).or_default();
         let alive = Alive { bucket: number, holds: !entry.outcome.is_empty() };
@@ -572,14 +617,30 @@ impl State {
         bucket.generation += 1;
         bucket.has_copies |= is_copy;
         let flush_point = FlushPoint { bucket: number, generation: bucket.generation };
-        let count = bucket.entries.len();
-        if count >= bucket_entries || bucket.bytes >= BUCKET_BYTES_MAX {
-            bucket.closed_at = Some(bucket.generation);
-            self.sizes.push_back(count);
-            self.closed_entries += count;
-            self.current += 1;
+        let index = bucket.entries.len() - 1;
+        if limits.are_reached_by(bucket) {
+            self.close_current();
         }
-        (flush_point, count - 1)
+        (flush_point, index)
+    }
+
+    /// Takes a bucket out of those that may change, if the store has its final form.
+    fn retire_if_finished(&mut self, number: u64) {
+        if let Entry::Occupied(kept) = self.buckets.entry(number)
+            && kept.get().is_final()
+            && kept.get().durable == kept.get().generation
+        {
+            let bucket = kept.remove();
+            self.recent.keep(number, bucket.generation, bucket.entries);
+        }
+    }
+
+    fn close_current(&mut self) {
+        let Some(bucket) = self.buckets.get_mut(&self.current) else { return };
+        bucket.closed_at = Some(bucket.generation);
+        self.sizes.push_back(bucket.entries.len());
+        self.closed_entries += bucket.entries.len();
+        self.current += 1;
     }
 
     fn mark(&mut self, writer: &AttemptId, position: EntryPosition, mark: LogState) {
@@ -630,46 +691,4 @@ impl Bucket {
 
 fn hash(writer: &str) -> u64 {
     xxh3_64(writer.as_bytes())
-}
-
-fn new_entry(commit: &Commit, state: LogState) -> LogEntry {
-    let record = codec::record_of(commit);
-    let entry = LogEntry {
-        state: state.into(),
-        id: commit.version.writer.as_str().to_owned(),
-        ..LogEntry::default()
-    };
-    if record.encoded_len() <= RECORD_BYTES_MAX {
-        return LogEntry { record: Some(record), ..entry };
-    }
-    let keys = u32::try_from(commit.keys.len()).unwrap_or(u32::MAX);
-    LogEntry { timestamp: record.timestamp, keys, ..entry }
-}
-
-fn holding_entry(commit: &Commit, state: LogState, outcome: Bytes) -> LogEntry {
-    LogEntry {
-        state: state.into(),
-        id: commit.version.writer.as_str().to_owned(),
-        record: None,
-        timestamp: commit.version.timestamp.0.cast_signed(),
-        keys: u32::try_from(commit.keys.len()).unwrap_or(u32::MAX),
-        outcome,
-    }
-}
-
-/// Whether an entry holds an outcome that is known to be decided.
-pub(super) fn holds_commit(entry: &LogEntry) -> bool {
-    !entry.outcome.is_empty() && matches!(entry.state(), LogState::Committed | LogState::Published)
-}
-
-/// The commit timestamp of an entry. `None` if the entry contains none.
-pub(super) fn timestamp(entry: &LogEntry) -> Option<Timestamp> {
-    let told = entry.record.as_ref().map_or(entry.timestamp, |record| record.timestamp);
-    u64::try_from(told).ok().filter(|told| *told > 0).map(Timestamp)
-}
-
-/// Number of keys that the attempt writes.
-pub(super) fn keys(entry: &LogEntry) -> u32 {
-    let told = entry.record.as_ref().map(|record| record.write_set.len());
-    told.map_or(entry.keys, |keys| u32::try_from(keys).unwrap_or(u32::MAX))
 }

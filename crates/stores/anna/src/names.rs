@@ -58,8 +58,22 @@ pub(super) fn promise(id: &TransactionId) -> String {
 
 /// The watermark of a generated id: ids that were made at its time or later have no promise.
 pub(super) fn watermark(id: &TransactionId) -> String {
-    let period = id.created_ns().unwrap_or_default() >> PERIOD_BITS;
-    format!("aft~w~{period}~{}", xxh3_64(id.as_str().as_bytes()) % WATERMARKS)
+    let period = period(id.created_ns().unwrap_or_default());
+    watermark_of(period, xxh3_64(id.as_str().as_bytes()) % WATERMARKS)
+}
+
+/// The period of the watermarks for the ids that are made at a time.
+pub(super) fn period(wall_ns: u64) -> u64 {
+    wall_ns >> PERIOD_BITS
+}
+
+/// All watermarks of a period.
+pub(super) fn watermarks(period: u64) -> impl Iterator<Item = String> {
+    (0..WATERMARKS).map(move |share| watermark_of(period, share))
+}
+
+fn watermark_of(period: u64, share: u64) -> String {
+    format!("aft~w~{period}~{share}")
 }
 
 /// Whether this is the name of a bucket of a log.

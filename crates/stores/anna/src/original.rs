@@ -9,6 +9,9 @@
 //!
 //! The sidecar serves these values like plain values that other programs wrote (see [`aft_storage::original`]).
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::kv::KeyValue;
@@ -60,17 +63,34 @@ pub(super) async fn published(
 ) -> Result<Option<PlainValue>, StorageError> {
     let record = lww(kv.get(&original::record_name(&pair.tid, pair.timestamp)).await?)?;
     let has_committed = record.is_some_and(|(_, stored)| original::committed(&stored).is_some());
-    let (value, lattice) = (pair.value, LatticeType::Lww);
-    Ok(has_committed.then(|| PlainValue { timestamp, value, lattice, published: false }))
+    Ok(has_committed.then(|| PlainValue::foreign(timestamp, LatticeType::Lww, pair.value)))
 }
 
 /// Reads the newest version of each key that has no plain value.
 async fn read_records(kv: &impl KeyValue) -> Result<Newest, StorageError> {
+    Ok(newest_unpublished(&records(kv).await?))
+}
+
+async fn records(kv: &impl KeyValue) -> Result<Vec<Bytes>, StorageError> {
     let names = string_set(kv.get(TRANSACTIONS).await?).unwrap_or_default();
     let records = together(names.iter().map(async |name| lww(kv.get(name).await?))).await?;
+    Ok(records.into_iter().flatten().map(|(_, stored)| stored).collect())
+}
+
+fn newest_unpublished(records: &[Bytes]) -> Newest {
     let mut newest = Newest::default();
-    for (_, stored) in records.into_iter().flatten() {
-        newest.note_some(&stored, |key| key.contains(UNPUBLISHED));
+    for stored in records {
+        newest.note_some(stored, |key| key.contains(UNPUBLISHED));
     }
-    Ok(newest)
+    newest
+}
+
+/// Reads all records, and returns the names under which the newest values of their keys may be.
+pub(super) async fn names_of_values(kv: &impl KeyValue) -> Result<BTreeSet<String>, StorageError> {
+    let records = records(kv).await?;
+    let committed = records.iter().filter_map(|stored| original::committed(stored));
+    let keys =
+        committed.flat_map(|record| record.write_set).filter_map(|key| Key::parse(&key).ok());
+    let newest = newest_unpublished(&records);
+    Ok(keys.map(|key| newest.name_of(&key).unwrap_or_else(|| key.as_str().to_owned())).collect())
 }

@@ -129,16 +129,14 @@ pub(super) fn found(key: &Key, lattice: Lattice) -> PlainObject {
         Lattice::Lww { timestamp, value } => (timestamp, value),
         other => {
             let (lattice, value) = (other.kind(), other.to_payload());
-            return PlainObject::Value(PlainValue {
-                timestamp: 0,
-                lattice,
-                value,
-                published: false,
-            });
+            return PlainObject::Value(PlainValue::foreign(0, lattice, value));
         }
     };
     let plain = |value, published| {
-        PlainObject::Value(PlainValue { timestamp, value, published, lattice: LatticeType::Lww })
+        PlainObject::Value(PlainValue {
+            published,
+            ..PlainValue::foreign(timestamp, LatticeType::Lww, value)
+        })
     };
     // The mark comes first, because the bytes of a user may be a pair.
     if let Some(bytes) = value.strip_suffix(&mark(key, timestamp)[..]) {

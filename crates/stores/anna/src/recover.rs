@@ -26,7 +26,7 @@ use super::objects::{delete, lww, read_max};
 use super::pack::{self, DecodedOutcome};
 use super::read::{self, ReadBucket, Resolved};
 use super::tombstones::{self, tombstone};
-use super::{AnnaStore, log, paxos, together};
+use super::{AnnaStore, entry, paxos, together};
 use aft_core::{AttemptId, Commit, Key, Version};
 use aft_storage::StorageError;
 use aft_wire::{Grave, LogEntry, LogState};
@@ -185,7 +185,7 @@ impl<K: KeyValue> AnnaStore<K> {
                 // The id may have committed, and a client may have received this outcome. So the takeover fails here
                 // and is repeated later.
                 Resolved::Contested(id) => return Err(paxos::contested(&id)),
-                Resolved::Void if log::holds_commit(entry) => {
+                Resolved::Void if entry::holds_commit(entry) => {
                     contents.remains.push(tombstones::remains_of(entry)?);
                 }
                 Resolved::Void | Resolved::Open => {
@@ -217,7 +217,7 @@ impl<K: KeyValue> AnnaStore<K> {
             Err(undecided) if undecided.is_forgotten => return Ok(Resolved::Void),
             Err(undecided) => return Err(undecided.into()),
         }
-        self.tombstones.note(log::timestamp(entry).map(|at| tombstone(&id, at)));
+        self.tombstones.note(entry::timestamp(entry).map(|at| tombstone(&id, at)));
         read::resolve(&self.proposer, entry, Some(source)).await
     }
 
@@ -241,7 +241,7 @@ impl<K: KeyValue> AnnaStore<K> {
             return Ok(Vec::new());
         }
         let names =
-            (0..log::keys(entry)).map(|position| names::out_of_line_value(&writer, position));
+            (0..entry::keys(entry)).map(|position| names::out_of_line_value(&writer, position));
         let found = names.map(async |name| Ok(self.kv.get(&name).await?.map(|_| name)));
         Ok(together(found).await?.into_iter().flatten().collect())
     }

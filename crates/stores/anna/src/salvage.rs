@@ -60,7 +60,7 @@ pub(super) struct Losses {
 }
 
 /// What has become of the commit of a published value.
-enum Fate {
+pub(super) enum Fate {
     /// A log has the commit.
     Logged(Box<FoundEntry>),
     /// A newer commit has written the key.
@@ -119,7 +119,7 @@ impl Losses {
         ]
     }
 
-    fn note_salvaged(&self, key: &Key) {
+    pub(super) fn note_salvaged(&self, key: &Key) {
         if self.salvaged.fetch_add(1, Ordering::Relaxed) < KEYS_LOGGED_MAX {
             tracing::warn!(
                 event = "anna.value_salvaged",
@@ -234,17 +234,29 @@ impl<K: KeyValue> AnnaStore<K> {
         }
     }
 
-    /// Makes a published value a foreign one if its commit is lost. The node would otherwise read the key as missing.
-    pub(super) async fn salvage_plain(
-        &self,
-        key: &Key,
-        mut plain: PlainValue,
-    ) -> Result<PlainValue, StorageError> {
-        if plain.published && matches!(self.fate(key, plain.timestamp).await?, Fate::Lost) {
-            self.losses.note_salvaged(key);
-            plain.published = false;
+    /// Whether a version without a value is lost for good. The node would otherwise ask for that version in each retry.
+    ///
+    /// A version is deleted only after a newer one has become the latest version. Without a trace of the commit, the node finds
+    /// out by itself that the commit is gone, or has never existed.
+    pub(super) async fn is_lost(&self, key: &Key, version: &Version) -> Result<bool, StorageError> {
+        // A check or an export reports each missing value. An expired future has no successor.
+        if self.duties.is_none() || futures::is_future(key) || is_stand_in(version) {
+            return Ok(false);
         }
-        Ok(plain)
+        let pack = self.read_packs([version].into()).await?.remove(version);
+        if self.read_value(key, version, pack.as_ref()).await?.is_some() {
+            return Ok(false);
+        }
+        let head = latest_versions::get(&*self.kv, key).await?.map(|head| head.version);
+        let has_trace =
+            head.as_ref() == Some(version) || pack.is_some_and(|one| one.is_of(version));
+        let is_lost = has_trace
+            && head.as_ref() <= Some(version)
+            && self.published_after(key, Some(version)).await?.is_none();
+        if is_lost {
+            self.losses.note_loss(&format!("the value of the key {:?} is gone", key.as_str()));
+        }
+        Ok(is_lost)
     }
 
     /// Whether a lost commit has superseded a version. The node would otherwise take that version for the latest one.
@@ -287,15 +299,19 @@ impl<K: KeyValue> AnnaStore<K> {
         match self.fate(key, newer).await? {
             Fate::Superseded => self.head(key).await,
             Fate::Lost => self.stand_in(key, newer).map(Some),
-            Fate::Logged(found) => {
-                let FoundEntry { entry, source } = *found;
-                match read::resolve(&self.proposer, &entry, Some(&source)).await? {
-                    Resolved::Committed(commit, _) if commit.written(key).is_some() => {
-                        Ok(Some(commit))
-                    }
-                    _ => self.head(key).await,
-                }
-            }
+            Fate::Logged(found) => self.commit_or_head(key, *found).await,
+        }
+    }
+
+    /// The commit of a log entry. If that commit has been collected, the latest version of the key.
+    pub(super) async fn commit_or_head(
+        &self,
+        key: &Key,
+        FoundEntry { entry, source }: FoundEntry,
+    ) -> Result<Option<Arc<Commit>>, StorageError> {
+        match read::resolve(&self.proposer, &entry, Some(&source)).await? {
+            Resolved::Committed(commit, _) if commit.written(key).is_some() => Ok(Some(commit)),
+            _ => self.head(key).await,
         }
     }
 
@@ -335,24 +351,16 @@ impl<K: KeyValue> AnnaStore<K> {
     }
 
     /// Looks for the commit whose value of `key` was published with a timestamp.
-    async fn fate(&self, key: &Key, timestamp: u64) -> Result<Fate, StorageError> {
+    pub(super) async fn fate(&self, key: &Key, timestamp: u64) -> Result<Fate, StorageError> {
         if self.losses.lost_commits.lock().contains(&timestamp) {
             return Ok(Fate::Lost);
         }
-        let (catalog, kv, at) = (&self.proposer.catalog, &*self.kv, Timestamp(timestamp));
-        // As a rule, the node only lags behind the commit.
-        if let Some(found) =
-            self.with_outcome(key, at, catalog.entries_nearby(kv, at).await?).await?
-        {
-            return Ok(Fate::Logged(Box::new(found)));
-        }
-        if let Some(found) =
-            self.with_outcome(key, at, catalog.entries_anywhere(kv, at).await?).await?
-        {
+        let at = Timestamp(timestamp);
+        if let Some(found) = self.logged_at(key, at).await? {
             return Ok(Fate::Logged(Box::new(found)));
         }
         // A commit leaves the logs only after a newer version has been written down as the latest one, or has been published.
-        let head = latest_versions::get(kv, key).await?;
+        let head = latest_versions::get(&*self.kv, key).await?;
         let has_newer_head = head.is_some_and(|head| head.version.timestamp > at);
         let is_replaced =
             |now: Option<PlainValue>| now.is_none_or(|now| now.timestamp != timestamp);
@@ -365,6 +373,21 @@ impl<K: KeyValue> AnnaStore<K> {
         self.losses
             .note_lost_commits(&format!("no log has the commit of the key {:?}", key.as_str()));
         Ok(Fate::Lost)
+    }
+
+    /// The log entry of the commit that has written `key` at this time.
+    pub(super) async fn logged_at(
+        &self,
+        key: &Key,
+        at: Timestamp,
+    ) -> Result<Option<FoundEntry>, StorageError> {
+        let catalog = &self.proposer.catalog;
+        // As a rule, the node only lags behind the commit.
+        let nearby = catalog.entries_nearby(&*self.kv, at).await?;
+        if let Some(found) = self.with_outcome(key, at, nearby).await? {
+            return Ok(Some(found));
+        }
+        self.with_outcome(key, at, catalog.entries_anywhere(&*self.kv, at).await?).await
     }
 
     /// The first entry whose outcome is still there, and has written `key` at this time.

@@ -10,6 +10,7 @@ mod damage;
 mod futures;
 mod garbage;
 mod held;
+mod look_ahead;
 mod losses;
 mod newer_format;
 mod published;
@@ -31,18 +32,19 @@ struct Objects {
     unconfirmed: Mutex<Option<&'static str>>,
     puts: Mutex<Vec<String>>,
     gets: Mutex<Vec<String>>,
+    factors: look_ahead::Factors,
 }
 
 #[async_trait]
 impl KeyValue for Objects {
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
-        tokio::task::yield_now().await;
+        self.factors.trip(key).await?;
         self.gets.lock().push(key.to_owned());
         Ok(read(&self.map.lock(), key))
     }
 
     async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
-        tokio::task::yield_now().await;
+        self.factors.trip(key).await?;
         if self.refused.lock().is_some_and(|prefix| key.starts_with(prefix)) {
             return Err(StorageError::Refused("told to".into()));
         }

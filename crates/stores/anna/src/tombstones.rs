@@ -52,6 +52,8 @@ struct State {
     is_changed: bool,
     /// Number of writes of the current bucket so far.
     generation: u64,
+    /// Number of tombstones in the last write of the current bucket, and whether that write has closed the bucket.
+    sent: (usize, bool),
     /// Number of the first bucket that is not deleted.
     first: u64,
 }
@@ -132,13 +134,16 @@ impl TombstoneList {
             return None;
         }
         state.generation += 1;
-        let count = state.open.len().min(BUCKET_TOMBSTONES_MAX);
+        // The stretch can change between two writes. A bucket must lose no tombstone, and a closed one must get none.
+        let limit = match state.sent {
+            (count, true) => count,
+            (count, false) => count.max(BUCKET_TOMBSTONES_MAX * self.chain.stretch()),
+        };
+        let count = state.open.len().min(limit);
+        let closed = count == limit;
+        state.sent = (count, closed);
         let graves = state.open.get(..count).unwrap_or_default().to_vec();
-        Some((
-            state.current,
-            state.generation,
-            GraveBucket { closed: count == BUCKET_TOMBSTONES_MAX, graves },
-        ))
+        Some((state.current, state.generation, GraveBucket { closed, graves }))
     }
 
     fn written(&self, bucket: &GraveBucket) {
@@ -249,6 +254,7 @@ impl State {
         self.close(self.current, self.generation, graves);
         self.current += 1;
         self.generation = 0;
+        self.sent = (0, false);
     }
 
     fn close(&mut self, number: u64, generation: u64, graves: &[Grave]) {

@@ -9,7 +9,7 @@ use super::kv::KeyValue;
 use super::objects::read_max;
 use super::pack::DecodedOutcome;
 use super::read::{Extent, Resolved};
-use super::{AnnaStore, log, read, together, tombstones};
+use super::{AnnaStore, entry, read, together, tombstones};
 use aft_core::{AttemptId, Commit, Key, TransactionId};
 use aft_storage::{StorageError, Usage};
 use aft_wire::{LogEntry, LogState};
@@ -104,7 +104,7 @@ impl Count {
         let commit = found.as_ref().and_then(|found| found.commit().cloned());
         let (Some(found), Some(commit)) = (found, commit) else {
             if entry.state() == LogState::Open {
-                self.usage.uncommitted += u64::from(log::keys(entry));
+                self.usage.uncommitted += u64::from(entry::keys(entry));
             }
             return;
         };

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aft_core::{Key, TransactionId, Version};
 use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{PlainValue, StorageError, codec};
+use aft_wire::lattice::Lattice;
 use bytes::Bytes;
 use futures_util::future::try_join;
 
@@ -101,6 +102,25 @@ impl<K: KeyValue> AnnaStore<K> {
         newest.map(|(_, bytes)| DecodedOutcome::decode(&id, bytes)).transpose()
     }
 
+    /// Like [`Self::read_versions`], but fails for a value that no retry can bring.
+    pub(super) async fn read_unless_lost(
+        &self,
+        wanted: &[(Key, Version)],
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let values = self.read_versions(wanted).await?;
+        let mut checks = Vec::new();
+        for ((key, version), _) in wanted.iter().zip(&values).filter(|(_, value)| value.is_none()) {
+            checks.push(async move {
+                match self.is_lost(key, version).await? {
+                    true => Err(StorageError::Lost(key.clone())),
+                    false => Ok(()),
+                }
+            });
+        }
+        together(checks).await?;
+        Ok(values)
+    }
+
     pub(super) async fn read_versions(
         &self,
         wanted: &[(Key, Version)],
@@ -139,7 +159,7 @@ impl<K: KeyValue> AnnaStore<K> {
         self.salvage_version(key, version).await
     }
 
-    async fn read_value(
+    pub(super) async fn read_value(
         &self,
         key: &Key,
         version: &Version,
@@ -176,16 +196,24 @@ impl<K: KeyValue> AnnaStore<K> {
         if let Some(kept) = self.foreign.lock().kept(key) {
             return Ok(Some(kept));
         }
-        let Some(found) = self.fetch_plain(key).await? else { return Ok(None) };
-        let plain = self.salvage_plain(key, found).await?;
+        let found = match self.kv.get_or_deletion(key.as_str()).await? {
+            Some(Lattice::Lww { timestamp, value }) if value.is_empty() => {
+                return self.emptied_by_commit(key, timestamp).await;
+            }
+            Some(lattice) => self.decode_plain(key, lattice).await?,
+            None => self.original.unpublished(&*self.kv, key).await?,
+        };
+        let Some(found) = found else { return Ok(None) };
+        let plain = self.with_commit(key, found).await?;
         self.foreign.lock().found(key, &plain, self.options.foreign_bytes_max);
         Ok(Some(plain))
     }
 
-    async fn fetch_plain(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {
-        let Some(lattice) = self.kv.get(key.as_str()).await? else {
-            return self.original.unpublished(&*self.kv, key).await;
-        };
+    async fn decode_plain(
+        &self,
+        key: &Key,
+        lattice: Lattice,
+    ) -> Result<Option<PlainValue>, StorageError> {
         match plain::found(key, lattice) {
             plain::PlainObject::Value(value) => Ok(Some(value)),
             plain::PlainObject::ByOriginal(timestamp, pair) => {

@@ -13,7 +13,7 @@ use super::{AnnaStore, names, together};
 use aft_storage::StorageError;
 
 /// One of ten storage nodes has a witness with a probability of 99.9 %, and one of twenty with 96 %.
-const WITNESSES: u64 = 64;
+pub(super) const WITNESSES: u64 = 64;
 /// Number of witnesses that are read after one log scan.
 pub(super) const READ_PER_SCAN: u64 = 8;
 /// Most scans whose witnesses are still owed. A maintenance run pays for one, but scans for fresh reads are more frequent.

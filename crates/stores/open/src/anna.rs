@@ -122,7 +122,7 @@ pub(super) fn open_to_read(_: IpAddr, _: &str, _: &Anna) -> Result<Arc<dyn Stora
 }
 
 #[cfg(feature = "anna")]
-pub(super) use with_client::{open, open_to_read, probe};
+pub(super) use with_client::{client, open, open_to_read, probe, routing};
 
 #[cfg(feature = "anna")]
 mod with_client {
@@ -150,6 +150,7 @@ mod with_client {
             ip: config.ip,
             routing: routing(anna)?,
             requests_max: REQUESTS_MAX,
+            repairs: true,
             bytes_max: config.buffer_bytes_max.max(defaults.bytes_max),
             message_bytes_max: config.message_bytes_max.max(defaults.message_bytes_max),
             ..defaults
@@ -178,6 +179,7 @@ mod with_client {
             collects: config.collects,
             write_delay_max: anna.lands_within,
             foreign_bytes_max: anna.foreign_bytes_max,
+            started_ns: aft_storage::clock::wall_ns(),
             ..AnnaOptions::default()
         };
         let open = async || AnnaStore::open(kv.clone(), options.clone()).await;
@@ -231,7 +233,7 @@ mod with_client {
         Ok(format!("Anna answers at {}", anna.routing()))
     }
 
-    fn client(config: ClientConfig) -> Result<Client, StoreError> {
+    pub fn client(config: ClientConfig) -> Result<Client, StoreError> {
         Client::open(config).map_err(not_opened)
     }
 
@@ -239,7 +241,7 @@ mod with_client {
         StoreError::Unusable(format!("cannot talk to Anna: {why} (--ip)"))
     }
 
-    fn routing(anna: &Anna) -> Result<Vec<String>, StoreError> {
+    pub fn routing(anna: &Anna) -> Result<Vec<String>, StoreError> {
         parse_routing(&anna.routing())
             .map_err(|why| StoreError::Unusable(format!("--anna-routing: {why}")))
     }

@@ -3,6 +3,8 @@
 
 mod address;
 mod anna;
+#[cfg(feature = "anna")]
+mod anna_fill;
 mod dynamodb;
 mod ephemeral;
 mod postgres;
@@ -34,6 +36,8 @@ use aft_options::ConfigError;
 
 pub use address::StoreAddress;
 pub use anna::{Anna, AnnaDurability, AnnaPublish};
+#[cfg(feature = "anna")]
+pub use anna_fill::{FillReport, fill_anna};
 pub use dynamodb::DynamoDb;
 pub use ephemeral::open_ephemeral;
 pub use postgres::Postgres;

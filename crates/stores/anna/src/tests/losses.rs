@@ -227,3 +227,32 @@ async fn a_node_that_meets_the_witnesses_late_learns_of_a_loss_in_between() {
     assert!(distrusts(&other).await);
     assert!(distrusts(&late).await);
 }
+
+#[tokio::test]
+async fn a_latest_version_without_any_value_is_reported_as_lost() {
+    let kv = Arc::new(Objects::default());
+    let last = count_to(&kv, 2).await.remove(1).commit;
+    let store = started(&kv).await;
+    store.set_latest_versions(&[(key(), last.clone())]).await.unwrap();
+    lose(&kv, "aft~o~c");
+    lose(&kv, "k");
+    let read = store.versions(&[(key(), last.version.clone())]).await;
+    assert_eq!(read, Err(StorageError::Lost(key())));
+    assert!(has_found_loss(&store));
+    assert_eq!(
+        value(&store, &batch("c1", 100, &[]).commit).await,
+        None,
+        "a retry reads a newer one"
+    );
+}
+
+#[tokio::test]
+async fn a_large_value_that_is_gone_from_a_commit_is_reported_as_lost() {
+    let kv = Arc::new(Objects::default());
+    let store = started(&kv).await;
+    let large = batch("large", 100, &[("k", vec![7; 1 << 20].into())]);
+    store.commit(large.clone()).await.unwrap();
+    lose(&kv, "aft~v~");
+    let read = store.versions(&[(key(), large.commit.version.clone())]).await;
+    assert_eq!(read, Err(StorageError::Lost(key())));
+}

@@ -1,0 +1,89 @@
+//! `aft anna-fill`: fills a storage node of Anna that has returned without its data.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use aft_options::units::seconds;
+use aft_store_open::{FillReport, fill_anna};
+use clap::{Arg, Args};
+
+use super::output;
+use super::store::{self, StoreArgs};
+
+/// Fill a storage node of Anna after its restart, and say when the next one may restart.
+///
+/// Anna sends a node that returns only 50 of its names. This command reads each name that aft knows from all replicas,
+/// and writes the name again where it is missing or older. It repeats that until no name is missing. Calls may go on
+/// meanwhile, if the sidecars have --anna-durability living or all.
+///
+/// aft knows its own objects, each key with a commit, and the functions of Cloudburst. Anna cannot list the other keys,
+/// such as registered DAGs and values that only other programs have written. Name these in --keys.
+///
+/// The exit status is 0 if the next storage node may restart, and otherwise 1.
+#[derive(Args)]
+#[command(after_long_help = MANUAL, mut_args(hide_unrelated))]
+pub struct AnnaFillArgs {
+    /// Only count the names that replicas lack, and write nothing
+    #[arg(long, help_heading = "Work")]
+    check: bool,
+    /// File with more keys to fill, one on each line
+    #[arg(long, value_name = "FILE", help_heading = "Work")]
+    keys: Option<PathBuf>,
+    /// How long the command tries again while a storage node does not answer
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = seconds(0.0..=1e6), help_heading = "Work")]
+    wait: Duration,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+const MANUAL: &str = "Examples:
+  aft anna-fill --config sidecar.toml
+  aft anna-fill --storage anna --anna-routing 10.0.0.7 --ip 10.0.0.21 --keys uploaded.txt
+  aft anna-fill --check --config sidecar.toml     # how far the replicas are behind";
+
+/// The options of a sidecar that matter to the command.
+const RELATED: [&str; 5] = ["storage", "anna-routing", "ip", "log", "log-format"];
+
+fn hide_unrelated(arg: Arg) -> Arg {
+    let is_own = matches!(arg.get_help_heading(), None | Some("Configuration" | "Work"));
+    let is_related = is_own || RELATED.contains(&arg.get_long().unwrap_or_default());
+    if is_related { store::hide_unrelated(arg) } else { arg.hide(true) }
+}
+
+pub fn run(args: AnnaFillArgs) -> ExitCode {
+    let (config, _log) = match args.store.start() {
+        Ok(started) => started,
+        Err(error) => return super::fail(&error, super::EXIT_USAGE),
+    };
+    let keys = match args.keys.as_deref().map(read_keys).transpose() {
+        Ok(keys) => keys.unwrap_or_default(),
+        Err(error) => return super::fail(&error, super::EXIT_USAGE),
+    };
+    let runtime = match tokio::runtime::Builder::new_current_thread().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return super::fail(&error, 1),
+    };
+    let print = |pass: &FillReport| output::print_line(summary(pass, args.check));
+    match runtime.block_on(fill_anna(&config.store_config(), &keys, args.check, args.wait, print)) {
+        Ok(()) => {
+            output::print_line(
+                "Each replica has all that aft knows. The next storage node may restart.",
+            );
+            ExitCode::SUCCESS
+        }
+        Err(error) => super::fail(&error, 1),
+    }
+}
+
+fn read_keys(file: &Path) -> std::io::Result<Vec<String>> {
+    let text = std::fs::read_to_string(file).map_err(|error| {
+        std::io::Error::new(error.kind(), format!("cannot read --keys {}: {error}", file.display()))
+    })?;
+    Ok(text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect())
+}
+
+fn summary(FillReport { read, lacking }: &FillReport, is_check: bool) -> String {
+    let written = if *lacking > 0 && !is_check { "; these were written again" } else { "" };
+    format!("read {read} names, and a replica lacked {lacking} of them{written}")
+}
