@@ -41,6 +41,12 @@ fn a_lost_commit_that_no_living_node_has_heard_of_is_caught() {
     assert_caught("what has survived is read", &options);
 }
 
+#[test]
+fn overwritten_values_that_read_as_missing_are_caught() {
+    let options = Options { nodes: 3, flaw: Some(Flaw::MissesOverwritten), ..on_anna() };
+    assert_caught("no value is only for a key that had none", &options);
+}
+
 /// Only a node that lags behind a commit reads the plain value of that commit.
 #[test]
 fn published_values_that_look_foreign_are_caught() {

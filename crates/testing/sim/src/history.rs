@@ -212,6 +212,8 @@ pub struct History {
     pub retry_window: Duration,
     /// Values that were written past the sidecar, with their keys.
     pub foreign: BTreeMap<Value, Key>,
+    /// The keys that had a plain value before the run. The store never forgets such a key.
+    pub always_there: BTreeSet<Key>,
     /// The plain values at the end of the run: key, value, and whether the sidecar published the value.
     pub plain: Vec<(Key, Value, bool)>,
     /// Reads that ended their transaction because no version could be read.

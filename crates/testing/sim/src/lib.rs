@@ -188,6 +188,8 @@ pub enum Flaw {
     IgnoresSurvivors,
     /// On Anna, a witness always seems to be there, so a node misses the loss of a commit that it had not heard of.
     TrustsWitnesses,
+    /// On Anna, a key reads as missing if a publication has overwritten the value of another program.
+    MissesOverwritten,
     /// A transaction that migrates to another node loses its read set.
     Amnesic,
     /// The read sets of two branches are not compared when the branches are merged.

@@ -367,6 +367,22 @@ impl World<'_> {
         self.answered_early.remove(&request_id)
     }
 
+    /// Gives every other key a plain value, as in a store that other programs have used before the first sidecar.
+    pub(super) fn plant_initial_values(&mut self) {
+        if !self.service.as_ref().map_or(self.faults.has_plain_keys, |one| one.has_plain_keys()) {
+            return;
+        }
+        for key in (0..self.options.keys).step_by(2).map(crate::world::key) {
+            let value = self.new_value();
+            self.history.foreign.insert(value, key.clone());
+            if let Some(service) = &self.service {
+                service.write_plain(&key, 1, encode(value));
+            }
+            self.store.plant_foreign(&key, 1, encode(value));
+            self.history.always_there.insert(key);
+        }
+    }
+
     pub(super) fn write_past_the_sidecar(&mut self) {
         let (key, value) = (self.any_key(), self.new_value());
         self.history.foreign.insert(value, key.clone());

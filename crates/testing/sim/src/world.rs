@@ -254,6 +254,7 @@ impl<'a> World<'a> {
         world.schedule(Duration::from_millis(100), SimEvent::Disturb);
         world.expect_steps();
         if world.service.is_some() || world.faults.has_plain_keys {
+            world.plant_initial_values();
             world.schedule(Duration::from_millis(50), SimEvent::Foreign);
         }
         world

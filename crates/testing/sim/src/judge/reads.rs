@@ -132,6 +132,13 @@ impl<'a> Judge<'a> {
                 format!("{} read {value:?} of {key}, which was not committed yet", name(attempt));
             self.broken("no dirty reads", what);
         }
+        // A listing promises only the keys that have a commit.
+        let is_get = matches!(operation.what, OperationKind::Read { is_listing: false, .. });
+        if is_get && matches!(seen, Seen::Missing) && self.history.always_there.contains(key) {
+            let what =
+                format!("{} read {key} as missing, which has always had a value", name(attempt));
+            self.broken("no value is only for a key that had none", what);
+        }
         self.is_above_floor(attempt, key, &seen, at);
         self.is_as_told(attempt, operation, known, key, &seen, at);
         Some(seen)

@@ -20,7 +20,11 @@ use crate::backend::wire::{Call, Request, Wire, WireFault};
 /// Opens the client of one incarnation of a node.
 pub(super) fn open(cluster: Arc<Mutex<Cluster>>, incarnation: &Incarnation) -> Client {
     let Incarnation { node, wire, runtime, .. } = incarnation;
-    let config = ClientConfig { routing: cluster.lock().routing(), ..ClientConfig::default() };
+    let config = ClientConfig {
+        routing: cluster.lock().routing(),
+        repairs: true,
+        ..ClientConfig::default()
+    };
     let number = cluster.lock().rng.u64(..);
     // The network knows the way back, but the servers send nothing without an address.
     let reply_to = ReplyTo { keys: node.clone(), addresses: node.clone() };

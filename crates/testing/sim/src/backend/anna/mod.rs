@@ -84,6 +84,7 @@ impl SimulatedStore for Anna {
             write_delay_max: LANDS_WITHIN,
             collects: self.collects,
             bucket_entries: BUCKET_ENTRIES,
+            started_ns: crate::world::EPOCH_NS,
             ..AnnaOptions::default()
         };
         let rng = Mutex::new(Rng::with_seed(0));
@@ -190,6 +191,14 @@ impl Flawed {
 impl KeyValue for Flawed {
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
         if self.hides(key) { Ok(None) } else { self.connection.get(key).await }
+    }
+
+    async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        let found = self.connection.get_or_deletion(key).await?;
+        let is_missed = |object: &Lattice| {
+            self.flaw == Some(Flaw::MissesOverwritten) && published_value(key, object).is_some()
+        };
+        Ok(found.filter(|object| !is_missed(object)))
     }
 
     async fn get_newest(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
