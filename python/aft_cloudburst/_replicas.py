@@ -5,6 +5,7 @@ Anna's own client asks one replica, and has no time-out. A scheduler uses that c
 
 import itertools
 import logging
+import random
 import time
 import types
 from typing import Any, Callable, Dict, Iterable, List, Optional
@@ -94,14 +95,19 @@ class Replicas:
         return next(iter(self._asking[key]), None)
 
     def _in_order(self, key: str) -> List[str]:
-        """List the living replicas, from Anna's random choice on, or else the longest silent one."""
-        chosen = self._choose(key)
-        if chosen is None:
+        """List the living replicas, or else the one that has been silent for longest."""
+        replicas = self._replicas(key)
+        if not replicas:
             return []
-        replicas = sorted(self._choose(key, False), key=lambda one: one != chosen)
         since = time.monotonic() - _AVOIDED_S
         living = [one for one in replicas if self._silent_at.get(one, since) <= since]
         return living or [min(replicas, key=self._silent_at.__getitem__)]
+
+    def _replicas(self, key: str) -> List[str]:
+        """List the replicas in a random order, which spreads the load as Anna's client does."""
+        replicas = list(self._choose(key, False) or ())
+        random.shuffle(replicas)
+        return replicas
 
     def _note_silence(self) -> None:
         for key, replicas in self._asking.items():
@@ -141,6 +147,10 @@ class _SchedulersReplicas(Replicas):
         if is_due and not self._refresh(key, _REPORT_WAITS_S):
             self._due_at.update({key: now + _AVOIDED_S, None: now + _REPORTS_PAUSE_S})
         return {key: self._last.get(key)}
+
+    def _replicas(self, key: str) -> List[str]:
+        # With a fixed order, the scheduler reads its own registrations before Anna's gossip.
+        return list(self._choose(key, False) or ())
 
     def _refresh(self, key: str, waits_s: Iterable[float]) -> bool:
         try:
