@@ -162,7 +162,8 @@ impl Client {
         isolation: Isolation,
     ) -> Result<Option<SessionToken>, Error> {
         // An earlier copy of this commit may have arrived.
-        let commit = v1::Commit { nodes: branches.to_vec(), is_repeated: true, result: None };
+        let commit =
+            v1::Commit { nodes: branches.to_vec(), is_repeated: true, ..v1::Commit::default() };
         let request = of(attempt, Some(End::Commit(commit)))?;
         // The levels have the same numbers in both protocols.
         let request = TransactRequest { isolation: isolation.into(), ..request };

@@ -218,6 +218,17 @@ impl AttemptId {
         self.nonce().is_none_or(|nonce| [FIRST, OLDER_FIRST].contains(&nonce))
     }
 
+    /// Whether this is a [first attempt](Self::is_first), or [goes on](IdSource::resumed) after one.
+    pub fn is_of_first_try(&self) -> bool {
+        self.is_first() || self.try_digits() == &FIRST[..NONCE_DIGITS / 2]
+    }
+
+    /// The half of the nonce that all attempts of one try have in common.
+    fn try_digits(&self) -> &str {
+        let nonce = self.nonce().filter(|nonce| nonce.len() == NONCE_DIGITS);
+        &nonce.unwrap_or(FIRST)[..NONCE_DIGITS / 2]
+    }
+
     /// Whether this names no attempt, but asks for the outcome of its transaction id and leaves an id without an
     /// outcome open.
     pub fn is_lookup(&self) -> bool {
@@ -322,6 +333,20 @@ impl IdSource {
         // Zero marks a first attempt.
         let random = u32::from_be_bytes([a, b, c, d]).max(1);
         AttemptId([base.as_str(), ".", &checked_nonce(random)].concat().into())
+    }
+
+    /// Creates the attempt of a later function in the try that began with `first`. The first half of the nonce stays, so a client
+    /// can tell which try has committed.
+    pub fn resumed(&mut self, first: &AttemptId) -> AttemptId {
+        let base = first.transaction_id();
+        loop {
+            let text = format!("{base}.{}{:08x}", first.try_digits(), self.random.u32(..));
+            // A nonce with check bits could be that of `first`.
+            let attempt = AttemptId(text.into());
+            if !attempt.is_made_by_node() {
+                return attempt;
+            }
+        }
     }
 }
 

@@ -130,6 +130,13 @@ impl ReadSet {
         *known = version.max(known).clone();
     }
 
+    /// The keys that were [noted as forgotten](Self::note_forgotten), in key order.
+    pub fn forgotten(&self) -> Vec<(Key, Version)> {
+        let mut forgotten: Vec<_> = self.forgotten.clone().into_iter().collect();
+        forgotten.sort_unstable();
+        forgotten
+    }
+
     /// Whether a commit contradicts the absence of a key that it wrote. This is not so in two cases:
     /// - The commit deleted the key, or its value has expired.
     /// - The key was deleted after the commit, and is [forgotten](Self::note_forgotten).

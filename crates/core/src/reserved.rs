@@ -15,6 +15,9 @@ pub const LOCKS: &str = "_aft.groups/.locks/";
 pub const MESSAGES: &str = "_aft.messages/";
 /// What the work under a transaction id was, and what it returned.
 pub const RESULTS: &str = "_aft.results/";
+/// The secrets that seal tokens, and the writes that do not fit into tokens. It lies below [`RESULTS`], where no name begins with
+/// a dot. No client may name these keys.
+pub const TOKENS: &str = "_aft.results/.tokens/";
 /// The content types of values.
 pub const TYPES: &str = "_aft.types/";
 

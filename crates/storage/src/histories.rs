@@ -22,6 +22,11 @@ impl Histories {
         has_changed
     }
 
+    /// The history that the server has named last. 0 before the first one.
+    pub fn present(&self) -> u64 {
+        self.last.load(Ordering::Relaxed)
+    }
+
     /// Number of changes so far.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)

@@ -359,6 +359,12 @@ pub trait Storage: Send + Sync + 'static {
         0
     }
 
+    /// Names the history in which [`failovers`](Self::failovers) has last found the server. All processes get the same number for
+    /// one history, so a token can tell that it is from before a failover. 0 if the store loses no commits in this way.
+    fn history(&self) -> u64 {
+        0
+    }
+
     /// Tells a node that follows no log what a scan of the log would tell beside commits. Reads the store's clock, and brings
     /// [`failovers`](Self::failovers), [`newer_format`](Self::newer_format) and [`commit_refusal`](Self::commit_refusal) up to
     /// date. Only a store whose look-ups cover every acknowledged commit may support this.

@@ -34,7 +34,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// The records are no part of a service, so reflection does not show them.
 fn generate_records(proto: &Path, out_dir: &Path) -> Result<(), Box<dyn Error>> {
-    let descriptors = protox::compile([proto.join("aft/records.proto")], [proto])?;
+    let files = ["aft/records.proto", "aft/token.proto"].map(|name| proto.join(name));
+    let descriptors = protox::compile(files, [proto])?;
     tonic_prost_build::configure()
         .out_dir(out_dir)
         .extern_path(".aft.v1", "::aft_api::v1")

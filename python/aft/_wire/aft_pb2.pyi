@@ -522,7 +522,7 @@ class TransactionIdList(_message.Message):
     def __init__(self, ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TransactionList(_message.Message):
-    __slots__ = ["first", "found", "grace", "graced", "incarnation", "last", "load", "origin", "precedence", "protocol", "records", "resend", "values", "wallNs"]
+    __slots__ = ["first", "found", "grace", "graced", "incarnation", "last", "load", "origin", "precedence", "protocol", "records", "resend", "takesTokens", "values", "wallNs"]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     GRACED_FIELD_NUMBER: _ClassVar[int]
@@ -535,6 +535,7 @@ class TransactionList(_message.Message):
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     RESEND_FIELD_NUMBER: _ClassVar[int]
+    TAKESTOKENS_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     WALLNS_FIELD_NUMBER: _ClassVar[int]
     first: int
@@ -549,9 +550,10 @@ class TransactionList(_message.Message):
     protocol: int
     records: _containers.RepeatedCompositeFieldContainer[TransactionRecord]
     resend: bool
+    takesTokens: bool
     values: _containers.RepeatedCompositeFieldContainer[AnnouncedValue]
     wallNs: int
-    def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ..., values: _Optional[_Iterable[_Union[AnnouncedValue, _Mapping]]] = ...) -> None: ...
+    def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ..., values: _Optional[_Iterable[_Union[AnnouncedValue, _Mapping]]] = ..., takesTokens: bool = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
     __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]

@@ -109,14 +109,16 @@ class Check(_message.Message):
     def __init__(self, key: _Optional[str] = ..., one_of: _Optional[_Union[Versions, _Mapping]] = ..., none_of: _Optional[_Union[Versions, _Mapping]] = ...) -> None: ...
 
 class Commit(_message.Message):
-    __slots__ = ["is_repeated", "nodes", "result"]
+    __slots__ = ["is_repeated", "nodes", "result", "tokens"]
     IS_REPEATED_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     RESULT_FIELD_NUMBER: _ClassVar[int]
+    TOKENS_FIELD_NUMBER: _ClassVar[int]
     is_repeated: bool
     nodes: _containers.RepeatedScalarFieldContainer[str]
     result: StoredResult
-    def __init__(self, result: _Optional[_Union[StoredResult, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., is_repeated: bool = ...) -> None: ...
+    tokens: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, result: _Optional[_Union[StoredResult, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., is_repeated: bool = ..., tokens: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
     __slots__ = ["attempt", "isolation", "nodes"]
@@ -561,6 +563,14 @@ class Release(_message.Message):
     token: int
     def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ..., token: _Optional[int] = ..., gives_up: bool = ...) -> None: ...
 
+class Resume(_message.Message):
+    __slots__ = ["is_alone", "tokens"]
+    IS_ALONE_FIELD_NUMBER: _ClassVar[int]
+    TOKENS_FIELD_NUMBER: _ClassVar[int]
+    is_alone: bool
+    tokens: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, tokens: _Optional[_Iterable[str]] = ..., is_alone: bool = ...) -> None: ...
+
 class Retry(_message.Message):
     __slots__ = ["pause_ms", "wait_ms"]
     PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -614,6 +624,14 @@ class ScanResponse(_message.Message):
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     next: str
     def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...
+
+class Seal(_message.Message):
+    __slots__ = ["chars_max", "insists"]
+    CHARS_MAX_FIELD_NUMBER: _ClassVar[int]
+    INSISTS_FIELD_NUMBER: _ClassVar[int]
+    chars_max: int
+    insists: bool
+    def __init__(self, chars_max: _Optional[int] = ..., insists: bool = ...) -> None: ...
 
 class StartRequest(_message.Message):
     __slots__ = ["after", "id"]
@@ -728,7 +746,7 @@ class StoredResult(_message.Message):
     def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "hand_on", "is_future", "isolation", "late_result", "once", "outcome", "reserved", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
+    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "hand_on", "is_future", "isolation", "keep_open", "late_result", "once", "outcome", "reserved", "resume", "seal", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
     ABORT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -742,10 +760,13 @@ class TransactRequest(_message.Message):
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     IS_FUTURE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_OPEN_FIELD_NUMBER: _ClassVar[int]
     LATE_RESULT_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     RESERVED_FIELD_NUMBER: _ClassVar[int]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
+    SEAL_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     TRIES_FIELD_NUMBER: _ClassVar[int]
@@ -765,26 +786,30 @@ class TransactRequest(_message.Message):
     hand_on: Mark
     is_future: bool
     isolation: Isolation
+    keep_open: bool
     late_result: StoredResult
     once: Once
     outcome: Outcome
     reserved: bool
+    resume: Resume
+    seal: Seal
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     traceparent: str
     tries: int
     view: View
     wants_id: bool
     wants_limits: bool
-    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ...) -> None: ...
 
 class TransactResponse(_message.Message):
-    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view"]
+    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     NEXT_ID_FIELD_NUMBER: _ClassVar[int]
+    NEXT_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REPLAYED_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -799,6 +824,7 @@ class TransactResponse(_message.Message):
     isolation: Isolation
     limits: LimitsResponse
     next_id: str
+    next_token: str
     node: str
     replayed: bool
     result: StoredResult
@@ -807,7 +833,7 @@ class TransactResponse(_message.Message):
     timestamp_ns: int
     token: bytes
     view: View
-    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ...) -> None: ...
+    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ..., next_token: _Optional[str] = ...) -> None: ...
 
 class Versions(_message.Message):
     __slots__ = ["any", "versions"]

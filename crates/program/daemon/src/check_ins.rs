@@ -51,6 +51,7 @@ pub(super) async fn run(
             failovers = storage.failovers();
             worker.send(Command::StoreFailedOver { skips_log: false });
         }
+        worker.send(Command::StoreHistory(storage.history()));
         worker.tell_clock(reading);
         let before = last.replace(reading);
         if before.is_none() {

@@ -130,7 +130,10 @@ impl HistoryWriter {
     pub(super) fn ended(&mut self, attempt: &AttemptId, end: &AttemptEnd) {
         let running = self.running.remove(attempt);
         match (end, running) {
-            (AttemptEnd::Committed(commit), Some(running)) => {
+            (AttemptEnd::Committed(commit), Some(mut running)) => {
+                for written in &commit.keys {
+                    self.own_value(&mut running, &written.key);
+                }
                 for (key, value) in &running.own {
                     let source = ValueSource::Committed(commit.version.clone());
                     self.values.insert((key.clone(), source), *value);
@@ -175,7 +178,7 @@ impl HistoryWriter {
     ) {
         for (key, read) in reads {
             let value = match &read.source {
-                ValueSource::OwnWrite => running.own.get(&key).copied().unwrap_or(0),
+                ValueSource::OwnWrite => self.own_value(running, &key),
                 ValueSource::Nothing => 0,
                 source => self.value_of(&key, source),
             };
@@ -186,6 +189,16 @@ impl HistoryWriter {
             }
             running.operations.push(Operation { is_write: false, key, value });
         }
+    }
+
+    /// The number of a transaction's last write of `key`. A write that came in a token is added now.
+    fn own_value(&mut self, running: &mut Running, key: &Key) -> u64 {
+        *running.own.entry(key.clone()).or_insert_with(|| {
+            self.last_value += 1;
+            let value = self.last_value;
+            running.operations.push(Operation { is_write: true, key: key.clone(), value });
+            value
+        })
     }
 
     /// The number of a version. If the history does not contain the write of the version yet, the write is added now.

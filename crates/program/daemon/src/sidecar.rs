@@ -486,6 +486,7 @@ fn new_door(
         watches_max: config.limits.watches_max,
         partial_loss_within: Duration::from_secs(if is_cluster { 180 } else { 0 }),
         node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
+        entropy: Some(aft_door::system_entropy),
         ..aft_door::Config::default()
     };
     Ok(Door::new(config, node, clock::random_seed().map_err(system("random bytes"))?))

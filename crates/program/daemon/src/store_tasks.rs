@@ -59,6 +59,8 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
     let (mut scope, mut failovers) = (LogScope::Others, 0);
+    let mut history = store.history();
+    worker.send(Command::StoreHistory(history));
     loop {
         if std::mem::take(&mut begins) {
             worker.begin_reading().await;
@@ -78,6 +80,9 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
             // The node must have dropped its own commits before the log is read. Otherwise it could miss one.
             begins = true;
             continue;
+        }
+        if std::mem::replace(&mut history, store.history()) != history {
+            worker.send(Command::StoreHistory(history));
         }
         let mut is_end = true;
         if let Some(page) = error_log.note(page) {

@@ -7,6 +7,7 @@ use aft_node::Refusal;
 use fastrand::Rng;
 
 use crate::config::WAIT_MAX;
+use crate::failure::is_fault_of_program;
 
 /// The longest pause doubles with each try, from the first value to the second.
 const FIRST_PAUSE_MS: u32 = 20;
@@ -42,7 +43,8 @@ impl Try {
         // No attempt begins before the outcome of the earlier ones is known, so this request has done nothing.
         let has_not_begun =
             code == ErrorCode::OutcomeUnknown && self.wait_ms.is_some() && !self.commits;
-        failure.retry = (code.is_retryable() || has_not_begun).then(|| Retry {
+        let can_succeed = code.is_retryable() && !is_fault_of_program(failure);
+        failure.retry = (can_succeed || has_not_begun).then(|| Retry {
             pause_ms: self.pause_ms(code, &mut Rng::with_seed(seed)),
             wait_ms: self.next_wait_ms(failure),
         });

@@ -1,13 +1,16 @@
 //! Begins and ends attempts, and finds the outcomes of ids.
 
 use crate::config::NAMES_MAX;
+use crate::dag;
 use crate::failure::{invalid, refused};
 use crate::plan::{Commit, Plan, name_of};
 use crate::task::{Task, failure_in};
 use aft_api::v1::{Failure, ResultFormat};
 use aft_api::{ErrorCode, ids};
 use aft_core::{AttemptId, TransactionId};
-use aft_node::{Address, Advice, ClientReply, Event, Isolation, Refusal, SessionToken};
+use aft_node::{
+    Address, Advice, ClientReply, Event, Isolation, Refusal, SessionToken, TokenRequest,
+};
 
 /// The ids of a caller that may only read begin with this text. Such a caller can end no other transaction, and so it neither
 /// uses up the id of a writer nor commits half of a writer's work.
@@ -31,6 +34,20 @@ pub(crate) enum Found {
     Committed(Option<SessionToken>),
     Aborted,
     Open,
+}
+
+impl Found {
+    fn of_start(name: Option<TransactionId>, answer: ClientReply) -> Result<Self, Failure> {
+        match answer {
+            ClientReply::Started(stored) => {
+                let name = name.unwrap_or_else(|| stored.transaction_id());
+                Ok(Self::Running(Attempt { name, stored }))
+            }
+            ClientReply::Decided { committed: true, token, .. } => Ok(Self::Committed(token)),
+            ClientReply::Decided { .. } => Ok(Self::Aborted),
+            other => Err(failure_in(other)),
+        }
+    }
 }
 
 /// How an attempt has ended.
@@ -109,15 +126,18 @@ impl Task {
     ) -> Result<Found, Failure> {
         let id = name.as_ref().map(|name| self.caller.stored_id(name)).transpose()?;
         let start = |request_id| Event::Start { request_id, id, after: after.to_vec() };
-        match self.ask_about(is_new, start).await? {
-            ClientReply::Started(stored) => {
-                let name = name.unwrap_or_else(|| stored.transaction_id());
-                Ok(Found::Running(Attempt { name, stored }))
-            }
-            ClientReply::Decided { committed: true, token, .. } => Ok(Found::Committed(token)),
-            ClientReply::Decided { .. } => Ok(Found::Aborted),
-            other => Err(failure_in(other)),
-        }
+        Found::of_start(name, self.ask_about(is_new, start).await?)
+    }
+
+    /// Begins the attempt of a later function in the try of `first`, unless this node knows an outcome of the id.
+    pub(crate) async fn begin_after(
+        &self,
+        first: &Attempt,
+        after: &[SessionToken],
+    ) -> Result<Found, Failure> {
+        let asked = TokenRequest::Begin { first: first.stored.clone(), after: after.to_vec() };
+        let answer = self.ask(|request_id| Event::Token { request_id, asked }).await?;
+        Found::of_start(Some(first.name.clone()), answer)
     }
 
     /// Waits until this node can read commits. Only a start can name them.
@@ -186,9 +206,11 @@ impl Task {
     /// Which of an id and its successors a question for the outcome must abort, counted from 0.
     ///
     /// After the answer "aborted", only an attempt that begins later may take effect. No probe finds the attempts of an ephemeral
-    /// node. So on a store that may have such nodes, the question aborts the successor in use.
+    /// node, nor a transaction in a token. So on a store that may have either, the question aborts the successor in use.
     async fn place_to_settle(&self, id: &str) -> Result<usize, Failure> {
-        if !(self.shared.node.shares_store && self.shared.node.mode().store_answers_alone()) {
+        let node = &self.shared.node;
+        let may_have_ephemeral_nodes = node.shares_store && node.mode().store_answers_alone();
+        if !may_have_ephemeral_nodes && !dag::has_sealed(self).await.unwrap_or(true) {
             return Ok(0);
         }
         let mut tried = id.to_owned();
@@ -218,7 +240,7 @@ impl Task {
     }
 }
 
-fn verdict(answer: ClientReply) -> Result<Verdict, Failure> {
+pub(crate) fn verdict(answer: ClientReply) -> Result<Verdict, Failure> {
     match answer {
         ClientReply::Decided { committed: true, token, .. } => Ok(Verdict::Committed(token)),
         ClientReply::Decided { why, .. } => {

@@ -22,7 +22,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// The fields of a request that some releases ignore.
 const FEATURES: &[&str] =
-    &["confirm", "fresh", "locks", "queue", "ranges", "remember", "watch", "workers"];
+    &["confirm", "fresh", "locks", "queue", "ranges", "remember", "tokens", "watch", "workers"];
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]
@@ -44,6 +44,9 @@ pub struct Config {
     pub partial_loss_within: Duration,
     /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
     pub node_address: fn(&str) -> Result<String, String>,
+    /// Fills a buffer with bytes that no program can guess, for the secrets of tokens, and returns whether it could. `None`
+    /// takes them from the seed, which only a simulation may do.
+    pub entropy: Option<fn(&mut [u8]) -> bool>,
 }
 
 impl Default for Config {
@@ -57,6 +60,7 @@ impl Default for Config {
             reads_newest: false,
             partial_loss_within: Duration::ZERO,
             node_address: |text| Ok(text.to_owned()),
+            entropy: None,
         }
     }
 }

@@ -10,7 +10,7 @@ use aft_core::{Key, abbreviated};
 const DIGITS_MAX: usize = 1_000;
 
 /// What a step adds to a number.
-pub(crate) struct Amount(IBig);
+pub(crate) struct Amount(pub(crate) IBig);
 
 impl Amount {
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {

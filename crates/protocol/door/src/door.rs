@@ -17,7 +17,7 @@ use crate::config::WAITING_BYTES_MAX;
 use crate::contest::Contest;
 use crate::failure::refused;
 use crate::log_scans::LogScans;
-use crate::plan::{End, Once, Plan, Target, level_of};
+use crate::plan::{End, Once, Past, Plan, Target, level_of, unsealed_hand_on};
 use crate::queue::{self, Queues};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
@@ -86,6 +86,7 @@ struct Remembered {
     /// Duplicates wait for the end of the attempt.
     turn: Option<Turn>,
     contest: Contest,
+    past: Past,
 }
 
 /// What one connection uses of its limits.
@@ -138,6 +139,7 @@ impl Door {
             watches: Default::default(),
             log_scans: LogScans::default(),
             hints: Default::default(),
+            secrets: Default::default(),
         };
         Self {
             tasks: Map::with_hasher(hasher.clone()),
@@ -223,8 +225,12 @@ impl Door {
         }
         if let Target::Running { attempt, .. } = &plan.target {
             plan.isolation = plan.isolation.max(node.demands(&attempt.stored).isolation);
-            let first = self.attempts.get(&attempt.stored).and_then(|known| known.once.as_ref());
-            plan.once = Once::continued(first, plan.once);
+            let known = self.attempts.get(&attempt.stored);
+            plan.once = Once::continued(known.and_then(|known| known.once.as_ref()), plan.once);
+            plan.past = known.map(|known| known.past.for_request(&plan.end)).unwrap_or_default();
+            if plan.past.function.is_some() && matches!(plan.end, End::HandOn(None)) {
+                return Err(unsealed_hand_on());
+            }
         }
         Ok(plan)
     }
@@ -288,6 +294,11 @@ impl Door {
                 let mut state = state();
                 let now = state.now.elapsed;
                 state.hints.note_foreign_commit(now);
+            }
+            Event::StoreFailedOver => {
+                let mut state = state();
+                let now = state.now.elapsed;
+                state.secrets.note_failover(now);
             }
             Event::Drain => {
                 let mut state = state();
@@ -425,6 +436,7 @@ impl Door {
             known.once = left.once.or(known.once.take());
             response.set_isolation(level_of(node.demand(&left.attempt, left.demands).isolation));
             known.turn = known.turn.take().or(left.turn);
+            known.past.add(left.past);
             known.contest.retry = known.contest.retry.take().or(left.contest.retry);
             if let Some(turn) = left.contest.turn {
                 let mut state = self.shared.state.lock();

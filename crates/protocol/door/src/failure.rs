@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
+use aft_core::Key;
 use aft_node::{Advice, Refusal};
 
 /// The code of a refusal.
@@ -45,6 +46,7 @@ pub(crate) fn refused(why: &Refusal) -> Failure {
         | R::ForeignNotGuarded(key)
         | R::Conflict(key)
         | R::LostUpdate(key)
+        | R::ParallelWrites(key)
         | R::Fractured(key)
         | R::LostWrite(key, _)
         | R::OtherLattice(key, _) => return failure.about(key.as_str()),
@@ -69,4 +71,9 @@ pub(crate) fn mismatch() -> Failure {
     let why = "the node's reply does not fit the request, which is a fault of this program; please report it";
     tracing::error!(event = "request.reply_mismatch", code = "INTERNAL", "{why}");
     Failure::new(ErrorCode::Internal, "internal", why)
+}
+
+/// Whether a conflict would be the same in each try.
+pub(crate) fn is_fault_of_program(failure: &Failure) -> bool {
+    failure.reason == Refusal::ParallelWrites(Key::unknown()).label()
 }

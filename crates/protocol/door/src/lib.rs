@@ -19,7 +19,8 @@
 //! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
-//! - `views` has the reads that a client carries. `futures` writes the future of a call without writes.
+//! - `dag` seals a transaction in a token, and resumes it.
+//! - `views` has the reads that executors of Cloudburst before 0.6.0 carry. `futures` writes the future of a call without writes.
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
 //! - `locks` has locks, their waiters and their fences.
 //! - `confirmation` checks the reads behind a failure. `advice` says when to try again.
@@ -36,6 +37,7 @@ mod confirmation;
 mod content_types;
 mod contest;
 mod counter;
+mod dag;
 mod door;
 mod failure;
 mod first_reads;
@@ -59,13 +61,14 @@ mod watch;
 
 #[allow(clippy::all)]
 mod records {
-    //! The values of reserved keys. `scripts/generate-grpc` makes this code from `proto/aft/records.proto`.
+    //! The values of reserved keys, and the contents of tokens. `scripts/generate-grpc` makes this code from `proto/aft`.
     include!("generated/records.rs");
 }
 
 pub use caller::{Caller, Rights, Service};
 pub use codec::{decode, encode};
 pub use config::Config;
+pub use dag::system_entropy;
 pub use door::{CallId, Door, Output};
 pub use failure::code_of;
 pub use lifetimes::lifetime;

@@ -235,7 +235,9 @@ pub(crate) async fn write_with(
         || once.id.is_some() && plan.steps.iter().any(Step::writes);
     let mut result = match &plan.end {
         End::Commit(commit) if has_replays && !task.caller.is_read_only() => commit.result.clone(),
-        End::HandOn if once.names_work() && !task.caller.is_read_only() => StoredResult::default(),
+        End::HandOn(_) if once.names_work() && !task.caller.is_read_only() => {
+            StoredResult::default()
+        }
         // Another node may continue the attempt without a `hand_on`, and only the writes travel.
         End::None if may_move_unannounced(task, plan) => StoredResult::default(),
         _ => return work.flush(Vec::new()).await.map(|()| None),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::attempt::{Attempt, READER, SUCCESSORS_MAX};
 use crate::caller::read_only;
 use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
+use crate::dag::{Function, Seal, Tokens};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
@@ -45,6 +46,26 @@ pub(crate) struct Plan {
     /// For how long the client has held the beginning back.
     pub(crate) age: Duration,
     pub(crate) view: Option<Box<View>>,
+    pub(crate) resume: Option<Resume>,
+    pub(crate) past: Past,
+}
+
+/// The earlier functions after which a request goes on.
+pub(crate) struct Resume {
+    pub(crate) tokens: Tokens,
+    /// No function runs in parallel to this one.
+    pub(crate) is_alone: bool,
+}
+
+/// What the earlier requests of a running attempt have left for its token.
+#[derive(Default, Clone)]
+pub(crate) struct Past {
+    /// What the request that began has said of the work.
+    pub(crate) once: Option<Arc<Once>>,
+    /// The session tokens of the earlier requests.
+    pub(crate) after: Vec<SessionToken>,
+    /// `None` unless the attempt has begun with tokens.
+    pub(crate) function: Option<Arc<Function>>,
 }
 
 /// What a request is about.
@@ -53,6 +74,8 @@ pub(crate) enum Target {
     Lone,
     /// A new attempt. It waits this long for a duplicate.
     New(Duration),
+    /// A new attempt that goes on after tokens, under their id.
+    Resumed,
     Running {
         attempt: Attempt,
         from_node: Option<Address>,
@@ -71,8 +94,12 @@ pub(crate) enum Target {
 pub(crate) enum End {
     None,
     Commit(Commit),
-    Abort,
-    HandOn,
+    Abort {
+        /// Only this run of a function ends.
+        keeps_open: bool,
+    },
+    /// Without a seal, the attempt stays on this node.
+    HandOn(Option<Seal>),
 }
 
 #[derive(Default)]
@@ -80,6 +107,8 @@ pub(crate) struct Commit {
     pub(crate) result: StoredResult,
     pub(crate) nodes: Vec<Address>,
     pub(crate) is_repeated: bool,
+    /// The tokens of parallel functions.
+    pub(crate) tokens: Option<Tokens>,
 }
 
 /// The work that takes effect once.
@@ -144,7 +173,7 @@ impl Once {
     }
 
     /// Refuses an id that is not that of a running attempt. Only a beginning can give an attempt its id.
-    fn check_late_id(&self, attempt: &Attempt) -> Result<(), Failure> {
+    pub(crate) fn check_late_id(&self, attempt: &Attempt) -> Result<(), Failure> {
         let Some(id) = self.chosen_id() else { return Ok(()) };
         let name = attempt.name.as_str();
         // The chain would compute a successor, which takes a hash, before it gives its first id.
@@ -185,19 +214,17 @@ impl Plan {
         let mut once = Once::of(request.once.take().unwrap_or_default())?;
         let mut target = target(&mut request, &once, caller, shared)?;
         let is_own = matches!(target, Target::Lone);
-        let end = match request.end {
-            Some(Ending::Commit(commit)) => End::Commit(Commit::of(commit, shared)?),
-            Some(Ending::Abort(_)) => End::Abort,
-            Some(Ending::HandOn(_)) if shared.node.is_ephemeral => {
-                return Err(crate::failure::refused(&aft_node::Refusal::Ephemeral));
-            }
-            Some(Ending::HandOn(_)) => End::HandOn,
-            _ if is_own => End::Commit(Commit::default()),
-            _ => End::None,
-        };
+        let end = End::of(&mut request, is_own, shared)?;
+        let resume = request.resume.take().map(|resume| Resume::of(&resume, &target, caller));
+        let resume = resume.transpose()?;
+        if resume.is_some() && matches!(end, End::HandOn(None)) {
+            return Err(unsealed_hand_on());
+        }
         let is_whole = matches!((&target, &end), (Target::Lone | Target::New(_), End::Commit(_)));
         let digest = (is_whole && once.chosen_id().is_some()).then(|| once::digest(&request.steps));
-        let (steps, bytes) = Steps::new(caller, shared, request.reserved).check(request.steps)?;
+        let (steps, mut bytes) =
+            Steps::new(caller, shared, request.reserved).check(request.steps)?;
+        bytes += resume.as_ref().map_or(0, |resume| resume.tokens.bytes());
         if let Some(first) = steps.first() {
             once.steps = digest.map(|digest| (digest, first.summary()));
         }
@@ -221,13 +248,13 @@ impl Plan {
             once.check_late_id(attempt)?;
         }
         let can_confirm =
-            matches!((&target, &end), (Target::Running { .. }, End::None | End::Abort));
+            matches!((&target, &end), (Target::Running { .. }, End::None | End::Abort { .. }));
         if request.confirm && !(can_confirm && steps.is_empty()) {
             let why = "confirm needs an attempt, and takes no step and no end but abort";
             return Err(invalid("request", why));
         }
         if let Target::Running { attempt, .. } = &target
-            && matches!(end, End::Commit(_) | End::Abort)
+            && matches!(end, End::Commit(_) | End::Abort { .. })
             && caller.is_read_only()
             && !attempt.name.as_str().starts_with(READER)
         {
@@ -251,7 +278,19 @@ impl Plan {
             confirms: request.confirm,
             age: Duration::from_millis(request.age_ms.into()),
             view,
+            resume,
+            past: Past::default(),
         })
+    }
+
+    /// Whether the request brings the reads of earlier functions or requests.
+    pub(crate) fn has_earlier_reads(&self) -> bool {
+        self.view.is_some() || self.resume.is_some()
+    }
+
+    /// Whether a request names session tokens after its attempt has begun.
+    pub(crate) fn has_late_session(&self) -> bool {
+        matches!(self.target, Target::Running { .. }) && !self.after.is_empty()
     }
 
     /// Whether the request begins and commits.
@@ -270,7 +309,69 @@ impl Plan {
     }
 
     pub(crate) fn leaves_new_attempt(&self) -> bool {
-        matches!((&self.target, &self.end), (Target::New(_), End::None | End::HandOn))
+        let begins = matches!(self.target, Target::New(_) | Target::Resumed);
+        begins && matches!(self.end, End::None | End::HandOn(_))
+    }
+}
+
+impl Past {
+    /// Adds what one more request has left.
+    pub(crate) fn add(&mut self, later: Self) {
+        self.once = self.once.take().or(later.once);
+        self.function = self.function.take().or(later.function);
+        if self.after.is_empty() {
+            self.after = later.after;
+            return;
+        }
+        for token in later.after {
+            if self.after.len() < NAMES_MAX && !self.after.contains(&token) {
+                self.after.push(token);
+            }
+        }
+    }
+
+    /// Only a request that seals needs more than the function.
+    pub(crate) fn for_request(&self, end: &End) -> Self {
+        match end {
+            End::HandOn(Some(_)) => self.clone(),
+            _ => Self { function: self.function.clone(), ..Self::default() },
+        }
+    }
+}
+
+pub(crate) fn unsealed_hand_on() -> Failure {
+    invalid("request", "an attempt that began with resume is handed on only with seal")
+}
+
+impl End {
+    /// `is_own`: the request is a transaction of its own.
+    fn of(request: &mut TransactRequest, is_own: bool, shared: &Shared) -> Result<Self, Failure> {
+        if request.seal.is_some() && !matches!(request.end, Some(Ending::HandOn(_))) {
+            return Err(invalid("request", "seal needs hand_on"));
+        }
+        if request.keep_open && !matches!(request.end, Some(Ending::Abort(_))) {
+            return Err(invalid("request", "keep_open needs abort"));
+        }
+        Ok(match request.end.take() {
+            Some(Ending::Commit(commit)) => Self::Commit(Commit::of(commit, shared)?),
+            Some(Ending::Abort(_)) => Self::Abort { keeps_open: request.keep_open },
+            Some(Ending::HandOn(_)) if shared.node.is_ephemeral && request.seal.is_none() => {
+                return Err(refused(&Refusal::Ephemeral));
+            }
+            Some(Ending::HandOn(_)) => Self::HandOn(request.seal.map(Seal::of).transpose()?),
+            _ if is_own => Self::Commit(Commit::default()),
+            _ => Self::None,
+        })
+    }
+}
+
+impl Resume {
+    fn of(resume: &v1::Resume, target: &Target, caller: &Caller) -> Result<Self, Failure> {
+        // The holder of a token could commit the writes of a function with more rights again and again.
+        if matches!(target, Target::New(_)) && (caller.is_remote || caller.rights.is_some()) {
+            return Err(invalid("request", "resume with begin is only for the socket `call`"));
+        }
+        Ok(Self { tokens: Tokens::parse(&resume.tokens)?, is_alone: resume.is_alone })
     }
 }
 
@@ -281,8 +382,12 @@ fn target(
     shared: &Shared,
 ) -> Result<Target, Failure> {
     let malformed = |why: &str| Err(invalid("request", why));
+    let resumes = request.resume.is_some();
     let is_running = !request.attempt.is_empty();
-    let is_alone = !is_running && request.begin.is_none();
+    let is_alone = !is_running && !resumes && request.begin.is_none();
+    if resumes && (!request.from_node.is_empty() || request.view.is_some()) {
+        return malformed("resume takes no from_node and no view");
+    }
     if !is_running && !request.from_node.is_empty() {
         return malformed("from_node needs the attempt that ran there");
     }
@@ -320,8 +425,12 @@ fn target(
             Ok(Target::Outcome { keep_open: asked.keep_open || caller.is_read_only() })
         }
         (Some(Ending::LateResult(result)), _) => Ok(Target::LateResult(checked(result.clone())?)),
-        (_, Some(_)) if is_running => malformed("a request has begin or attempt, and not both"),
+        (_, Some(_)) if is_running && !resumes => {
+            malformed("a request has begin or attempt, and not both")
+        }
         (_, Some(begin)) => Ok(Target::New(wait(begin.wait_ms)?)),
+        // The attempt in such a request is only there to make an older sidecar refuse it.
+        _ if resumes => Ok(Target::Resumed),
         _ if is_running => running(&request.attempt, &request.from_node, caller, shared),
         (Some(Ending::Commit(_)), _) if !request.steps.is_empty() || once.id.is_some() => {
             Ok(Target::New(Duration::ZERO))
@@ -370,6 +479,10 @@ impl Commit {
             nodes: named.map(|node| address(node, shared)).collect::<Result<_, _>>()?,
             result: checked(commit.result.unwrap_or_default())?,
             is_repeated: commit.is_repeated,
+            tokens: Some(&commit.tokens[..])
+                .filter(|it| !it.is_empty())
+                .map(Tokens::parse)
+                .transpose()?,
         })
     }
 }

@@ -29,7 +29,8 @@ pub(crate) async fn time_for(
     attempt: &Attempt,
     result: &StoredResult,
 ) -> Duration {
-    let may_have_moved = task.shared.node.has_peers && !plan.is_whole();
+    let is_resumed = plan.resume.is_some() || plan.past.function.is_some();
+    let may_have_moved = is_resumed || (task.shared.node.has_peers && !plan.is_whole());
     if !may_have_moved || result.format() == ResultFormat::None {
         return plan.once.remember;
     }

@@ -46,7 +46,7 @@ pub(crate) enum Step {
 }
 
 pub(crate) struct Scan {
-    range: ScanRange,
+    pub(crate) range: ScanRange,
     keys_max: usize,
     values: bool,
     bytes_max: usize,
@@ -54,7 +54,7 @@ pub(crate) struct Scan {
 }
 
 pub(crate) struct Change {
-    key: Key,
+    pub(crate) key: Key,
     new: NewValue,
     keep_ttl: bool,
     /// The key and the record of the value's content type.
@@ -98,6 +98,21 @@ impl Step {
     pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Key> {
         let keys = if let Self::Get { keys, .. } = self { &keys[..] } else { &[] };
         keys.iter().map(|(_, key)| key)
+    }
+
+    /// The keys that this step reads in order to check or to change them.
+    pub(crate) fn updated_keys(&self) -> impl Iterator<Item = &Key> {
+        let checked = if let Self::Check(check) = self { Some(&check.key) } else { None };
+        let reads = |change: &&Change| change.keep_ttl || matches!(self, Self::Add { .. });
+        self.changes().iter().filter(reads).map(|change| &change.key).chain(checked)
+    }
+
+    /// Whether this step may read a key of a user.
+    pub(crate) fn may_read(&self, key: &Key) -> bool {
+        match self {
+            Self::Scan(scan) => scan.range.contains(key),
+            _ => self.read_keys().chain(self.updated_keys()).any(|read| read == key),
+        }
     }
 
     /// The first key that this step puts, deletes or adds to.
@@ -251,7 +266,7 @@ impl<'a> Steps<'a> {
     }
 
     fn check_reserved(&self, key: &str) -> Result<(), Failure> {
-        let Some(prefix) = reserved::prefix_of(key).filter(|_| !self.reserved) else {
+        let Some(prefix) = hiding_prefix(key, self.reserved, false) else {
             return Ok(());
         };
         let why = format!("keys that begin with {prefix:?} are reserved for aft itself");
@@ -502,11 +517,7 @@ impl<'a> Work<'a> {
             self.flush(Vec::new()).await?;
         }
         let has_owner = self.task.caller.owner().is_some();
-        let hidden_by = |key: &Key| {
-            let is_hidden =
-                |prefix: &&str| !scan.shows_reserved || has_owner && Owner::is_private(prefix);
-            reserved::prefix_of(key.as_str()).filter(is_hidden)
-        };
+        let hidden_by = |key: &Key| hiding_prefix(key.as_str(), scan.shows_reserved, has_owner);
         loop {
             let (keys, next) =
                 self.task.scan(self.txn, range.clone(), scan.keys_max, scan.values).await?;
@@ -523,6 +534,17 @@ impl<'a> Work<'a> {
             }
         }
     }
+}
+
+/// The reserved prefix that keeps a key from a caller. No caller sees the secrets of tokens, and an owner lists no results.
+pub(crate) fn hiding_prefix(
+    key: &str,
+    shows_reserved: bool,
+    has_owner: bool,
+) -> Option<&'static str> {
+    let is_hidden = |prefix: &&str| !shows_reserved || has_owner && Owner::is_private(prefix);
+    let of_tokens = key.starts_with(reserved::TOKENS).then_some(reserved::TOKENS);
+    reserved::prefix_of(key).filter(is_hidden).or(of_tokens)
 }
 
 /// The text at which a scan leaves the keys with `prefix`, if that is behind the key `next`.

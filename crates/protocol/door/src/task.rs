@@ -9,6 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::dag::Secrets;
 use crate::failure::{mismatch, refused};
 use crate::hints::Hints;
 use crate::locks::Waiters;
@@ -77,6 +78,7 @@ pub(crate) struct State {
     pub(crate) watches: Watches,
     pub(crate) log_scans: LogScans,
     pub(crate) hints: Hints,
+    pub(crate) secrets: Secrets,
 }
 
 /// A function that a task runs on the node between two events.

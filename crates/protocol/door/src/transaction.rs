@@ -1,6 +1,7 @@
 //! Leads a request from its beginning to its end.
 
 mod lost_lock;
+mod resumed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +9,9 @@ use std::time::Duration;
 use crate::attempt::{Attempt, Found, Verdict};
 use crate::caller::with_nonce;
 use crate::contest::Contest;
-use crate::failure::{mismatch, refused};
-use crate::plan::{Commit, End, Once, Plan, Target, name_of};
+use crate::dag::{Function, Opened};
+use crate::failure::{invalid, mismatch, refused};
+use crate::plan::{Commit, End, Once, Past, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
@@ -45,6 +47,8 @@ pub(crate) struct LeftRunning {
     pub(crate) demands: Demands,
     pub(crate) turn: Option<Turn>,
     pub(crate) contest: Contest,
+    /// What this request adds for the attempt's token.
+    pub(crate) past: Past,
 }
 
 /// A request with the reply that it has so far.
@@ -54,12 +58,30 @@ struct Request<'a> {
     reply: TransactResponse,
     left: Option<LeftRunning>,
     contest: Contest,
+    /// The contents of the request's tokens, until an attempt has them.
+    opened: Option<Box<Opened>>,
+    /// `None` unless the attempt has begun with tokens.
+    function: Option<Arc<Function>>,
 }
 
-pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
-    let reply = TransactResponse::default();
-    let mut request = Request { task, plan: &plan, reply, left: None, contest };
+pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
+    let opened = match plan.resume {
+        Some(_) => Box::pin(resumed::open(&task, &mut plan)).await,
+        None => Ok(None),
+    };
+    let opened = match opened {
+        Ok(opened) => opened.map(Box::new),
+        Err(mut failure) => {
+            task.caller.hide_foreign_key(&mut failure);
+            return failure.into();
+        }
+    };
+    let (reply, function) = (TransactResponse::default(), plan.past.function.clone());
+    let mut request = Request { task, plan: &plan, reply, left: None, contest, opened, function };
     let mut result = request.serve().await;
+    if let (Err(failure), Some(function)) = (&result, &request.function) {
+        Box::pin(function.prepare_retry(&request.task, failure)).await;
+    }
     if let Some(lost) = result.as_ref().err().and_then(locks::as_lost) {
         result = Box::pin(request.lose_lock(lost)).await;
     }
@@ -70,9 +92,13 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
     {
         result = Box::pin(request.lose_lock(lost.clone())).await;
     }
-    let Request { task, mut reply, mut left, contest, .. } = request;
+    let Request { task, mut reply, mut left, contest, function, .. } = request;
     match &mut left {
-        Some(left) => left.contest = contest,
+        Some(left) => {
+            left.contest = contest;
+            let once = left.is_new.then(|| plan.once.clone());
+            left.past = Past { once, after: std::mem::take(&mut plan.after), function };
+        }
         None => {
             let has_lost =
                 result.as_ref().is_err_and(|why| why.error_code() == ErrorCode::Conflict);
@@ -105,7 +131,7 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
 impl Request<'_> {
     async fn serve(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
-        if !plan.is_caught_up && !matches!(plan.target, Target::New(_)) {
+        if !plan.is_caught_up && !matches!(plan.target, Target::New(_) | Target::Resumed) {
             Box::pin(self.task.catch_up(&plan.after)).await?;
         }
         if plan.is_fresh {
@@ -115,6 +141,7 @@ impl Request<'_> {
         match &plan.target {
             Target::Lone => self.lone().await,
             Target::New(wait) => Box::pin(self.begin(*wait)).await,
+            Target::Resumed => Box::pin(self.resume()).await,
             Target::Running { attempt, from_node } => {
                 Box::pin(self.go_on(attempt, from_node.as_ref())).await
             }
@@ -209,6 +236,8 @@ impl Request<'_> {
             let is_worth_a_try = match code {
                 // The next beginning answers with the replay.
                 ErrorCode::AlreadyCommitted => tries == 1 && !self.reply.replayed,
+                // The reads of the earlier functions would be the same.
+                _ if self.plan.resume.is_some() => false,
                 ErrorCode::Conflict | ErrorCode::Aborted => {
                     self.plan.is_whole()
                         && tries < TRIES_MAX
@@ -246,9 +275,14 @@ impl Request<'_> {
         if let Some(view) = &plan.view {
             Box::pin(view.resume(&self.task, &attempt)).await?;
         }
+        if plan.resume.is_some() {
+            // Only an id that has taken effect meanwhile comes here twice, and its second beginning is a replay.
+            let opened = self.opened.take().ok_or_else(mismatch)?;
+            Box::pin(self.inherit(&attempt, *opened)).await?;
+        }
         self.name(&attempt);
         // A whole request may be tried again here, and then nothing of it began earlier.
-        if !plan.age.is_zero() && !plan.is_whole() {
+        if !plan.age.is_zero() && !plan.is_whole() && plan.resume.is_none() {
             let txn = attempt.stored.clone();
             let age = plan.age;
             self.task.consult(move |_, node| node.backdate(&txn, age)).await;
@@ -267,7 +301,15 @@ impl Request<'_> {
                 self.reply.replayed = true;
                 return Err(failure);
             }
-            take_steps(&self.task, plan, &attempt, &mut work, &mut self.reply).await
+            take_steps(
+                &self.task,
+                plan,
+                &attempt,
+                self.function.as_deref(),
+                &mut work,
+                &mut self.reply,
+            )
+            .await
         };
         let Err(failure) = taken.await else { return self.end(&attempt, true).await };
         let failed_step = work.failed_step.and_then(|at| plan.steps.get(at));
@@ -304,7 +346,7 @@ impl Request<'_> {
                 false => Err(failure),
             };
         }
-        if from.is_some() || matches!(self.plan.end, End::HandOn) {
+        if from.is_some() || matches!(self.plan.end, End::HandOn(_)) {
             self.name(attempt);
         }
         if from.is_some() && !self.plan.is_fresh {
@@ -317,7 +359,8 @@ impl Request<'_> {
         if self.plan.confirms {
             return self.confirm(attempt).await;
         }
-        if !matches!(self.plan.end, End::Commit(_)) || self.plan.steps.is_empty() {
+        let End::Commit(commit) = &self.plan.end else { return self.step_and_end(attempt).await };
+        if self.plan.steps.is_empty() && commit.tokens.is_none() {
             return self.step_and_end(attempt).await;
         }
         let subjects = vec![Subject::Commit(attempt.stored.clone())];
@@ -371,7 +414,7 @@ impl Request<'_> {
         // A single read is one event of the node. It can wait for the store beside other requests.
         let is_one_read = matches!(&plan.steps[..], [step] if step.reads());
         let has_steps = !plan.steps.is_empty() && !is_one_read;
-        if !has_steps && !matches!(plan.end, End::Commit(_) | End::HandOn) {
+        if !has_steps && !matches!(plan.end, End::Commit(_) | End::HandOn(_)) {
             return Ok(None);
         }
         let turn = self.task.line_up(Subject::Steps(attempt.stored.clone()));
@@ -396,7 +439,9 @@ impl Request<'_> {
         let turn = turn.inspect_err(|_| self.reply.set_state(State::Running))?;
         self.contest.enter(&self.task, plan, attempt, false).await;
         let mut work = Work::new(&self.task, Some(&attempt.stored));
-        let taken = take_steps(&self.task, plan, attempt, &mut work, &mut self.reply).await;
+        let function = self.function.as_deref();
+        let taken =
+            take_steps(&self.task, plan, attempt, function, &mut work, &mut self.reply).await;
         // The end goes to the node before the next request runs.
         turn.into_iter().for_each(|turn| self.task.state().leave(turn));
         let Err(failure) = taken else { return self.end(attempt, false).await };
@@ -423,6 +468,10 @@ impl Request<'_> {
                 {
                     return self.replay(&attempt.name, token).await;
                 }
+            }
+            // The node has not ended an attempt for which the door has found a staged value lost.
+            _ if code == ErrorCode::Aborted && self.function.is_some() => {
+                self.give_up(attempt).await
             }
             _ if code == ErrorCode::Aborted => self.reply.set_state(State::Aborted),
             _ if is_over || is_committing => {}
@@ -454,17 +503,9 @@ impl Request<'_> {
         let plan = self.plan;
         match &plan.end {
             End::Commit(commit) => self.commit(attempt, commit).await,
-            End::Abort => {
-                match self.task.abort(attempt).await? {
-                    Verdict::Committed(token) => {
-                        self.reply.replayed = attempt.has_lost_to(token.as_ref());
-                        self.committed(token.as_ref());
-                    }
-                    Verdict::Aborted(_) => self.reply.set_state(State::Aborted),
-                }
-                Ok(())
-            }
-            End::None | End::HandOn => {
+            End::Abort { keeps_open } => self.abort(attempt, *keeps_open).await,
+            End::HandOn(Some(seal)) if Box::pin(self.seal(attempt, seal)).await? => Ok(()),
+            End::None | End::HandOn(_) => {
                 if let Some(view) = &plan.view {
                     let view = Box::pin(view.after(&self.task, attempt, &plan.steps)).await;
                     if self.reply.view.insert(view).ends {
@@ -484,6 +525,7 @@ impl Request<'_> {
                     },
                     turn: None,
                     contest: Contest::default(),
+                    past: Past::default(),
                 });
                 Ok(())
             }
@@ -567,6 +609,7 @@ async fn take_steps(
     task: &Task,
     plan: &Plan,
     attempt: &Attempt,
+    function: Option<&Function>,
     work: &mut Work<'_>,
     reply: &mut TransactResponse,
 ) -> Result<(), Failure> {
@@ -574,9 +617,30 @@ async fn take_steps(
     if plan.steps.is_empty()
         && matches!((&plan.target, &plan.end), (Target::Running { .. }, End::None))
     {
+        if let Some(function) = function {
+            Box::pin(function.prepare(task, plan, &attempt.stored)).await?;
+        }
         return task.get(Some(&attempt.stored), Vec::new()).await.map(drop);
+    }
+    let also = if let End::Commit(commit) = &plan.end { commit.tokens.as_ref() } else { None };
+    match function {
+        Some(function) => Box::pin(function.prepare(task, plan, &attempt.stored)).await?,
+        None if also.is_some() => {
+            // If the attempt has ended, the refusal of a read says so.
+            task.get(Some(&attempt.stored), Vec::new()).await?;
+            return Err(invalid(
+                "request",
+                "a commit with tokens needs an attempt that began with resume",
+            ));
+        }
+        None => {}
     }
     reply.results = work.take(&plan.steps).await?;
     reply.result = once::write_with(task, plan, attempt, work, &reply.results).await?;
-    Ok(())
+    let Some(function) = function else { return Ok(()) };
+    function.note(&plan.steps);
+    match also {
+        Some(tokens) => Box::pin(function.join(task, &attempt.stored, tokens)).await,
+        None => Ok(()),
+    }
 }

@@ -71,7 +71,7 @@ pub struct NodeConfig {
     pub has_peers: bool,
     /// Whether other processes may commit to the same store. If so, the driver must follow the store's log.
     pub shares_store: bool,
-    /// Whether the node may be frozen, copied or killed at any moment. It has no peers, and hands no transaction over. On a
+    /// Whether the node may be frozen, copied or killed at any moment. It has no peers, and hands transactions on only in tokens. On a
     /// shared store, it also [follows no log](Mode::NoLog).
     pub is_ephemeral: bool,
     /// How long this node relies on an answer of the store that a key has no value.

@@ -64,6 +64,7 @@ impl Parts {
             transactions.limit_index(reads.store_ops.len() > 0);
         }
         garbage.start(turn);
+        transactions.attempts.running.epochs.release(turn.now.elapsed);
         if let Some(event) = self.hold_while_reloading(turn, event) {
             self.dispatch(turn, event);
         }
@@ -117,6 +118,7 @@ impl Parts {
                     transactions.store_ops.outdate_look_ups();
                 }
             }
+            Event::StoreHistory(history) => replication.history = history,
             Event::LogDamaged => replication.distrust_log(),
             Event::StoreFailedOver => self.begin_history(turn),
             Event::LogSkipped => replication.skip_log(turn.now, None),
@@ -174,6 +176,10 @@ impl Parts {
             }
             Event::Resume { request_id, txn, reads } => {
                 transactions.resume(turn, request_id, &txn, reads);
+            }
+            Event::Token { request_id, asked } => {
+                transactions.serve_token(turn, request_id, asked);
+                reads.prove_wanted(turn, transactions);
             }
             Event::Errand { request_id, errand, is_idle } => {
                 // A pick does not wait for a check-in. The reads that follow it do, so both share a round trip.

@@ -156,6 +156,8 @@ pub enum ClientReply {
     },
     /// Answer to a continue, and to a request for precedence: the attempt may go on on this node.
     Continued,
+    /// Answer to [`TokenRequest::Pack`](crate::TokenRequest::Pack): the attempt has ended, and this is what it has done.
+    Packed(Box<crate::Packed>),
     /// Answer to an errand.
     Report(Box<crate::Reported>),
     /// Answer to a get, scan, put, merge or continue: the request was not carried out, for this reason.

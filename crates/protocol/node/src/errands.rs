@@ -9,8 +9,8 @@ use foldhash::fast::FixedState;
 use crate::event::{OpId, RequestId, StoreResult};
 use crate::replication::{EARLY_FOR, EarlyLookUp, Replication, Sent};
 use crate::store_ops::StoreOps;
-use crate::{ClientReply, Refusal, StoreRequest, Turn};
-use aft_core::Key;
+use crate::{ClientReply, Refusal, StoreRequest, Turn, named_commits};
+use aft_core::{Commit, Key, Version};
 use aft_storage::horizon::{self, Horizon};
 use aft_storage::ready::{Pick, Picked};
 use aft_storage::{
@@ -24,6 +24,8 @@ pub enum Errand {
     Pick(Arc<Pick>),
     /// Look keys up early, with at most this number of bytes in their values.
     LookUp(Vec<Key>, usize),
+    /// Find the commits that wrote these versions, with all their keys.
+    Commits(Vec<(Key, Version)>),
     /// Find the end of the log.
     LogEnd,
     /// Read the commits behind a position in the log.
@@ -39,6 +41,8 @@ pub enum Report {
     Picked(Picked),
     /// The answer to [`Errand::LookUp`]. The node takes the versions out, and gives the door an [`EarlyLookUp`].
     Latest(Vec<(Key, Option<LatestVersion>)>),
+    /// The answer to [`Errand::Commits`]. `None` for a commit that the store does not have any more.
+    Commits(Vec<Option<Arc<Commit>>>),
     /// The answer to [`Errand::LogEnd`]. `None` if the store cannot tell yet.
     LogEnd(Option<LogPosition>),
     /// The answer to [`Errand::Log`].
@@ -72,6 +76,9 @@ impl Errand {
             Self::LookUp(keys, bytes_max) => {
                 let latest = store.read_latest(&keys, bytes_max).await?;
                 Report::Latest(keys.into_iter().zip(latest).collect())
+            }
+            Self::Commits(versions) => {
+                Report::Commits(named_commits::find(store, &versions).await?)
             }
             Self::LogEnd => Report::LogEnd(store.log_end().await?.map(|end| end.position)),
             Self::Log(position) => {

@@ -205,6 +205,13 @@ pub enum Event {
         /// What the transaction has read so far, on any node.
         reads: crate::CarriedReads,
     },
+    /// The door asks for something that a transaction in a token needs.
+    Token {
+        /// Id of this request.
+        request_id: RequestId,
+        /// The request.
+        asked: crate::TokenRequest,
+    },
     /// A client merges values of other lattices than last-writer-wins, outside of any transaction.
     Merge {
         /// Id of this request.
@@ -227,6 +234,9 @@ pub enum Event {
     StoreClock(ClockReading),
     /// The store's horizon. The driver has read it after the last page of a log scan, or after a check-in.
     StoreHorizon(Horizon),
+    /// The [history](aft_storage::Storage::history) of the store. The driver tells it at the start, and after each
+    /// [`StoreFailedOver`](Self::StoreFailedOver).
+    StoreHistory(u64),
     /// The driver could not read an entry of the store's log. The keys that the entry's commit wrote are not known.
     LogDamaged,
     /// The store's server was restarted or replaced, and may have lost commits. The node drops what it has cached, and aborts

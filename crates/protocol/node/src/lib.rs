@@ -32,6 +32,7 @@ mod errands;
 mod event;
 mod leak_check;
 mod mode;
+mod named_commits;
 mod new_history;
 mod peer;
 mod questions;
@@ -46,6 +47,7 @@ pub mod store_requests;
 #[cfg(test)]
 mod testing;
 mod timers;
+mod token_questions;
 mod transactions;
 mod turn;
 
@@ -91,7 +93,10 @@ pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
 pub use replication::{EarlyLookUp, GossipCounts, News, OriginStatus};
 pub use status::Status;
-pub use transactions::{CarriedReads, PRECEDENCE_MAX, RELIANCE_MAX};
+pub use transactions::{
+    Beginning, CarriedReads, PRECEDENCE_MAX, Packed, PackedReads, RELIANCE_MAX, TokenRequest,
+    Unpacking,
+};
 
 /// Time without an event after which the node assumes that the machine has slept. A node with peers handles an event at
 /// least every second.

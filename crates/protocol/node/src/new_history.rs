@@ -10,7 +10,8 @@ use std::time::Duration;
 use super::attempts::Phase;
 use super::dispatch::Parts;
 use super::{
-    Branch, ClientReply, Errand, Event, OpId, Refusal, StoreResult, Timer, Turn, store_requests,
+    Branch, ClientReply, Errand, Event, OpId, Refusal, StoreResult, Timer, TokenRequest, Turn,
+    store_requests,
 };
 use aft_storage::StorageError;
 
@@ -92,6 +93,10 @@ impl Parts {
             // The check-in may find a new history, which would abort the new attempt.
             Event::Start { .. } => self.transactions.mode().checks_in(),
             Event::Errand { errand: Errand::LookUp(..), .. }
+            | Event::Token {
+                asked: TokenRequest::Begin { .. } | TokenRequest::Unpack { .. },
+                ..
+            }
             | Event::Get { txn: None, .. }
             | Event::Scan { txn: None, .. }
             | Event::Put { txn: None, .. } => true,
@@ -155,6 +160,7 @@ fn refuse(turn: &mut Turn<'_>, event: &Event, cause: StorageError) {
             turn.reply(*request_id, ClientReply::Undecided { id: txn.to_string(), why });
         }
         Event::Errand { request_id, .. }
+        | Event::Token { request_id, .. }
         | Event::Get { request_id, .. }
         | Event::Scan { request_id, .. }
         | Event::Put { request_id, .. } => {

@@ -91,6 +91,16 @@ pub enum Refusal {
         "parallel functions of this transaction have read and written {key}, so an update would be lost; it was not committed, let these functions run one after the other", key = .0.abbreviated()
     )]
     LostUpdate(Key),
+    /// As for `LostUpdate`, in a transaction that travels in tokens. Each try would fail in the same way.
+    #[error(
+        "parallel functions of this transaction have read and written {key}, so an update would be lost; it was not committed, and a retry cannot help: let these functions run one after the other", key = .0.abbreviated()
+    )]
+    ParallelWrites(Key),
+    /// The attempt has ended, and its transaction goes on in a token.
+    #[error(
+        "the transaction has gone on in a token, which clients and sidecars before 0.6.0 cannot read; start it again"
+    )]
+    Sealed,
     /// This node has restarted since the transaction was there, or may have forgotten that the transaction ended there.
     #[error(
         "node {0} has restarted since this transaction began, or has forgotten which transactions ended there; writes of this transaction may be lost, start it again"
@@ -239,7 +249,7 @@ pub enum Refusal {
     NoSuchPeer(Arc<str>),
     /// An ephemeral node hands no transaction over, and takes none over.
     #[error(
-        "this sidecar is ephemeral and has no peers, so a transaction cannot be handed over; commit it in the function that began it, or use resident sidecars"
+        "this sidecar is ephemeral and has no peers, so a transaction cannot be handed over to or from a node; hand it on in a token, as clients from 0.6.0 on do"
     )]
     Ephemeral,
 
@@ -351,6 +361,7 @@ impl Refusal {
             Self::Unknown
             | Self::NothingKnown
             | Self::Fenced
+            | Self::Sealed
             | Self::AbortedByClient
             | Self::Idle(_)
             | Self::Lifetime(_)
@@ -370,7 +381,9 @@ impl Refusal {
             | Self::ClockSkew(_)
             | Self::AheadOfTime(_)
             | Self::SettledAborted => Advice::Retry,
-            Self::Conflict(_) | Self::LostUpdate(_) => Advice::RetryAfterConflict,
+            Self::Conflict(_) | Self::LostUpdate(_) | Self::ParallelWrites(_) => {
+                Advice::RetryAfterConflict
+            }
             Self::Sibling
             | Self::NotGuarded(_)
             | Self::RangeNotGuarded
@@ -418,6 +431,7 @@ impl Refusal {
             | Self::ForeignNotGuarded(key)
             | Self::Conflict(key)
             | Self::LostUpdate(key)
+            | Self::ParallelWrites(key)
             | Self::Fractured(key)
             | Self::LostWrite(key, _) => key.as_str().len(),
             _ => 0,
@@ -430,6 +444,8 @@ impl Refusal {
             Self::Unknown => "unknown",
             Self::NothingKnown => "nothing_known",
             Self::Fenced => "fenced",
+            Self::Sealed => "sealed",
+            Self::ParallelWrites(_) => "parallel_writes",
             Self::AbortedByClient => "client",
             Self::Idle(_) => "idle",
             Self::Lifetime(_) => "lifetime",

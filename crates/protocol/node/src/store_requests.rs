@@ -78,7 +78,11 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::OlderVersions(_)
             | StoreRequest::Clarify(_)
             | StoreRequest::Errand(
-                Errand::LookUp(..) | Errand::LogEnd | Errand::Log(_) | Errand::Horizon
+                Errand::LookUp(..)
+                    | Errand::Commits(_)
+                    | Errand::LogEnd
+                    | Errand::Log(_)
+                    | Errand::Horizon
             )
     )
 }

@@ -395,6 +395,10 @@ impl Storage for PostgresStore {
         self.histories.changes()
     }
 
+    fn history(&self) -> u64 {
+        self.histories.present()
+    }
+
     async fn maintain(&self) -> Result<(), StorageError> {
         self.note_status(self.ask_status().await?);
         Ok(())

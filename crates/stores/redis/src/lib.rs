@@ -413,6 +413,10 @@ impl Storage for RedisStore {
         self.histories.changes()
     }
 
+    fn history(&self) -> u64 {
+        self.histories.present()
+    }
+
     async fn maintain(&self) -> Result<(), StorageError> {
         let has_committed = !self.pending.lock().is_empty();
         self.raise_pending().await?;

@@ -86,6 +86,7 @@ impl World<'_> {
                 wall_ns,
                 commits,
                 values: Vec::new(),
+                takes_tokens: true,
             })
         };
         self.deliver(to, message);

@@ -433,6 +433,7 @@ impl World<'_> {
                 | Event::CommitsInLog(_)
                 | Event::StoreClock { .. }
                 | Event::StoreHorizon(_)
+                | Event::StoreHistory(_)
                 | Event::LogDamaged
                 | Event::LogScanStarted
                 | Event::LogScanFinished
@@ -669,12 +670,14 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Abort { request_id, .. }
         | Event::Continue { request_id, .. }
         | Event::Resume { request_id, .. }
+        | Event::Token { request_id, .. }
         | Event::Favour { request_id, .. }
         | Event::Errand { request_id, .. }
         | Event::Merge { request_id, .. } => Some(*request_id),
         Event::CommitsInLog(_)
         | Event::StoreClock { .. }
         | Event::StoreHorizon(_)
+        | Event::StoreHistory(_)
         | Event::LogDamaged
         | Event::StoreFailedOver
         | Event::LogSkipped

@@ -503,7 +503,7 @@ pub(super) fn digest(answer: &ClientReply) -> u64 {
         ClientReply::Undecided { why, .. } | ClientReply::Refused(why) => {
             why.label().hash(&mut hasher)
         }
-        ClientReply::Continued | ClientReply::Report(_) => {}
+        ClientReply::Continued | ClientReply::Packed(_) | ClientReply::Report(_) => {}
     }
     hasher.finish()
 }

@@ -77,15 +77,16 @@ impl Caller {
         bytes: impl FnOnce(&TransactResponse) -> usize,
     ) -> Result<TransactResponse, Error> {
         self.add_headers(&mut request);
-        let (begins, only_reads) = (request.begin.is_some(), only_reads(&request));
+        let (begins, resumes) = (request.begin.is_some(), request.resume.is_some());
+        let only_reads = only_reads(&request);
         let reply = Error::check(match self.shared.needs_tokens() && waits_for_values(&request) {
             true => Box::pin(self.while_allowed(request)).await?,
             false => self.door.transact(self.sender.clone(), request).await,
         })?;
         // The reply to a request with an effect must tell that effect, so it is never refused.
         if let Err(error) = self.request.make_room(bytes(&reply), only_reads).await {
-            if begins && !reply.attempt.is_empty() {
-                self.abandon(reply.attempt);
+            if (begins || resumes) && !reply.attempt.is_empty() {
+                self.give_up(reply.attempt, resumes);
             }
             return Err(error);
         }
@@ -137,8 +138,12 @@ impl Caller {
 
     /// Aborts an attempt without waiting for the reply.
     pub(crate) fn abandon(&self, attempt: String) {
+        self.give_up(attempt, false);
+    }
+
+    fn give_up(&self, attempt: String, keep_open: bool) {
         let end = Some(End::Abort(Mark {}));
-        let abort = TransactRequest { attempt, end, ..TransactRequest::default() };
+        let abort = TransactRequest { attempt, end, keep_open, ..TransactRequest::default() };
         drop(self.door.transact(self.sender.clone(), abort));
     }
 
@@ -149,12 +154,16 @@ impl Caller {
         };
         let has_steps = request.steps.first().is_some_and(|step| !is_of_queue(step));
         if has_steps || request.begin.is_some() {
-            request.after.extend(self.after.iter().cloned());
+            // A function sees what its tokens say, whatever the session of the process that runs it.
+            if request.resume.is_none() {
+                request.after.extend(self.after.iter().cloned());
+            }
             if request.branch == 0 {
                 request.branch = self.branch;
             }
         }
-        let arrives = request.begin.is_some() || !request.from_node.is_empty();
+        let arrives =
+            request.begin.is_some() || request.resume.is_some() || !request.from_node.is_empty();
         request.fresh |= self.is_fresh && (arrives || !request.steps.is_empty());
         if request.traceparent.is_empty() {
             request.traceparent.clone_from(&self.traceparent);

@@ -196,6 +196,7 @@ fn reply_name(answer: &ClientReply) -> &'static str {
         ClientReply::Written(_) | ClientReply::Autocommitted { .. } => "written",
         ClientReply::Listed { .. } => "listed",
         ClientReply::Continued => "continued",
+        ClientReply::Packed(_) => "packed",
         ClientReply::Report(_) => "report",
         ClientReply::Refused(_) => "refused",
     }

@@ -269,7 +269,8 @@ pub struct LimitsResponse {
 /// A part of a transaction, or a whole one.
 ///
 /// - With `begin`, the request begins an attempt. With `attempt`, it goes on with one.
-/// - With neither, the request is a transaction of its own, as if it had `begin` and `commit`.
+/// - With `resume`, it begins an attempt that goes on after earlier functions.
+/// - With none of these, the request is a transaction of its own, as if it had `begin` and `commit`.
 ///
 /// The steps are taken in their order, and all or none of them. If a request with `begin` fails, no attempt runs. If a
 /// request that begins and commits meets a conflict, the sidecar runs it again. Concurrent requests of one attempt act as
@@ -337,6 +338,17 @@ pub struct TransactRequest {
     /// value then becomes a plain value, and no commit. A repetition must have the same value.
     #[prost(bool, tag = "23")]
     pub is_future: bool,
+    /// This and the next two fields need the feature `tokens`.
+    #[prost(message, optional, tag = "24")]
+    pub resume: ::core::option::Option<Resume>,
+    /// With `hand_on`: the attempt ends, and the reply has the transaction in `next_token`. While the cluster has sidecars or
+    /// clients of an older release, a first attempt stays on this node instead, as it does without this field.
+    #[prost(message, optional, tag = "25")]
+    pub seal: ::core::option::Option<Seal>,
+    /// With `abort`: only this run of a function ends, and its tokens serve another run. Otherwise the abort of a resumed
+    /// attempt makes ABORTED the outcome of the id.
+    #[prost(bool, tag = "26")]
+    pub keep_open: bool,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
     pub end: ::core::option::Option<transact_request::End>,
 }
@@ -349,7 +361,8 @@ pub mod transact_request {
         /// Gives the attempt up.
         #[prost(message, tag = "5")]
         Abort(super::Mark),
-        /// The attempt goes on in another process, maybe on another node. What `once` says goes with it.
+        /// The transaction goes on in another function. What `once` says goes with it. Without `seal`, the attempt stays on this
+        /// node, and the next function names it with `from_node`.
         #[prost(message, tag = "6")]
         HandOn(super::Mark),
         /// Asks whether the work under `once.id` has taken effect. The request has nothing else.
@@ -359,6 +372,33 @@ pub mod transact_request {
         #[prost(message, tag = "8")]
         LateResult(super::StoredResult),
     }
+}
+/// Goes on after earlier functions, on any sidecar of the same store. The new attempt has exactly the reads and writes of the
+/// tokens. So a function may run several times with the same tokens, and only the run whose token goes on counts.
+///
+/// If this sidecar knows that the id has an outcome, the reply is a replay or ABORTED. Otherwise the commit tells.
+///
+/// An older sidecar would ignore this field. To make it refuse the request, also name an `attempt`, such as that of the
+/// transaction's beginning. With `begin`, the reads and writes go into a new transaction under `once`; this is only for the
+/// socket `call`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resume {
+    /// The `next_token` of each function that comes directly before this one. All are of one try of one transaction.
+    #[prost(string, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// No function runs in parallel to this one, so it reads the newest versions that fit. Otherwise it prefers those from the
+    /// end of the first function, as its siblings do.
+    #[prost(bool, tag = "2")]
+    pub is_alone: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Seal {
+    /// The most characters of the token: from 1,000 to 4,194,304. 0 for 6,000. What does not fit waits in the store.
+    #[prost(uint32, tag = "1")]
+    pub chars_max: u32,
+    /// The caller knows that the next functions and their sidecars take tokens. So older members of the cluster do not count.
+    #[prost(bool, tag = "2")]
+    pub insists: bool,
 }
 /// The reads of a transaction that its client carries, so that no sidecar holds an attempt between two requests.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -980,6 +1020,9 @@ pub struct Commit {
     /// the reply is its outcome. A request that begins and commits under an id is repeated without this field.
     #[prost(bool, tag = "3")]
     pub is_repeated: bool,
+    /// The tokens of parallel functions that no later function has joined. The attempt must have begun with `resume`.
+    #[prost(string, repeated, tag = "4")]
+    pub tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Outcome {
@@ -1015,7 +1058,7 @@ pub struct TransactResponse {
     /// sidecars derive from that of the request: in a scope, or after the id was aborted.
     #[prost(string, tag = "5")]
     pub id: ::prost::alloc::string::String,
-    /// The address of this node. Only with `begin`, `from_node` or `hand_on`.
+    /// The address of this node. Only with `begin`, `resume`, `from_node` or `hand_on`.
     #[prost(string, tag = "6")]
     pub node: ::prost::alloc::string::String,
     /// The session token of the commit. Empty if the transaction wrote nothing.
@@ -1041,6 +1084,9 @@ pub struct TransactResponse {
     /// Present if the request has a view, and does not commit.
     #[prost(message, optional, tag = "14")]
     pub view: ::core::option::Option<View>,
+    /// After `seal`: the transaction as a text for the next functions. It is safe in URLs and headers, and shows no key or value.
+    #[prost(string, tag = "15")]
+    pub next_token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepResult {

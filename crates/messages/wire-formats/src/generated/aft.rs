@@ -742,6 +742,9 @@ pub struct TransactionList {
     /// Small values of the commits in `records`.
     #[prost(message, repeated, tag = "30")]
     pub values: ::prost::alloc::vec::Vec<AnnouncedValue>,
+    /// The sender and its clients can resume a transaction from a token. A node seals no first attempt while a member lacks this.
+    #[prost(bool, tag = "31")]
+    pub takes_tokens: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AnnouncedValue {

@@ -166,6 +166,7 @@ pub fn encode_commits(batch: &GossipBatch) -> Vec<u8> {
         last: batch.last,
         wall_ns: batch.wall_ns,
         values: batch.values.iter().map(encode_value).collect(),
+        takes_tokens: batch.takes_tokens,
         ..TransactionList::default()
     }
     .encode_to_vec()
@@ -266,7 +267,9 @@ pub fn decode_list(message: Bytes) -> Result<PeerMessage, BadMessage> {
     let origin = Origin { node, incarnation };
     let wall_ns = list.wall_ns;
     let values = list.values.iter().map(decode_value).collect();
-    Ok(PeerMessage::Commits(GossipBatch { origin, first, last, wall_ns, commits, values }))
+    let takes_tokens = list.takes_tokens;
+    let batch = GossipBatch { origin, first, last, wall_ns, commits, values, takes_tokens };
+    Ok(PeerMessage::Commits(batch))
 }
 
 fn encode_value(announced: &AnnouncedValue) -> aft_wire::AnnouncedValue {
@@ -335,7 +338,15 @@ mod tests {
             Ok(PeerMessage::GraceReply(answer))
         );
         let values = vec![AnnouncedValue { commit: 0, position: 1, value: "v".into() }];
-        let batch = GossipBatch { origin, first: 3, last: 9, wall_ns: 11, commits, values };
+        let batch = GossipBatch {
+            origin,
+            first: 3,
+            last: 9,
+            wall_ns: 11,
+            commits,
+            values,
+            takes_tokens: true,
+        };
         assert_eq!(
             decode_list(encode_recovered_commits(&found).into()),
             Ok(PeerMessage::RecoveredCommits(found.clone()))

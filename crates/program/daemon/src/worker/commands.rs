@@ -79,6 +79,9 @@ impl Worker {
                 Command::StoreHorizon(horizon) => {
                     self.handle_event(self.clock.now(), Event::StoreHorizon(horizon));
                 }
+                Command::StoreHistory(history) => {
+                    self.handle_event(self.clock.now(), Event::StoreHistory(history));
+                }
                 Command::LogDamaged => self.handle_event(self.clock.now(), Event::LogDamaged),
                 Command::StoreFailedOver { skips_log } => {
                     self.handle_event(self.clock.now(), Event::StoreFailedOver);

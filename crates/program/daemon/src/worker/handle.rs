@@ -39,6 +39,8 @@ pub(crate) enum Command {
     StoreHorizon(Horizon),
     /// The store's log has an entry that cannot be read.
     LogDamaged,
+    /// See [`Event::StoreHistory`](aft_node::Event::StoreHistory).
+    StoreHistory(u64),
     /// The store's server was restarted or replaced.
     StoreFailedOver {
         /// Whether the log is read only from its end.

@@ -160,3 +160,178 @@ pub struct History {
     #[prost(uint32, tag = "4")]
     pub pause_ms: u32,
 }
+/// The plain text of a token. The id and the isolation level stand in the token's envelope.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Sealed {
+    /// The beginning of the transaction, by the clock on which the sidecars agree.
+    #[prost(fixed64, tag = "1")]
+    pub began_ns: u64,
+    /// The time at which the transaction judges lifetimes, counted from `began_ns`.
+    #[prost(sint64, tag = "2")]
+    pub as_of_ns: i64,
+    /// Later functions prefer the newest versions up to this time, counted from `began_ns`.
+    #[prost(sint64, tag = "3")]
+    pub moment_ns: i64,
+    /// The history of the store in which the transaction began. 0 if the store has none.
+    #[prost(fixed32, tag = "4")]
+    pub history: u32,
+    /// Absent if the contents wait in the store.
+    #[prost(message, optional, tag = "5")]
+    pub contents: ::core::option::Option<Contents>,
+    /// The parts of the encoded contents, if they wait in the store.
+    #[prost(message, repeated, tag = "6")]
+    pub staged_contents: ::prost::alloc::vec::Vec<Staged>,
+    /// At update-atomic, the functions of this try ignore the moment.
+    #[prost(bool, tag = "7")]
+    pub prefers_newest: bool,
+    /// A read has passed over a newer version because of the moment.
+    #[prost(bool, tag = "8")]
+    pub has_passed_over: bool,
+    #[prost(bool, tag = "9")]
+    pub reads_fresh: bool,
+    #[prost(uint64, tag = "10")]
+    pub remember_ms: u64,
+    /// The first attempt as the node names it, if the transaction has an owner.
+    #[prost(string, tag = "11")]
+    pub stored_attempt: ::prost::alloc::string::String,
+}
+/// The reads and writes of a function, and of all functions before it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Contents {
+    #[prost(message, repeated, tag = "1")]
+    pub session: ::prost::alloc::vec::Vec<SessionCommit>,
+    #[prost(message, repeated, tag = "2")]
+    pub commits: ::prost::alloc::vec::Vec<ReadCommit>,
+    #[prost(message, repeated, tag = "3")]
+    pub writes: ::prost::alloc::vec::Vec<Written>,
+    #[prost(string, repeated, tag = "4")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "5")]
+    pub foreign: ::prost::alloc::vec::Vec<ForeignRead>,
+    #[prost(message, repeated, tag = "6")]
+    pub listed: ::prost::alloc::vec::Vec<ListedRange>,
+    /// Keys that were read as missing, and later with a value.
+    #[prost(string, repeated, tag = "7")]
+    pub appeared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Keys that the commit guards at every level.
+    #[prost(string, repeated, tag = "8")]
+    pub guarded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Keys whose written value the transaction has read back.
+    #[prost(string, repeated, tag = "9")]
+    pub own_reads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Keys that were deleted after a commit, and have left the store. Each entry has one key in `read`.
+    #[prost(message, repeated, tag = "10")]
+    pub forgotten: ::prost::alloc::vec::Vec<ReadCommit>,
+    /// A key that parallel branches have read and written. Empty if there is none.
+    #[prost(string, tag = "11")]
+    pub lost: ::prost::alloc::string::String,
+}
+/// An attempt id. The usual one, a UUID with a nonce, is packed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttemptName {
+    /// The 16 bytes of the UUID. The 8 bytes of the nonce follow, unless the attempt is the first one.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub packed: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+/// A session token.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionCommit {
+    #[prost(message, optional, tag = "1")]
+    pub attempt: ::core::option::Option<AttemptName>,
+    #[prost(uint64, tag = "2")]
+    pub timestamp_ns: u64,
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub incarnation: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub number: u64,
+}
+/// A commit whose versions the transaction has read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadCommit {
+    #[prost(fixed64, tag = "1")]
+    pub timestamp_ns: u64,
+    #[prost(message, optional, tag = "2")]
+    pub writer: ::core::option::Option<AttemptName>,
+    /// The keys that were read.
+    #[prost(string, repeated, tag = "3")]
+    pub read: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The other keys of the commit, unless it is only named.
+    #[prost(string, repeated, tag = "4")]
+    pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When the values of `read` and then of `others` end. Empty if none ends.
+    #[prost(uint64, repeated, tag = "5")]
+    pub expires_ns: ::prost::alloc::vec::Vec<u64>,
+    /// If the commit is only named: about the size of its write set, in bytes. Otherwise 0.
+    #[prost(uint64, tag = "6")]
+    pub record_bytes: u64,
+}
+/// A plain value that no sidecar has written.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForeignRead {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub timestamp: u64,
+    #[prost(fixed64, tag = "3")]
+    pub hash: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedRange {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Empty for no such bound.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub up_to: ::prost::alloc::string::String,
+}
+/// The last write of a key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Written {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Empty if the value is staged.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub staged: ::core::option::Option<Staged>,
+    /// Absent if the value stays. 0 if the write deletes the key.
+    #[prost(uint64, optional, tag = "4")]
+    pub expires_ns: ::core::option::Option<u64>,
+    /// The runs of functions that have written the key. The value is that of the last one. All tokens come after the first
+    /// function, so that function has no entry.
+    #[prost(message, repeated, tag = "5")]
+    pub writers: ::prost::alloc::vec::Vec<Writer>,
+}
+/// One run of a function that has written a key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Writer {
+    /// A random number. Each run draws its own.
+    #[prost(fixed64, tag = "1")]
+    pub run: u64,
+    /// The amount as decimal text, if the run has only added to the key.
+    #[prost(string, tag = "2")]
+    pub added: ::prost::alloc::string::String,
+}
+/// Bytes that wait in the store, in the value of `_aft.results/.tokens/staged/STAGE/PART`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Staged {
+    /// 16 random bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub stage: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub part: u32,
+    #[prost(uint32, tag = "3")]
+    pub offset: u32,
+    #[prost(uint32, tag = "4")]
+    pub length: u32,
+    /// The first bytes and a hash of the bytes. With them, a join chooses between two values without reading them.
+    #[prost(fixed64, tag = "5")]
+    pub beginning: u64,
+    #[prost(fixed64, tag = "6")]
+    pub hash: u64,
+}

@@ -9,11 +9,12 @@ use crate::Caller;
 use crate::config::PAGE_BYTES;
 use crate::failure::invalid;
 use crate::plan::wait;
+use crate::steps::hiding_prefix;
 use crate::steps::{Step, Steps};
 use crate::task::Shared;
+use aft_api::ErrorCode;
 use aft_api::v1::step::Step as Sent;
 use aft_api::v1::{self, Failure, TransactRequest};
-use aft_api::{ErrorCode, Owner, reserved};
 use aft_core::{Key, KeyRange};
 
 /// The most bytes in one result of a prefix, unless the request names another limit.
@@ -53,9 +54,7 @@ impl Prefix {
 
     /// The reserved prefix that keeps a key from the caller, as in a scan.
     pub(super) fn hidden_by(&self, key: &Key) -> Option<&'static str> {
-        let is_hidden =
-            |prefix: &&str| !self.shows_reserved || self.has_owner && Owner::is_private(prefix);
-        reserved::prefix_of(key.as_str()).filter(is_hidden)
+        hiding_prefix(key.as_str(), self.shows_reserved, self.has_owner)
     }
 
     pub(super) fn shows(&self, key: &Key) -> bool {

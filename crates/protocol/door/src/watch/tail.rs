@@ -181,7 +181,9 @@ fn take_page(state: &mut State, report: Report, now_ns: [u64; 2]) -> Result<bool
             page.commits.iter().for_each(|commit| watches.note(commit));
             (Some(page.next), page.end)
         }
-        Report::Picked(_) | Report::Latest(_) | Report::Horizon(..) => return Err(mismatch()),
+        Report::Picked(_) | Report::Latest(_) | Report::Commits(_) | Report::Horizon(..) => {
+            return Err(mismatch());
+        }
     };
     (watches.tail.position, watches.tail.read_at_ns) = (next, now_ns);
     Ok(is_end)

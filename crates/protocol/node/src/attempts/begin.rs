@@ -46,6 +46,7 @@ impl Attempts {
             remember: Duration::ZERO,
             chained: None,
             is_resumed: false,
+            inherited: None,
             early_look_up: None,
             required: Default::default(),
         };
@@ -78,9 +79,13 @@ impl Attempts {
         Ok(())
     }
 
+    /// Ends the earlier attempts of an id, except those that go on after tokens. A platform may deliver a first function again
+    /// while the later ones run.
     pub(crate) fn fence(&mut self, turn: &mut Turn<'_>, base: &TransactionId) {
         for earlier in self.running.of_id(base).to_vec() {
-            self.end_aborted(turn, &earlier, Refusal::Fenced);
+            if self.running.get(&earlier).is_some_and(|attempt| attempt.inherited.is_none()) {
+                self.end_aborted(turn, &earlier, Refusal::Fenced);
+            }
         }
     }
 

@@ -196,7 +196,7 @@ impl Attempts {
 /// Whether an attempt may have committed without a stored outcome. This is possible only for the first attempt of an id
 /// that a node generated.
 pub(crate) fn leaves_no_trace(txn: &AttemptId) -> bool {
-    txn.is_first() && txn.transaction_id().created_ns().is_some()
+    txn.is_of_first_try() && txn.transaction_id().created_ns().is_some()
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Epochs show when all attempts have ended that ran at some moment. The node counts running attempts by the epoch in
 //! which they began. So the begin and the end of an attempt cost next to nothing.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// Number of running attempts for each epoch in which they began.
 #[derive(Debug)]
@@ -10,11 +11,13 @@ pub(crate) struct Epochs {
     first: u64,
     /// Number of running attempts for each epoch. The last entry belongs to the current epoch.
     running: VecDeque<usize>,
+    /// Epochs that last until some time, although their attempts have ended. Their transactions go on in tokens.
+    held: BTreeMap<u64, Duration>,
 }
 
 impl Default for Epochs {
     fn default() -> Self {
-        Self { first: 0, running: VecDeque::from([0]) }
+        Self { first: 0, running: VecDeque::from([0]), held: BTreeMap::new() }
     }
 }
 
@@ -50,7 +53,20 @@ impl Epochs {
 
     /// Whether all attempts have ended that began in this epoch or earlier.
     pub(crate) fn is_over(&self, epoch: u64) -> bool {
-        self.first > epoch
+        self.first > epoch && self.held.first_key_value().is_none_or(|(held, _)| *held > epoch)
+    }
+
+    /// Lets an epoch last at least until a time.
+    pub(crate) fn hold(&mut self, epoch: u64, until: Duration) {
+        let held = self.held.entry(epoch).or_default();
+        *held = until.max(*held);
+    }
+
+    /// Ends the holds whose time is over. One behind an earlier epoch stays for now, since it holds nothing up.
+    pub(crate) fn release(&mut self, now: Duration) {
+        while self.held.first_key_value().is_some_and(|(_, until)| *until <= now) {
+            self.held.pop_first();
+        }
     }
 
     /// Number of running attempts.
@@ -58,7 +74,7 @@ impl Epochs {
         self.running.iter().sum()
     }
 
-    fn present(&self) -> u64 {
+    pub(crate) fn present(&self) -> u64 {
         self.first + self.running.len() as u64 - 1
     }
 }
@@ -83,5 +99,18 @@ mod tests {
         assert!(epochs.is_over(empty), "no attempt began in this epoch");
         let third = epochs.enter();
         assert!(!epochs.is_over(third));
+    }
+
+    #[test]
+    fn a_held_epoch_outlasts_its_attempts() {
+        let mut epochs = Epochs::default();
+        let epoch = epochs.enter();
+        epochs.hold(epoch, Duration::from_secs(2));
+        epochs.leave(epoch);
+        let ended = epochs.turn();
+        epochs.release(Duration::from_secs(1));
+        assert!(!epochs.is_over(ended));
+        epochs.release(Duration::from_secs(2));
+        assert!(epochs.is_over(ended));
     }
 }

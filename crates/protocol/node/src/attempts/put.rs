@@ -52,6 +52,7 @@ impl Attempts {
                 self.running.write(txn, |buffer| buffer.put(key.clone(), write));
                 if let Some(attempt) = self.running.get_mut(txn) {
                     attempt.branch_clock.wrote(&key);
+                    attempt.inherited.iter_mut().for_each(|one| _ = one.unchanged.remove(&key));
                     attempt.updates.note_write(&key, turn.branch);
                 }
             }

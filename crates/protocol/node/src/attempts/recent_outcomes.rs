@@ -110,6 +110,11 @@ impl RecentOutcomes {
         self.aborted.map.get(attempt).map(|gone| gone.wrote)
     }
 
+    /// Whether an attempt is known to have gone on in a token.
+    pub(crate) fn is_sealed(&self, attempt: &AttemptId) -> bool {
+        self.why_aborted(attempt) == Some(&Refusal::Sealed)
+    }
+
     /// Whether an attempt is known to have ended.
     pub(crate) fn is_over(&self, attempt: &AttemptId) -> bool {
         self.aborted.map.contains_key(attempt)

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use super::branch_clock::{BranchClock, NODES_MAX};
 use super::epochs::Epochs;
+use super::inherited::Inherited;
 use super::prepare::Prepare;
 use super::put::TXN_KEYS_MAX;
 use super::required_commits::{REQUIRED_COMMIT_BYTES, REQUIRED_COMMITS_MAX};
@@ -77,6 +78,8 @@ pub(crate) struct Attempt {
     pub(crate) chained: Option<(Key, Option<Version>)>,
     /// Whether the attempt has taken over reads that its client has carried.
     pub(crate) is_resumed: bool,
+    /// `None` unless the attempt goes on after tokens.
+    pub(crate) inherited: Option<Box<Inherited>>,
     /// See [`Node::use_look_up`](crate::Node::use_look_up).
     pub(crate) early_look_up: Option<Box<EarlyLookUp>>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.

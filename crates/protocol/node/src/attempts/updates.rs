@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Attempt;
+use crate::Refusal;
 use crate::peer::{Origin, TransactionView};
 use aft_core::{Key, KeyRange};
 
@@ -144,6 +145,26 @@ impl Attempt {
         if let Some(read) = read {
             range.parts().iter().for_each(|part| self.updates.note_branch_listing(part, read));
         }
+    }
+
+    /// Notes what a join of tokens has found. `parallel` has the keys that two branches have written without knowing of each
+    /// other. The reads of all branches are in the read set already.
+    pub(crate) fn note_join(&mut self, own_reads: &[Key], parallel: &[Key], lost: Option<Key>) {
+        let Self { updates, reads, .. } = self;
+        own_reads.iter().for_each(|key| updates.note_own_read(key));
+        let was_read = |key: &&Key| reads.has_read(key) || updates.own_reads.contains(*key);
+        let found = parallel.iter().find(was_read).cloned();
+        updates.lost = updates.lost.take().or(lost).or(found);
+    }
+
+    /// Why the attempt cannot commit above read-atomic, if one of its branches has overwritten the update of another one.
+    pub(crate) fn lost_update(&self) -> Option<Refusal> {
+        let key = self.updates.lost()?.clone();
+        // Branches on nodes may meet in another order next time. Those in tokens never see each other.
+        Some(match self.inherited {
+            Some(_) => Refusal::ParallelWrites(key),
+            None => Refusal::LostUpdate(key),
+        })
     }
 
     /// Adds the writes of a view whose reads are in the read set already. `me` is this node.

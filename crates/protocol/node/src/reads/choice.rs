@@ -76,6 +76,8 @@ struct Findings {
     older: Vec<(Key, Timestamp)>,
     /// Keys whose plain value must be looked up.
     look_up: Vec<Key>,
+    /// Whether a newer version was passed over because of the attempt's moment.
+    has_passed_over: bool,
     doubts: Doubts,
 }
 
@@ -87,6 +89,7 @@ impl Findings {
             forgotten: ForgottenSearch::new(hasher),
             older: Vec::new(),
             look_up: Vec::new(),
+            has_passed_over: false,
             doubts: Doubts::default(),
         }
     }
@@ -175,6 +178,7 @@ impl Chooser<'_> {
         let mut findings = Findings::new(self.hasher);
         let chosen = self.choose_each(get, reads, &mut findings);
         get.suspects.append(&mut findings.suspects);
+        get.has_passed_over |= findings.has_passed_over;
         let chosen = chosen?;
         let unproven = findings.forgotten.into_unproven();
         if !unproven.is_empty() {
@@ -243,8 +247,18 @@ impl Chooser<'_> {
             return Ok(Some(Chosen::Here(nothing)));
         }
         let known = self.replication.index().known(key);
-        let mut choice = self.choose_one(get, key, known, reads);
-        if reads.pinned(key).is_none() {
+        let at_moment = match self.choose_at_moment(get, key, known, reads) {
+            Some(OlderChoice::AskBefore(bound)) => {
+                findings.older.push((key.clone(), bound));
+                return Ok(None);
+            }
+            Some(OlderChoice::Chosen(choice)) => Some(choice),
+            None => None,
+        };
+        let is_at_moment = at_moment.is_some();
+        findings.has_passed_over |= is_at_moment;
+        let mut choice = at_moment.unwrap_or_else(|| self.choose_one(get, key, known, reads));
+        if reads.pinned(key).is_none() && !is_at_moment {
             if findings.forgotten.explain(self, get, key, &choice, reads) {
                 choice = self.choose_one(get, key, known, reads);
             }

@@ -26,7 +26,7 @@ use crate::replication::Replication;
 use crate::transactions::Transactions;
 use crate::{Refusal, StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key, Map, ReadSet, Timestamp, Version, Write};
-use aft_storage::{LatestVersion, PlainValue, StorageError};
+use aft_storage::{LatestVersion, OlderVersion, PlainValue, StorageError};
 
 /// A get that has not chosen its versions yet.
 #[derive(Debug)]
@@ -57,6 +57,10 @@ pub(crate) struct Get {
     pub(super) suspects: Vec<Arc<Commit>>,
     /// What the store has told this get about versions below those in the index.
     pub(super) older: Map<Key, OlderSearch>,
+    /// What the store has told this get about the newest versions at the attempt's [moment](super::moment).
+    pub(super) at_moment: BTreeMap<Key, OlderVersion>,
+    /// Whether the get has passed over a newer version because of that moment.
+    pub(super) has_passed_over: bool,
     /// Values that were fetched before the choice.
     pub(super) fetched: Map<Key, (Version, Bytes)>,
     /// What the store has told this get: whether a key was deleted after a version, and has left the store.
@@ -94,6 +98,8 @@ impl Get {
             announced: Vec::new(),
             suspects: Vec::new(),
             older: Map::with_hasher(hasher.clone()),
+            at_moment: BTreeMap::new(),
+            has_passed_over: false,
             fetched: Map::with_hasher(hasher.clone()),
             forgotten: Map::with_hasher(hasher.clone()),
             evidence: Evidence::default(),
@@ -271,6 +277,9 @@ impl Reads {
         if let Some(txn) = &txn {
             if let Some(attempt) = txns.attempts.get_mut(txn) {
                 attempt.reads = reads;
+                if let Some(inherited) = &mut attempt.inherited {
+                    inherited.has_passed_over |= get.has_passed_over;
+                }
                 // Nodes that received a view of the attempt earlier do not know these reads.
                 attempt.branch_clock.steps += 1;
             }
@@ -572,7 +581,7 @@ impl Reads {
     ) {
         let mut doubted = BTreeMap::new();
         for (key, commit) in gone {
-            txns.replication.is_gone(&key);
+            txns.replication.version_is_gone(&key, &commit.version);
             txns.replication.latest_versions.value_missing(&key, &commit.version);
             doubted.entry(commit.version.clone()).or_insert((commit, key));
         }
@@ -607,7 +616,10 @@ impl Reads {
         reading: Reading,
         key: Key,
     ) {
-        txns.replication.is_gone(&key);
+        // `values_missing` has decided about the key of a transaction. A lone get must not choose the same version again.
+        if reading.txn.is_none() {
+            txns.replication.is_gone(&key);
+        }
         let Reading { request_id, asked_at, txn, keys, tries, scan } = reading;
         let why = Refusal::Collected(key);
         match txn {

@@ -10,6 +10,7 @@ mod foreign_hashes;
 mod forgotten_keys;
 mod get;
 mod merge;
+mod moment;
 mod older_versions;
 mod scan;
 mod scan_range;

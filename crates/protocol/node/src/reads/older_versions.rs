@@ -10,6 +10,7 @@ use super::Reads;
 use super::choice::Chooser;
 use super::get::Get;
 use super::store_results::ReadContinuation;
+use crate::attempts::Moment;
 use crate::transactions::Transactions;
 use crate::{StoreRequest, Turn};
 use aft_core::{Choice, Commit, Key, KnownVersions, ReadSet, Timestamp, Version};
@@ -116,7 +117,13 @@ impl Reads {
         asked: Vec<(Key, Timestamp)>,
         found: Vec<OlderVersion>,
     ) {
+        let attempt = get.txn.as_ref().and_then(|txn| txns.attempts.get(txn));
+        let of_moment = attempt.and_then(|attempt| attempt.moment()).map(Moment::bound);
         for ((key, bound), found) in asked.into_iter().zip(found) {
+            if of_moment == Some(bound) && !get.at_moment.contains_key(&key) {
+                get.at_moment.insert(key, found);
+                continue;
+            }
             let steps = get.older.get(&key).map_or(0, |search| search.steps) + 1;
             get.older.insert(key, OlderSearch { bound, found, steps });
         }

@@ -69,6 +69,8 @@ pub(crate) struct Gossip {
     is_running: bool,
     has_heartbeat: bool,
     counts: GossipCounts,
+    /// Until this time, the node asks the members to seal no first attempt: an older release has met a token.
+    refuses_tokens_until: Duration,
 }
 
 /// Messages about commits between this node and others, counted since this node started.
@@ -134,6 +136,7 @@ impl Gossip {
             is_running: false,
             has_heartbeat: false,
             counts: GossipCounts::default(),
+            refuses_tokens_until: Duration::ZERO,
         }
     }
 
@@ -213,6 +216,31 @@ impl Gossip {
         let heard = self.heard.iter().filter(|(_, heard)| now < heard.at + time);
         let heard: BTreeSet<&str> = heard.map(|(origin, _)| &*origin.node).collect();
         nodes.filter(|node| heard.contains(&***node)).cloned().collect()
+    }
+
+    pub(super) fn takes_tokens(&self, now: Duration) -> bool {
+        now >= self.refuses_tokens_until
+    }
+
+    /// Asks all members at once to seal no first attempt until some time.
+    pub(crate) fn refuse_tokens(&mut self, turn: &mut Turn<'_>, until: Duration) {
+        let is_news = self.takes_tokens(turn.now.elapsed);
+        self.refuses_tokens_until = until;
+        if is_news {
+            self.send_unsent(turn, None);
+        }
+    }
+
+    /// Whether this node takes tokens, and the latest incarnation of each member that is not silent.
+    pub(crate) fn all_take_tokens(&self, now: Duration) -> bool {
+        let is_replaced = |node: &Address, at: Duration| {
+            self.heard.iter().any(|(other, heard)| other.node == *node && heard.at > at)
+        };
+        let objects = |(origin, heard): (&Origin, &OriginProgress)| {
+            let is_recent = now < heard.at + SILENT_MAX && self.is_member(&origin.node);
+            !heard.takes_tokens && is_recent && !is_replaced(&origin.node, heard.at)
+        };
+        self.takes_tokens(now) && !self.heard.iter().any(objects)
     }
 
     /// Whether there are members or listeners that receive commits.
@@ -405,6 +433,7 @@ impl Gossip {
             wall_ns: turn.now.wall_ns,
             commits: Vec::new(),
             values: Vec::new(),
+            takes_tokens: self.takes_tokens(turn.now.elapsed),
         };
         self.send_batch(turn, &nothing, &listeners);
         turn.timers.set(turn.now.elapsed + HEARTBEAT_EACH, Timer::Heartbeat);
@@ -446,6 +475,7 @@ impl Gossip {
             wall_ns: turn.now.wall_ns,
             commits: unsent,
             values: Vec::new(),
+            takes_tokens: self.takes_tokens(turn.now.elapsed),
         };
         // Listeners compare the announcements with the store's log, which contains all commits. So they get the
         // complete batch. They have their own heartbeats and need no empty batch.
@@ -540,7 +570,16 @@ impl Gossip {
         let last = from - 1 + commits.len() as u64;
         let (origin, first) = (self.config.origin(), asked.first);
         let wall_ns = turn.now.wall_ns;
-        Some(GossipBatch { origin, first, last, wall_ns, commits, values: Vec::new() })
+        let takes_tokens = self.takes_tokens(turn.now.elapsed);
+        Some(GossipBatch {
+            origin,
+            first,
+            last,
+            wall_ns,
+            commits,
+            values: Vec::new(),
+            takes_tokens,
+        })
     }
 }
 
@@ -606,6 +645,7 @@ impl Replication {
         });
         heard.at = turn.now.elapsed;
         heard.wall_ns = batch.wall_ns;
+        heard.takes_tokens = batch.takes_tokens;
         match is_thinned {
             true => heard.thinned.add(batch.first.max(heard.prefix + 1), batch.last, heard.at),
             false => heard.thinned.fill(batch.first, batch.last),

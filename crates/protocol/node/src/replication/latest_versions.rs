@@ -250,6 +250,14 @@ impl Replication {
         }
     }
 
+    /// Like [`is_gone`](Self::is_gone), unless this node knows a newer version that explains the deletion. A look-up would raise
+    /// the floor of the key, and so take the older versions from other transactions, too.
+    pub(crate) fn version_is_gone(&mut self, key: &Key, version: &Version) {
+        if self.newest_confirmed(key).is_none_or(|newest| newest.version <= *version) {
+            self.is_gone(key);
+        }
+    }
+
     /// Notes that the store has deleted a version of `key`. So the store has a newer version that this node does not
     /// know.
     pub(crate) fn is_gone(&mut self, key: &Key) {

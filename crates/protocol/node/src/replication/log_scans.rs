@@ -5,6 +5,9 @@ use std::time::Duration;
 use super::Replication;
 use crate::Turn;
 
+/// A longer time between two log scans is a gap. Other nodes may delete a version before this one has seen it.
+const GAP_MIN: Duration = Duration::from_secs(2);
+
 /// Start times of the log scans.
 #[derive(Debug, Default)]
 pub(super) struct LogScans {
@@ -12,6 +15,8 @@ pub(super) struct LogScans {
     completed: Option<Duration>,
     /// Start time of the running log scan, if one runs.
     running: Option<Duration>,
+    /// When the last [gap](GAP_MIN) has ended.
+    gap_ended: Duration,
     /// Whether a client waits for the next log scan, and the driver does not know that yet.
     is_wanted: bool,
     /// Whether the store has begun a new history, whose log was not read to its end yet.
@@ -21,7 +26,7 @@ pub(super) struct LogScans {
 impl LogScans {
     /// The state at the beginning of a new history. The running scan starts again.
     pub(super) fn reloading(now: Duration) -> Self {
-        Self { completed: None, running: Some(now), is_wanted: true, is_reloading: true }
+        Self { running: Some(now), is_wanted: true, is_reloading: true, ..Self::default() }
     }
 }
 
@@ -36,6 +41,9 @@ impl Replication {
             if self.horizon.take_has_passed() {
                 self.index.mark_known_incomplete();
                 self.news.note_gap();
+            }
+            if self.log_unread_for(turn.now.elapsed) > GAP_MIN {
+                self.log_scans.gap_ended = turn.now.elapsed;
             }
             self.log_scans.completed = Some(began);
             self.log_scans.is_reloading = false;
@@ -63,6 +71,11 @@ impl Replication {
             Some(began) => now.saturating_sub(began),
             None => Duration::MAX,
         }
+    }
+
+    /// Whether the node has had no [gap](GAP_MIN) between its log scans since `time`.
+    pub(super) fn has_followed_log_since(&self, now: Duration, time: Duration) -> bool {
+        now <= time || (self.log_scans.gap_ended <= time && self.log_unread_for(now) <= GAP_MIN)
     }
 
     /// Notes that a client waits for the next log scan.

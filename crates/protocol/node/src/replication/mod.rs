@@ -12,6 +12,7 @@ mod large_records;
 mod latest_versions;
 mod log_scans;
 mod members;
+mod moments;
 mod news;
 mod origin_progress;
 mod pushes;
@@ -86,6 +87,8 @@ pub(crate) struct Replication {
     without_log: WithoutLog,
     /// Grows with each new history of the store, and each time that the horizon has passed this node.
     era: u64,
+    /// See [`Event::StoreHistory`](crate::Event::StoreHistory). 0 if it is not known.
+    pub(crate) history: u64,
     pub(crate) gossip: Gossip,
     pushes: Pushes,
     /// See [`Node::versions_learned`](crate::Node::versions_learned).
@@ -116,6 +119,7 @@ impl Replication {
             news: NewsFeed::default(),
             without_log: WithoutLog::default(),
             era: 0,
+            history: 0,
             gossip: Gossip::new(config.clone(), hasher),
             pushes: Pushes::default(),
             learned: 0,

@@ -57,6 +57,7 @@ impl Replication {
             wall_ns: turn.now.wall_ns,
             values: small_values(&self.values, &commits),
             commits,
+            takes_tokens: self.gossip.takes_tokens(turn.now.elapsed),
         };
         self.gossip.send_batch(turn, &batch, &receivers);
     }

@@ -75,7 +75,9 @@ impl Transactions {
                 }
                 if !named.is_empty() || !branch_clock.stayed_here() {
                     self.prepare(turn, txn, named);
-                } else if attempt.writes.is_empty() && txn.is_first() && !attempt.relies_on_reads()
+                } else if attempt.writes.is_empty()
+                    && txn.is_of_first_try()
+                    && !attempt.relies_on_reads()
                 {
                     self.attempts.end_read_only(turn, txn);
                     return turn.reply(asked.request_id, committed(txn, None));
@@ -124,7 +126,11 @@ impl Transactions {
         // A branch on a node that the client did not name may have written something. The outcome must then be in the
         // store, where requests to that node find it.
         let left_branches = attempt.branch_clock.left_branches();
-        if writes.is_empty() && txn.is_first() && !left_branches && !attempt.relies_on_reads() {
+        if writes.is_empty()
+            && txn.is_of_first_try()
+            && !left_branches
+            && !attempt.relies_on_reads()
+        {
             self.attempts.end_read_only(turn, txn);
             return None;
         }

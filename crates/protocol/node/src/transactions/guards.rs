@@ -41,8 +41,8 @@ impl Attempt {
         let checks_updates = self.isolation > Isolation::ReadAtomic;
         let writes = if checks_updates { writes } else { &[] };
         let is_written = |key: &Key| writes.binary_search_by(|(other, _)| other.cmp(key)).is_ok();
-        if let Some(key) = self.updates.lost().filter(|_| checks_updates) {
-            return Err(Refusal::LostUpdate(key.clone()));
+        if let Some(why) = self.lost_update().filter(|_| checks_updates) {
+            return Err(why);
         }
         let ranges = if is_serializable { reads.listed() } else { &[] };
         // The guard of a range covers its keys without a value. So deleted keys do not count against the limit.
@@ -250,6 +250,7 @@ impl Transactions {
             for key in commit.keys.iter().map(|written| &written.key) {
                 is_explained |= guards.expected(key) == Some(&None)
                     && attempt.explain_missing(key, commit, forgotten_before);
+                is_explained |= attempt.pass_over_token_key(key, commit);
             }
         }
         is_explained

@@ -22,7 +22,7 @@ use crate::peer::{
 };
 use crate::replication::{Forgotten, Replication};
 use crate::{Now, Refusal, Turn};
-use aft_core::{AttemptId, Key, ReadSet, Timestamp};
+use aft_core::{AttemptId, Key, KeyRange, Pinned, ReadSet, Timestamp};
 
 /// Two machine clocks differ in speed by less than one part in this number.
 const RATES_DIFFER: u32 = 512;
@@ -59,6 +59,7 @@ impl Transactions {
             // a request.
             self.attempts.may_begin().err()
         };
+        self.notice_older_reader(turn, txn);
         match refusal {
             Some(why) => turn.reply(request_id, ClientReply::Refused(why)),
             None if upstream == self.config.address => {
@@ -111,6 +112,7 @@ impl Transactions {
 
     /// Sends this node's view of an attempt to the node where the attempt continues.
     pub(crate) fn on_migration_request(&mut self, turn: &mut Turn<'_>, asked: MigrationRequest) {
+        self.notice_older_reader(turn, &asked.attempt);
         let excerpts = self.complete_reads(&asked.attempt);
         if !excerpts.is_empty() {
             return self.wait_for_records(turn, excerpts, Waiting::Request(asked));
@@ -329,7 +331,8 @@ impl Transactions {
             }
             BranchOrder::Parallel => {
                 if join(&mut attempt.reads, &view).is_err() {
-                    find_forgotten(turn.now, &mut self.replication, &mut attempt.reads, &view);
+                    let theirs = (&view.reads[..], &view.missing[..], &view.listed[..]);
+                    find_forgotten(turn.now, &mut self.replication, &mut attempt.reads, theirs);
                     join(&mut attempt.reads, &view)?;
                 }
             }
@@ -402,20 +405,19 @@ fn join(reads: &mut ReadSet, view: &TransactionView) -> Result<(), Refusal> {
 
 /// Notes in the read set which missing keys of two branches are forgotten. A join cannot wait for the store. So if the store
 /// must be asked, the answer serves the retry of the transaction.
-fn find_forgotten(
+pub(super) fn find_forgotten(
     now: Now,
     replication: &mut Replication,
     reads: &mut ReadSet,
-    view: &TransactionView,
+    (pins, missing, listed): (&[(Key, Pinned)], &[Key], &[KeyRange]),
 ) {
-    let commits =
-        reads.commits().chain(view.reads.iter().filter_map(|(_, pinned)| pinned.commit()));
+    let commits = reads.commits().chain(pins.iter().filter_map(|(_, pinned)| pinned.commit()));
     let commits: BTreeMap<_, _> =
         commits.map(|commit| (commit.version.clone(), commit.clone())).collect();
-    let missing: BTreeSet<_> = view.missing.iter().collect();
-    let read: BTreeSet<_> = view.reads.iter().map(|(key, _)| key).collect();
+    let missing: BTreeSet<_> = missing.iter().collect();
+    let read: BTreeSet<_> = pins.iter().map(|(key, _)| key).collect();
     let is_unlisted =
-        |key: &Key| !read.contains(key) && view.listed.iter().any(|range| range.contains(key));
+        |key: &Key| !read.contains(key) && listed.iter().any(|range| range.contains(key));
     let mut unproven = Vec::new();
     for commit in commits.values() {
         let standing = replication.standing_of(now, commit);

@@ -16,6 +16,7 @@ mod lacking_versions;
 mod leak_check;
 mod migration;
 mod new_history;
+mod packing;
 mod peer_calls;
 mod precedence;
 mod put;
@@ -26,6 +27,8 @@ mod start;
 mod store_continuation;
 mod store_results;
 mod superseded_versions;
+mod token_requests;
+mod unpacking;
 mod view_shortcuts;
 mod whole_views;
 
@@ -42,9 +45,12 @@ use aft_core::{IdSource, Key, Map, Set};
 
 use attempt_probe::ProbeRound;
 pub use carried_reads::CarriedReads;
+pub use packing::{Beginning, Packed, PackedReads};
 pub(crate) use peer_calls::{PeerCalls, PeerContinuation};
 pub use precedence::{PRECEDENCE_MAX, RELIANCE_MAX};
 use store_continuation::StoreContinuation;
+pub use token_requests::TokenRequest;
+pub use unpacking::Unpacking;
 
 /// What the node must remember to decide transactions. See the [module documentation](self).
 pub(crate) struct Transactions {

@@ -13,7 +13,7 @@ use crate::attempts::Decided;
 use crate::event::{PendingRequest, RequestId};
 use crate::peer::{RequiredCommit, SessionToken};
 use crate::{StoreRequest, Turn};
-use aft_core::{Outcome, Timestamp, TransactionId};
+use aft_core::{AttemptId, Outcome, Timestamp, TransactionId};
 
 impl SessionToken {
     /// Timestamp in a cumulative token. No commit has this timestamp.
@@ -30,6 +30,8 @@ impl SessionToken {
 pub(crate) struct PendingStart {
     pub(super) asked: PendingRequest,
     pub(super) id: Option<TransactionId>,
+    /// The first attempt of the try, if the new attempt goes on after tokens.
+    pub(super) resumes: Option<AttemptId>,
     /// Tokens of commits that may not be readable yet. The first one is being looked up.
     pub(super) after: Vec<SessionToken>,
     /// Commits that are readable.
@@ -46,10 +48,11 @@ impl Transactions {
         after: Vec<SessionToken>,
     ) {
         let asked = turn.pending(request_id);
-        self.start_when_readable(turn, PendingStart { asked, id, after, required: Vec::new() });
+        let waiting = PendingStart { asked, id, resumes: None, after, required: Vec::new() };
+        self.start_when_readable(turn, waiting);
     }
 
-    fn start_when_readable(&mut self, turn: &mut Turn<'_>, mut waiting: PendingStart) {
+    pub(super) fn start_when_readable(&mut self, turn: &mut Turn<'_>, mut waiting: PendingStart) {
         let (readable, after) =
             waiting.after.into_iter().partition(|token| self.is_readable(token));
         let readable: Vec<SessionToken> = readable;
@@ -58,7 +61,10 @@ impl Transactions {
             .required
             .extend(readable.into_iter().map(|token| RequiredCommit { token, commit: None }));
         let Some(first) = waiting.after.first() else {
-            return self.start(turn, waiting.asked, waiting.id, waiting.required);
+            return match waiting.resumes {
+                Some(first) => self.start_resumed(turn, waiting.asked, &first),
+                None => self.start(turn, waiting.asked, waiting.id, waiting.required),
+            };
         };
         let pause = self.replication.gossip.ask_up_to(turn, first);
         let request = StoreRequest::Outcome(first.attempt.transaction_id());

@@ -264,7 +264,15 @@ fn index_bytes(commits: usize) -> Result<f64, BenchError> {
         made += commits.len();
         let origin = Origin { node: address(1), incarnation: "1".into() };
         let last = made as u64;
-        let batch = GossipBatch { origin, first, last, wall_ns: 0, commits, values: Vec::new() };
+        let batch = GossipBatch {
+            origin,
+            first,
+            last,
+            wall_ns: 0,
+            commits,
+            values: Vec::new(),
+            takes_tokens: true,
+        };
         world.receive(encode_commits(&batch).into())?;
     }
     Ok(resident().saturating_sub(before) as f64 / made as f64)

@@ -219,6 +219,7 @@ impl Driver {
     ) {
         let mut begins = true;
         let (mut scope, mut failovers) = (LogScope::Others, 0);
+        let mut history = 0;
         loop {
             if std::mem::take(&mut begins) {
                 self.tell(Event::LogScanStarted);
@@ -240,6 +241,9 @@ impl Driver {
                 // The node must have dropped its own commits before the log is read. Otherwise it could miss one.
                 begins = true;
                 continue;
+            }
+            if std::mem::replace(&mut history, store.history()) != history {
+                self.tell(Event::StoreHistory(history));
             }
             let mut is_end = true;
             // After an error, the next read continues at the same position.
@@ -306,6 +310,7 @@ impl Driver {
                 failovers = store.failovers();
                 self.tell(Event::StoreFailedOver);
             }
+            self.tell(Event::StoreHistory(store.history()));
             self.tell(Event::StoreClock(reading));
             if std::mem::take(&mut is_first) {
                 self.look_at_horizon(&mut keeper, &*store, Some(reading)).await;

@@ -42,6 +42,9 @@ pub(super) struct Reply<'a> {
     limits: Option<Limits>,
     #[serde(skip_serializing_if = "is_default")]
     next_id: &'a str,
+    /// After `seal`: the transaction, for `resume` in the next functions
+    #[serde(skip_serializing_if = "is_default")]
+    next_token: &'a str,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -222,6 +225,7 @@ impl<'a> Reply<'a> {
             isolation: reply.isolation().into(),
             limits: reply.limits.clone().map(Limits::from),
             next_id: &reply.next_id,
+            next_token: &reply.next_token,
         }
     }
 

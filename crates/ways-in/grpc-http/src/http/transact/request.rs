@@ -59,8 +59,32 @@ pub(super) struct Transact {
     tries: u32,
     #[serde(default)]
     age_ms: u32,
+    resume: Option<Resume>,
+    seal: Option<Seal>,
+    #[serde(default)]
+    keep_open: bool,
     #[serde(default)]
     pub(super) encoding: Encoding,
+}
+
+/// Goes on after the functions that have made these tokens.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Resume {
+    #[serde(deserialize_with = "counted")]
+    tokens: Vec<String>,
+    #[serde(default)]
+    is_alone: bool,
+}
+
+/// With `hand_on`: the response has the transaction in `next_token`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Seal {
+    #[serde(default)]
+    chars_max: u32,
+    #[serde(default)]
+    insists: bool,
 }
 
 /// How the response has values. One that is no text or no JSON is in base64 all the same.
@@ -102,6 +126,9 @@ struct Ending {
     nodes: Vec<String>,
     #[serde(default)]
     is_repeated: bool,
+    /// The tokens of parallel functions that no later function has joined
+    #[serde(default, deserialize_with = "counted")]
+    tokens: Vec<String>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -317,6 +344,9 @@ impl TryFrom<Transact> for TransactRequest {
             // Only executors of Cloudburst use these.
             view: None,
             is_future: false,
+            resume: asked.resume.map(|Resume { tokens, is_alone }| v1::Resume { tokens, is_alone }),
+            seal: asked.seal.map(|Seal { chars_max, insists }| v1::Seal { chars_max, insists }),
+            keep_open: asked.keep_open,
         })
     }
 }
@@ -324,7 +354,12 @@ impl TryFrom<Transact> for TransactRequest {
 impl Ending {
     fn into_message(self) -> Result<v1::Commit, Error> {
         let result = self.result.map(StoredResult::into_message).transpose()?;
-        Ok(v1::Commit { result, nodes: self.nodes, is_repeated: self.is_repeated })
+        Ok(v1::Commit {
+            result,
+            nodes: self.nodes,
+            is_repeated: self.is_repeated,
+            tokens: self.tokens,
+        })
     }
 }
 

@@ -1,0 +1,198 @@
+//! Encrypts and authenticates tokens, with secrets that the store keeps.
+//!
+//! A platform logs the tokens that it passes on, so they must show no value. And no holder may add a write or a read to one.
+//! Each secret has a key of its own, and each token names its secret. So two sidecars may make a secret at once, also on a store
+//! without conditional writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::rand::{SecureRandom, SystemRandom};
+
+use super::foreign;
+use super::staging::{read_own_keys, without_unknown_outcome};
+use crate::failure::{mismatch, refused};
+use crate::task::Task;
+use crate::turns::Subject;
+use aft_api::ErrorCode;
+use aft_api::reserved::TOKENS;
+use aft_api::v1::Failure;
+use aft_core::Key;
+use aft_node::Refusal;
+
+/// The first byte of the sealed part.
+const FORMAT: u8 = 1;
+const NAME_BYTES: usize = 4;
+const KEY_BYTES: usize = 32;
+const TAG_BYTES: usize = 16;
+/// What sealing adds to a plain text.
+pub(super) const OVERHEAD_BYTES: usize = 1 + NAME_BYTES + NONCE_LEN + TAG_BYTES;
+/// A node that follows the log looks this often whether the store still has its secret. Anna can lose it without a failover.
+const CHECKED_EACH: Duration = Duration::from_secs(60);
+
+type Name = [u8; NAME_BYTES];
+
+#[derive(Clone)]
+pub(super) struct Secret {
+    name: Name,
+    key: Arc<LessSafeKey>,
+}
+
+/// The secrets that this door has read.
+#[derive(Default)]
+pub(crate) struct Secrets {
+    known: BTreeMap<Name, Secret>,
+    /// The secret for new tokens, and when it was read.
+    current: Option<(Secret, Duration)>,
+    /// When the store has last begun a new history.
+    failed_over: Option<Duration>,
+}
+
+impl Secrets {
+    /// The new server may lack the secrets.
+    pub(crate) fn note_failover(&mut self, now: Duration) {
+        *self = Self { failed_over: Some(now), ..Self::default() };
+    }
+}
+
+/// Fills a buffer with random bytes of the operating system. Returns whether it could.
+pub fn system_entropy(bytes: &mut [u8]) -> bool {
+    SystemRandom::new().fill(bytes).is_ok()
+}
+
+/// Random bytes that no copy of this process has, too.
+pub(super) fn random<const N: usize>(task: &Task) -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    match task.shared.config.entropy {
+        Some(fill) if fill(&mut bytes) => {}
+        Some(_) => {
+            let why = "the operating system gives no random bytes";
+            return Err(Failure::new(ErrorCode::Internal, "internal", why));
+        }
+        None => task.state().random.fill(&mut bytes),
+    }
+    Ok(bytes)
+}
+
+/// The key that has a copy of the secret for new tokens.
+fn current_key() -> Result<Key, Failure> {
+    Key::parse(&[TOKENS, "secret"].concat()).map_err(|_| mismatch())
+}
+
+fn key_of(name: Name) -> Result<Key, Failure> {
+    Key::parse(&format!("{TOKENS}secret/{:08x}", u32::from_be_bytes(name))).map_err(|_| mismatch())
+}
+
+/// Whether any sidecar of the store has made a token, as far as this node can tell without a log scan.
+pub(crate) async fn has_sealed(task: &Task) -> Result<bool, Failure> {
+    let key = current_key()?;
+    let asked = key.clone();
+    match task.consult(move |now, node| node.has_value(now, None, &asked)).await {
+        Some(has_value) => Ok(has_value),
+        None => Ok(task.get_one(None, key).await?.value.is_some()),
+    }
+}
+
+impl Secret {
+    /// A stored secret is its name and then its key.
+    fn parse(record: &[u8]) -> Option<Self> {
+        let (name, key) = record.split_first_chunk()?;
+        let key = UnboundKey::new(&CHACHA20_POLY1305, key).ok()?;
+        Some(Self { name: *name, key: Arc::new(LessSafeKey::new(key)) })
+    }
+
+    /// The secret for new tokens. The first token of a store makes one.
+    pub(super) async fn current(task: &Task) -> Result<Self, Failure> {
+        if let Some(secret) = Self::cached(task) {
+            return Ok(secret);
+        }
+        let key = current_key()?;
+        let turn = task.take_turn(vec![Subject::Key(key.clone())], task.last_round_at()).await;
+        let secret = match Self::cached(task) {
+            Some(secret) => Ok(secret),
+            None => Self::read_or_make(task, key).await,
+        };
+        task.state().leave(turn);
+        secret
+    }
+
+    fn cached(task: &Task) -> Option<Self> {
+        let state = task.state();
+        let (secret, read_at) = state.secrets.current.as_ref()?;
+        let is_due = state.now.elapsed >= *read_at + CHECKED_EACH;
+        (!is_due || task.shared.node.mode().looks_up_each_read()).then(|| secret.clone())
+    }
+
+    async fn read_or_make(task: &Task, key: Key) -> Result<Self, Failure> {
+        let failed_over = task.state().secrets.failed_over;
+        let stored = task.get_one(None, key.clone()).await?.value;
+        let secret = match stored.as_deref().and_then(Self::parse) {
+            Some(secret) => secret,
+            None => {
+                let record = Bytes::copy_from_slice(&random::<{ NAME_BYTES + KEY_BYTES }>(task)?);
+                let secret = Self::parse(&record).ok_or_else(mismatch)?;
+                let writes = [key, key_of(secret.name)?].map(|key| (key, record.clone().into()));
+                task.put(None, writes.into()).await.map_err(without_unknown_outcome)?;
+                secret
+            }
+        };
+        let mut state = task.state();
+        if state.secrets.failed_over == failed_over {
+            state.secrets.current = Some((secret.clone(), state.now.elapsed));
+            state.secrets.known.insert(secret.name, secret.clone());
+        }
+        Ok(secret)
+    }
+
+    async fn named(task: &Task, name: Name) -> Result<Self, Failure> {
+        if let Some(secret) = task.state().secrets.known.get(&name) {
+            return Ok(secret.clone());
+        }
+        let stored = read_own_keys(task, vec![key_of(name)?]).await?;
+        let mut state = task.state();
+        if let Some(secret) = stored.and_then(|values| Self::parse(values.first()?)) {
+            state.secrets.known.insert(name, secret.clone());
+            // The next token needs no further read.
+            let now = state.now.elapsed;
+            state.secrets.current.get_or_insert_with(|| (secret.clone(), now));
+            return Ok(secret);
+        }
+        let is_recent = |at: Duration| state.now.elapsed < at + task.shared.node.lifetime_max;
+        match state.secrets.failed_over.is_some_and(is_recent) {
+            true => Err(refused(&Refusal::FailedOver)),
+            false => Err(foreign()),
+        }
+    }
+
+    /// Encrypts a plain text. `shown` stays as it is, but a change of it breaks the seal.
+    pub(super) fn seal(
+        &self,
+        task: &Task,
+        shown: &[u8],
+        mut text: Vec<u8>,
+    ) -> Result<Vec<u8>, Failure> {
+        let nonce = random::<NONCE_LEN>(task)?;
+        let once = Nonce::assume_unique_for_key(nonce);
+        self.key
+            .seal_in_place_append_tag(once, Aad::from(shown), &mut text)
+            .map_err(|_| mismatch())?;
+        Ok([&[FORMAT][..], &self.name, &nonce, &text].concat())
+    }
+}
+
+/// The plain text of a sealed part.
+pub(super) async fn unseal(task: &Task, shown: &[u8], sealed: &[u8]) -> Result<Bytes, Failure> {
+    let rest = sealed.strip_prefix(&[FORMAT]).ok_or_else(foreign)?;
+    let (name, rest) = rest.split_first_chunk().ok_or_else(foreign)?;
+    let (nonce, text) = rest.split_first_chunk().ok_or_else(foreign)?;
+    let secret = Secret::named(task, *name).await?;
+    let mut text = text.to_vec();
+    let once = Nonce::assume_unique_for_key(*nonce);
+    let opened = secret.key.open_in_place(once, Aad::from(shown), &mut text);
+    let length = opened.map_err(|_| foreign())?.len();
+    text.truncate(length);
+    Ok(text.into())
+}

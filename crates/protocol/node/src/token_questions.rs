@@ -1,0 +1,78 @@
+//! What the door asks of the node between two events, for transactions that travel in tokens.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::attempts::Phase;
+use crate::{Beginning, Node, Now, Refusal};
+use aft_core::{AttemptId, Commit, Key, Version, Write};
+
+/// After a transaction has lacked a version, old versions stay for this multiple of its age, and for [`KEPT_MIN`] more.
+const KEPT_TIMES_AGE: u32 = 4;
+const KEPT_MIN: Duration = Duration::from_secs(60);
+
+impl Node {
+    /// The age of a transaction in a token.
+    ///
+    /// # Errors
+    /// If the transaction has outlasted its lifetime.
+    pub fn age_of(&self, now: Now, beginning: Beginning) -> Result<Duration, Refusal> {
+        self.parts.transactions.age_of(now, beginning)
+    }
+
+    /// The commit that wrote a version of a key, if the version index has it.
+    pub fn known_commit(&self, key: &Key, version: &Version) -> Option<Arc<Commit>> {
+        self.parts.transactions.replication.index().at(key, version).cloned()
+    }
+
+    /// Gives an attempt the values that earlier functions have staged. The attempt's own writes stay.
+    ///
+    /// # Errors
+    /// If the attempt has ended, or a limit refuses a value.
+    pub fn inherit(&mut self, txn: &AttemptId, writes: Vec<(Key, Write)>) -> Result<(), Refusal> {
+        let attempts = &mut self.parts.transactions.attempts;
+        match attempts.get(txn).map(|attempt| &attempt.phase) {
+            Some(Phase::Running { .. }) => attempts.inherit(txn, writes, false),
+            // The next event of the request tells what has become of the attempt.
+            _ => Ok(()),
+        }
+    }
+
+    /// What an attempt has written itself. `None` if it takes no more writes.
+    pub fn own_writes(&self, txn: &AttemptId) -> Option<Vec<(Key, Write)>> {
+        let attempt = self.parts.transactions.attempts.get(txn)?;
+        matches!(attempt.phase, Phase::Running { .. }).then(|| attempt.own_writes())
+    }
+
+    /// Lets an attempt read the newest versions of some keys, whatever its moment. `None` stands for all keys.
+    pub fn read_newest(&mut self, txn: &AttemptId, keys: Option<Vec<Key>>) {
+        let attempt = self.parts.transactions.attempts.get_mut(txn);
+        let Some(inherited) = attempt.and_then(|attempt| attempt.inherited.as_mut()) else {
+            return;
+        };
+        match keys {
+            Some(keys) => inherited.newest.extend(keys),
+            None => inherited.moment = None,
+        }
+    }
+
+    /// Whether an attempt should wait for a log scan before it reads these keys at its moment. `None` stands for any key.
+    pub fn lags_behind_moment(&self, txn: &AttemptId, keys: Option<&[Key]>) -> bool {
+        let transactions = &self.parts.transactions;
+        let moment = transactions.attempts.get(txn).and_then(|attempt| attempt.moment());
+        moment.is_some_and(|moment| transactions.replication.may_lack_versions_at(moment, keys))
+    }
+
+    /// Whether an attempt has passed over a newer version because of its moment.
+    pub fn has_passed_over(&self, txn: &AttemptId) -> bool {
+        let attempt = self.parts.transactions.attempts.get(txn);
+        attempt.and_then(|attempt| attempt.inherited.as_ref()).is_some_and(|it| it.has_passed_over)
+    }
+
+    /// Keeps old versions in the cluster for the retry of a transaction that has lacked one at this age.
+    pub fn keep_versions_for_retry(&mut self, now: Now, age: Duration) {
+        let time = (age * KEPT_TIMES_AGE + KEPT_MIN).min(self.config.lifetime_max);
+        let epochs = &mut self.parts.transactions.attempts.running.epochs;
+        epochs.hold(epochs.present(), now.elapsed + time);
+    }
+}

@@ -1,0 +1,119 @@
+//! Ends an attempt by handing all that it has done to the door, which seals it in a token.
+
+use std::time::Duration;
+
+use super::Transactions;
+use crate::attempts::Attempt;
+use crate::event::nanos;
+use crate::{AttemptEnd, ClientReply, Demands, Refusal, Turn};
+use aft_core::{AttemptId, Key, KeyRange, Pinned, Timestamp, Version, Write};
+
+/// Old versions stay at least this long after a function has ended, so that the next one finds them.
+const LINGER_MIN: Duration = Duration::from_secs(2);
+
+/// The reads of a function, and of the functions before it.
+#[derive(Debug, Clone, Default)]
+pub struct PackedReads {
+    /// The keys that were read, each with its version.
+    pub pins: Vec<(Key, Pinned)>,
+    /// The keys that were read as missing.
+    pub missing: Vec<Key>,
+    /// The keys that were read as missing, and later with a value.
+    pub appeared: Vec<Key>,
+    /// The ranges that were listed.
+    pub listed: Vec<KeyRange>,
+    /// The keys that were deleted after a version, and have left the store.
+    pub forgotten: Vec<(Key, Version)>,
+    /// The keys whose written value was read back.
+    pub own_reads: Vec<Key>,
+}
+
+/// What the first function of a transaction has fixed for all later ones.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Beginning {
+    /// When the transaction began, by the clock on which the nodes agree best.
+    pub at: Timestamp,
+    /// The time at which the transaction judges whether values have expired.
+    pub as_of: Timestamp,
+    /// A part of the name of the store's history. 0 if it is not known.
+    pub history: u32,
+}
+
+/// What an attempt has done.
+#[derive(Debug, Clone)]
+pub struct Packed {
+    /// The beginning, as this node sees it.
+    pub beginning: Beginning,
+    /// A timestamp that no commit exceeds which this node knows or can know.
+    pub moment: Timestamp,
+    /// All reads, the inherited ones included.
+    pub reads: PackedReads,
+    /// The writes of this function alone.
+    pub writes: Vec<(Key, Write)>,
+    /// What the transaction has asked for.
+    pub demands: Demands,
+    /// A key that parallel branches have read and written.
+    pub lost: Option<Key>,
+    /// Whether this function has passed over a newer version because of its moment.
+    pub has_passed_over: bool,
+}
+
+impl Attempt {
+    fn packed_reads(&self) -> PackedReads {
+        let pins = self.reads.pins().into_iter();
+        PackedReads {
+            pins: pins.map(|(key, pinned)| (key.clone(), pinned.clone())).collect(),
+            missing: self.reads.missing().into_iter().cloned().collect(),
+            appeared: self.reads.appeared().cloned().collect(),
+            listed: self.reads.listed().to_vec(),
+            forgotten: self.reads.forgotten(),
+            own_reads: self.updates.own_reads().cloned().collect(),
+        }
+    }
+}
+
+impl Transactions {
+    /// See [`TokenRequest::Pack`](super::TokenRequest::Pack).
+    pub(super) fn pack(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txn: &AttemptId,
+        first: &AttemptId,
+        insists: bool,
+    ) -> Result<ClientReply, Refusal> {
+        let now = turn.now;
+        self.attempts.end_overdue(turn, txn);
+        self.attempts.use_attempt(turn, txn)?;
+        let attempt = self.attempts.get(txn).ok_or(Refusal::Unknown)?;
+        let may_seal = || {
+            attempt.branch_clock.stayed_here()
+                && (insists || self.replication.gossip.all_take_tokens(now.elapsed))
+        };
+        if attempt.inherited.is_none() && !may_seal() {
+            return Ok(ClientReply::Continued);
+        }
+        let age = now.elapsed.saturating_sub(attempt.begun);
+        let packed = Packed {
+            beginning: Beginning {
+                at: Timestamp(self.replication.best_time(now).saturating_sub(nanos(age))),
+                as_of: attempt.as_of,
+                history: self.replication.short_history(),
+            },
+            moment: self.replication.draw_moment(now).max(attempt.reads.newest()),
+            reads: attempt.packed_reads(),
+            writes: attempt.own_writes(),
+            demands: attempt.demands(),
+            lost: attempt.updates.lost().cloned(),
+            has_passed_over: attempt.inherited.as_ref().is_some_and(|one| one.has_passed_over),
+        };
+        // No node hears of the transaction's end. A transaction that has been slow so far probably goes on slowly.
+        let epoch = attempt.epoch;
+        let linger = age.max(LINGER_MIN).min(self.config.lifetime_max.saturating_sub(age));
+        self.attempts.running.epochs.hold(epoch, now.elapsed + linger);
+        self.attempts.forget_attempt(turn, txn);
+        self.attempts.outcomes.note_aborted(txn.clone(), Refusal::Sealed, true);
+        self.attempts.outcomes.note_aborted(first.clone(), Refusal::Sealed, true);
+        turn.ended(txn, AttemptEnd::Elsewhere);
+        Ok(ClientReply::Packed(Box::new(packed)))
+    }
+}
