@@ -8,6 +8,8 @@ use crate::{Flaw, Options};
 
 /// One in this many seeds also has the run of a feature.
 const FEATURE_EACH: u64 = 11;
+/// One in this many seeds also has the run of chains, whatever its other feature is.
+const CHAINS_EACH: u64 = 13;
 
 /// What the clients of a run use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -24,15 +26,18 @@ pub enum Feature {
     Absences,
     /// Clients carry the reads of their transactions from node to node, under cumulative session tokens.
     Views,
+    /// Functions hand their transactions on in tokens. Chains fork and join, and single functions run twice.
+    Chains,
 }
 
 impl Feature {
-    /// The feature whose run follows the other runs of a seed, if there is one.
-    pub(crate) fn of_seed(seed: u64, options: &Options) -> Option<Self> {
+    /// The features whose runs follow the other runs of a seed.
+    pub(crate) fn of_seed(seed: u64, options: &Options) -> impl Iterator<Item = Self> {
         let has_run = options.doors || seed % FEATURE_EACH == 1;
-        let all = Self::value_variants().iter().copied();
+        let all = Self::value_variants().iter().copied().filter(|one| *one != Self::Chains);
         let fitting: Vec<_> = all.filter(|feature| feature.has_doors() || !options.doors).collect();
-        Rng::with_seed(seed.rotate_left(32)).choice(fitting).filter(|_| has_run)
+        let drawn = Rng::with_seed(seed.rotate_left(32)).choice(fitting).filter(|_| has_run);
+        drawn.into_iter().chain((seed % CHAINS_EACH == 3).then_some(Self::Chains))
     }
 
     pub(crate) fn has_doors(self) -> bool {
@@ -50,6 +55,9 @@ impl Flaw {
     pub(crate) fn feature(self) -> Option<Feature> {
         match self {
             Self::SkipsGreatestKey => Some(Feature::Ranges),
+            Self::UnpacksNoReads | Self::UnpacksNoGuard | Self::RepeatsAfterWrites => {
+                Some(Feature::Chains)
+            }
             Self::DropsPins | Self::DropsTokens => Some(Feature::Views),
             Self::HidesHorizon | Self::TakesLateCommits | Self::KeepsNoTimes => {
                 Some(Feature::Absences)

@@ -346,6 +346,12 @@ pub enum Flaw {
     DropsPins,
     /// Such a client shows its session tokens only with its first read.
     DropsTokens,
+    /// A function does not get what the functions before it have read.
+    UnpacksNoReads,
+    /// A function does not get the read that the commit must guard.
+    UnpacksNoGuard,
+    /// The second run of a function begins with the writes of its first run.
+    RepeatsAfterWrites,
 }
 
 /// The kinds of stores in a simulation.
@@ -468,7 +474,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
     if !options.doors && seed.is_multiple_of(DOORS_EACH) {
         report.append(run_with_doors(seed, options));
     }
-    if let Some(feature) = Feature::of_seed(seed, options) {
+    for feature in Feature::of_seed(seed, options) {
         report.append(run_feature(seed, options, feature));
     }
     report

@@ -56,7 +56,7 @@ impl Audit {
     }
 
     /// Sends a request again while that may help.
-    async fn insist(&self, request: TransactRequest) -> Exchange {
+    pub(super) async fn insist(&self, request: TransactRequest) -> Exchange {
         let mut tries = 0;
         loop {
             let exchange = self.line.ask_within(PATIENCE, self.site, request.clone()).await;

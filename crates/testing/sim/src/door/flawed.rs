@@ -82,6 +82,7 @@ impl World<'_> {
     /// Changes an event that has passed the door.
     pub(crate) fn spoil_behind_door(&mut self, site: usize, event: &mut Event) {
         let Some(flaw) = self.options.flaw.filter(|flaw| flaw.is_of_door()) else { return };
+        super::chains::spoil(flaw, event);
         match (flaw, event) {
             (Flaw::IgnoresIds, Event::Start { id, .. }) => *id = None,
             (Flaw::UnguardedSteps, Event::Commit { isolation, .. }) => {

@@ -3,12 +3,13 @@
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `hints` brings it the store's hints. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
-//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, and `queue` has
-//!   senders and consumers.
+//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, `queue` has
+//!   senders and consumers, and `chains` has functions that hand tokens on.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
 mod audit;
+pub(crate) mod chains;
 mod consumers;
 mod driver;
 mod flawed;
@@ -88,6 +89,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         freezes: world.doors.freezes.clone(),
         had_wrong_clock: world.sites.iter().any(|site| site.clock.was_ever_wrong()),
         had_wild_clock: world.was_wild(),
+        is_damaged: world.is_damaged,
         is_unreadable: world.is_unreadable,
         expects_commits,
     };
@@ -108,6 +110,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Locks) => holders::set_out(line),
         Some(Feature::Watch) => watch::set_out(line),
         Some(Feature::Queue) => queue::set_out(line),
+        Some(Feature::Chains) => chains::set_out(line, options.flaw),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
@@ -125,6 +128,7 @@ fn finish(options: &Options, audit: Audit) {
         Some(Feature::Locks) => line.spawn(holders::finish(audit)),
         Some(Feature::Watch) => line.spawn(watch::finish(audit)),
         Some(Feature::Queue) => queue::finish(&audit),
+        Some(Feature::Chains) => line.spawn(chains::finish(audit)),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             line.spawn(audit.run())
         }

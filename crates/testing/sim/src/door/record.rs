@@ -32,6 +32,7 @@ pub(crate) struct Record {
     /// The last request of the last client, if that client did not get the lock.
     pub(crate) denied: Option<Exchange>,
     pub(crate) watching: super::watch::Watching,
+    pub(crate) chains: super::chains::record::Chains,
     pub(crate) queue: super::queue::record::Queue,
     /// The entries in the replies to reads without a transaction.
     pub(crate) reads: Vec<Entry>,

@@ -24,7 +24,7 @@ pub(super) fn about(once: Once, end: End) -> TransactRequest {
     TransactRequest { once: Some(once), end: Some(end), ..TransactRequest::default() }
 }
 
-fn put(key: String, number: usize) -> Kind {
+pub(super) fn put(key: String, number: usize) -> Kind {
     let change = v1::Change { key, value: number.to_string().into(), ..v1::Change::default() };
     Kind::Put(v1::Put { changes: vec![change] })
 }

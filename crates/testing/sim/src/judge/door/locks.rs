@@ -71,7 +71,7 @@ impl Judge<'_> {
         self.may_be_lost(hold.asked, hold.granted)
     }
 
-    fn may_lack(&self, commit: &Exchange) -> bool {
+    pub(super) fn may_lack(&self, commit: &Exchange) -> bool {
         commit.reply.as_ref().is_none_or(|reply| self.may_be_lost(commit.sent, reply.at))
     }
 

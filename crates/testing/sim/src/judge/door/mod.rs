@@ -1,6 +1,7 @@
 //! Judges a run with doors. The judge knows what clients sent and received, and which faults void a promise. It looks neither
 //! into a node nor into the store.
 
+mod chains;
 mod checks;
 mod counters;
 mod coverage;
@@ -44,6 +45,8 @@ pub(crate) struct Circumstances {
     pub(crate) had_wrong_clock: bool,
     /// A clock was wrong by years, so results and undeclared groups may have expired.
     pub(crate) had_wild_clock: bool,
+    /// The store has damaged or lost some data.
+    pub(crate) is_damaged: bool,
     /// The store has damaged data that it cannot repair.
     pub(crate) is_unreadable: bool,
     /// In the end, no version is ahead of the right time, all data is readable, and a node has room for large commits.
@@ -80,6 +83,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
         Some(Feature::Locks) => judge.locks(),
         Some(Feature::Watch) => judge.watches(),
         Some(Feature::Queue) => judge.queue(),
+        Some(Feature::Chains) => judge.chains(),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => judge.works(),
     }
     judge.violations

@@ -1,0 +1,172 @@
+//! A platform that runs chains of functions, with forks and joins. The transactions travel in tokens.
+//!
+//! The platform repeats single functions, also after a success, and goes on with the token of any run. It delays some functions
+//! until their versions are collected or their tokens are too old. A writer changes what the functions read.
+
+mod function;
+pub(crate) mod record;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{Isolation, Once, Outcome, State, TransactRequest};
+
+use self::function::{Function, Role};
+use self::record::{ACCOUNT, Chain, TWINS, mark_of, sum_of};
+use super::audit::Audit;
+use super::line::Line;
+use super::requests::{about, get, put, with_steps};
+use crate::Flaw;
+use aft_node::{Event, TokenRequest};
+
+const PLATFORMS: usize = 3;
+/// The chains of each platform.
+const CHAINS: usize = 2;
+/// How often a platform tries a chain, and a function within a try.
+const TRIES: usize = 3;
+/// The commits of the writer beside the chains.
+const CHANGES: usize = 25;
+/// A platform begins no further try after this time.
+const CHAIN_TIME_MAX: Duration = Duration::from_secs(12);
+
+pub(super) fn set_out(line: &Line, flaw: Option<Flaw>) {
+    line.spawn(change_twins(line.clone()));
+    for _ in 0..PLATFORMS {
+        let line = line.clone();
+        line.clone().spawn(async move {
+            for _ in 0..CHAINS {
+                line.pause(0..400).await;
+                Platform::new(&line, flaw).await.run_chain().await;
+            }
+        });
+    }
+}
+
+async fn change_twins(line: Line) {
+    let site = line.any_site();
+    for change in 0..CHANGES {
+        let steps = TWINS.map(|key| put(key.to_owned(), change));
+        line.ask(line.here_or_elsewhere(site), with_steps(steps)).await;
+        line.pause(0..200).await;
+    }
+}
+
+/// Asks for the outcome of each chain, and reads what the chain has written.
+pub(super) async fn finish(audit: Audit) {
+    let line = &audit.line;
+    for chain in 0..line.record(|record| record.chains.chains.len()) {
+        let once = line.record(|record| record.chains.chains[chain].once.clone());
+        let outcome = audit.insist(about(once, End::Outcome(Outcome::default()))).await;
+        let marks: Vec<_> =
+            line.record(|record| record.chains.runs_of(chain).map(mark_of).collect());
+        let tokens = outcome.response().map(|response| response.token.clone());
+        let after = tokens.into_iter().filter(|token| !token.is_empty()).collect();
+        let read = with_steps([get(marks.into_iter().chain([sum_of(chain)]))]);
+        let read = audit.insist(TransactRequest { after, ..read }).await;
+        line.record(|record| record.chains.chains[chain].audit = Some((outcome, read)));
+    }
+}
+
+/// Runs the functions of one chain.
+#[derive(Clone)]
+struct Platform {
+    line: Line,
+    chain: usize,
+    flaw: Option<Flaw>,
+}
+
+impl Platform {
+    async fn new(line: &Line, flaw: Option<Flaw>) -> Self {
+        let hello = TransactRequest { wants_limits: true, ..TransactRequest::default() };
+        let hello = line.ask(line.any_site(), hello).await;
+        let highest =
+            hello.response().and_then(|it| it.limits.as_ref()).map_or(0, |it| it.isolation);
+        let level = line.rng().i32(0..=highest);
+        let isolation = Isolation::try_from(level).unwrap_or_default();
+        let began = line.now();
+        let chain = line.record(|record| {
+            let chains = &mut record.chains.chains;
+            let once = Once { id: format!("chain.{}", chains.len()), ..Once::default() };
+            chains.push(Chain { once, isolation, began, audit: None });
+            chains.len() - 1
+        });
+        Self { line: line.clone(), chain, flaw }
+    }
+
+    async fn run_chain(self) {
+        let until = self.line.now() + CHAIN_TIME_MAX;
+        for _ in 0..TRIES {
+            if self.try_chain().await.is_some() || self.line.now() >= until {
+                return;
+            }
+            self.line.pause(0..400).await;
+        }
+    }
+
+    /// Returns the run that has learned of the commit.
+    async fn try_chain(&self) -> Option<usize> {
+        let mut last = vec![self.deliver(Role::First, Vec::new()).await?];
+        let depth = self.line.rng().usize(1..4);
+        for _ in 0..depth {
+            let width = if self.line.chance(50) { 1 } else { self.line.rng().usize(2..4) };
+            last = self.fork(last, width).await?;
+        }
+        let also = if self.line.chance(30) { last.split_off(1) } else { Vec::new() };
+        self.deliver(Role::Last { also }, last).await
+    }
+
+    /// Runs parallel functions after `earlier`. Some follow only one of those runs, which leaves the others open.
+    async fn fork(&self, earlier: Vec<usize>, width: usize) -> Option<Vec<usize>> {
+        let ends = Rc::new(RefCell::new(Vec::new()));
+        let follows_all = self.line.chance(70);
+        for branch in 0..width {
+            let one = vec![earlier[branch % earlier.len()]];
+            let taken = if follows_all { earlier.clone() } else { one };
+            let (platform, ends) = (self.clone(), ends.clone());
+            self.line.spawn(async move {
+                let end = platform.deliver(Role::Middle, taken).await;
+                ends.borrow_mut().push(end);
+            });
+        }
+        while ends.borrow().len() < width {
+            self.line.pause(1..20).await;
+        }
+        let mut last: Vec<_> = ends.take().into_iter().collect::<Option<_>>()?;
+        last.extend(earlier.into_iter().filter(|_| !follows_all));
+        Some(last)
+    }
+
+    /// Runs a function until it has succeeded, and at times once more. Returns the run that counts.
+    async fn deliver(&self, role: Role, earlier: Vec<usize>) -> Option<usize> {
+        let mut successes: Vec<usize> = Vec::new();
+        for number in 0..TRIES {
+            self.line.pause(if self.line.chance(4) { 2_000..14_000 } else { 0..60 }).await;
+            let mut function = Function::new(self, role.clone(), earlier.clone(), number > 0);
+            if self.flaw == Some(Flaw::RepeatsAfterWrites) && role == Role::Middle {
+                successes.last().into_iter().for_each(|run| function.take_token_of(*run));
+            }
+            let (run, state) = function.run().await;
+            successes.extend(run);
+            if state == State::Aborted || (!successes.is_empty() && self.line.chance(70)) {
+                break;
+            }
+        }
+        self.line.rng().choice(successes)
+    }
+}
+
+/// Takes reads out of what the tokens hand to an attempt.
+pub(super) fn spoil(flaw: Flaw, event: &mut Event) {
+    let Event::Token { asked: TokenRequest::Unpack { unpacking, .. }, .. } = event else { return };
+    let is_kept = |key: &str| match flaw {
+        Flaw::UnpacksNoReads => !TWINS.contains(&key),
+        Flaw::UnpacksNoGuard => key != ACCOUNT,
+        _ => true,
+    };
+    for branch in &mut unpacking.branches {
+        branch.pins.retain(|(key, _)| is_kept(key.as_str()));
+        branch.missing.retain(|key| is_kept(key.as_str()));
+    }
+}

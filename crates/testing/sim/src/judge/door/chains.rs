@@ -1,0 +1,212 @@
+//! Judges chains whose transactions travel in tokens: what each function has read, and what has taken effect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aft_api::ErrorCode;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{Entry, Isolation, State};
+
+use super::Judge;
+use crate::Counts;
+use crate::door::chains::record::{ACCOUNT, Chain, Chains, Run, TWINS, mark_of, sum_of};
+use crate::door::record::{Exchange, Record, number_in};
+
+const ATOMIC: &str = "no fractured reads across functions";
+const SEES: &str = "a function sees exactly its tokens";
+const COUNTS: &str = "only the runs whose tokens went on count";
+const GUARDED: &str = "a guard holds across functions";
+const ACCEPTED: &str = "a token is good on each node";
+
+/// What a run has read. The steps of a failed request have no results.
+fn entries(run: &Run) -> impl Iterator<Item = &Entry> {
+    run.exchanges.iter().filter(|exchange| !exchange.is_replay()).flat_map(Exchange::entries)
+}
+
+fn reason(exchange: &Exchange) -> &str {
+    exchange.response().and_then(|it| it.error.as_ref()).map_or("", |failure| &failure.reason)
+}
+
+/// The runs that may have taken effect, for each run that has sent a commit.
+fn candidates(all: &Chains, chain: usize) -> impl Iterator<Item = BTreeSet<usize>> {
+    let has_sent = |run: &usize| all.runs[*run].exchanges.iter().any(Exchange::commits);
+    all.runs_of(chain).filter(has_sent).map(|run| all.committed_with(run))
+}
+
+impl Judge<'_> {
+    pub(super) fn chains(&mut self) {
+        let all = &self.record.chains;
+        for (number, run) in all.runs.iter().enumerate() {
+            self.twins(number, run);
+            self.seen_marks(number, run);
+            run.exchanges.iter().for_each(|exchange| self.refusal(number, exchange));
+        }
+        for (number, chain) in all.chains.iter().enumerate() {
+            self.effect(number, chain);
+        }
+        self.accounts();
+    }
+
+    /// A run and the runs before it have read the twins of one commit.
+    fn twins(&mut self, number: usize, run: &Run) {
+        let all = &self.record.chains;
+        let runs = match run.commit() {
+            Some(_) => all.committed_with(number),
+            None if run.exchanges.iter().any(|it| it.success().is_some() && !it.is_replay()) => {
+                all.lineage(&[number])
+            }
+            None => return,
+        };
+        let read = runs.iter().flat_map(|run| entries(&all.runs[*run]));
+        let twins = read.filter(|entry| TWINS.contains(&entry.key.as_str()));
+        let values: BTreeSet<_> = twins.filter_map(|entry| entry.value.as_deref()).collect();
+        if values.len() > 1 {
+            let changes: Vec<_> = values.into_iter().filter_map(number_in).collect();
+            self.broken(ATOMIC, format!("the runs {runs:?} have read the changes {changes:?}"));
+        }
+    }
+
+    /// A run sees the marks of all runs before it. It sees another mark only if a commit may have had it.
+    fn seen_marks(&mut self, number: usize, run: &Run) {
+        let all = &self.record.chains;
+        let before = all.lineage(&run.earlier);
+        let committed: BTreeSet<_> = candidates(all, run.chain).flatten().collect();
+        for entry in entries(run) {
+            let Some(other) = all.runs_of(run.chain).find(|other| entry.key == mark_of(*other))
+            else {
+                continue;
+            };
+            let is_right = match entry.value.as_deref() {
+                Some(value) => {
+                    number_in(value) == Some(other)
+                        && (before.contains(&other) || committed.contains(&other))
+                }
+                None => !before.contains(&other),
+            };
+            if !is_right {
+                let what = format!("run {number} after {before:?} has read {}", entry.key);
+                self.broken(SEES, format!("{what} as {:?}", entry.value.as_deref().map(number_in)));
+            }
+        }
+    }
+
+    /// The functions have no fault, and hand each token on unchanged.
+    fn refusal(&mut self, number: usize, exchange: &Exchange) {
+        let may_lack_secret =
+            self.circumstances.failed_over.is_some() || self.circumstances.is_damaged;
+        let is_wrong = match reason(exchange) {
+            "parallel_writes" | "token" | "request" => true,
+            "foreign_token" => !may_lack_secret,
+            _ => exchange.code() == Some(ErrorCode::Internal),
+        };
+        if is_wrong {
+            self.broken(ACCEPTED, format!("run {number}: {:?}", exchange.response()));
+        }
+    }
+
+    /// Whether the store may have lost or forgotten the outcome of a chain before this time.
+    fn may_lack_outcome(&self, chain: &Chain, at: Duration) -> bool {
+        let around = self.circumstances;
+        around.failed_over.is_some_and(|failed_over| chain.began <= failed_over)
+            || around.had_wild_clock
+            || at > chain.began + around.retry_window
+    }
+
+    /// The marks and the sum in the store are those of one commit, and of the one that its client was told of.
+    fn effect(&mut self, number: usize, chain: &Chain) {
+        let all = &self.record.chains;
+        let Some((outcome, read)) =
+            chain.audit.as_ref().filter(|(_, read)| read.success().is_some())
+        else {
+            return;
+        };
+        let sent = all.runs_of(number).flat_map(|run| &all.runs[run].exchanges).map(|it| it.sent);
+        let last_sent = sent.max().unwrap_or_default();
+        // A request waits at a frozen node for any time.
+        let freezes = self.circumstances.freezes.iter().map(|(_, time)| time);
+        let thawed = freezes.filter(|time| time.start <= last_sent).map(|time| time.end).max();
+        if self.may_lack_outcome(chain, last_sent.max(thawed.unwrap_or_default())) {
+            return;
+        }
+        let value = |key: String| read.entries().find(|entry| entry.key == key)?.value.clone();
+        let marked: BTreeSet<_> =
+            all.runs_of(number).filter(|run| value(mark_of(*run)).is_some()).collect();
+        let sum = value(sum_of(number)).and_then(|sum| number_in(&sum)).unwrap_or_default();
+        let told: Vec<_> =
+            all.runs_of(number).filter(|run| all.runs[*run].commit().is_some()).collect();
+        let is_known =
+            !self.may_lack_outcome(chain, outcome.reply.as_ref().map_or(read.sent, |it| it.at));
+        let is_right = match told[..] {
+            // Without the commit's session token, the read may lag behind.
+            _ if marked.is_empty() && outcome.state() != State::Committed => {
+                told.is_empty() || !(is_known && outcome.settles())
+            }
+            _ if is_known && outcome.settles() => false,
+            [] => candidates(all, number).any(|runs| runs == marked),
+            [run] => all.committed_with(run) == marked,
+            _ => false,
+        };
+        let is_guarded = chain.isolation > Isolation::ReadAtomic;
+        if !is_right || (is_guarded && sum != marked.len()) {
+            let what = format!("chain {number} has the marks {marked:?} and the sum {sum}");
+            self.broken(
+                COUNTS,
+                format!("{what}, after commits of {told:?} and {:?}", outcome.state()),
+            );
+        }
+    }
+
+    /// No two commits have replaced the same value of the account.
+    fn accounts(&mut self) {
+        let all = &self.record.chains;
+        let mut replaced = BTreeMap::new();
+        for (number, run) in all.runs.iter().enumerate() {
+            let commit = run.commit().filter(|commit| !self.may_lack(commit));
+            let read = entries(&all.runs[run.first]).find(|entry| entry.key == ACCOUNT);
+            if let Some((_, read)) = commit.zip(read)
+                && let Some(other) = replaced.insert(read.value.clone(), number)
+            {
+                self.broken(
+                    GUARDED,
+                    format!("the runs {other} and {number} have replaced {:?}", read.value),
+                );
+            }
+        }
+    }
+}
+
+pub(super) fn count(record: &Record, counts: &mut Counts) {
+    let all = &record.chains;
+    for (number, run) in all.runs.iter().enumerate() {
+        let counted = run.commit().map(|_| all.committed_with(number)).unwrap_or_default();
+        let any = |has: &dyn Fn(&Run) -> bool| counted.iter().any(|run| has(&all.runs[*run]));
+        let sites = counted.iter().flat_map(|run| &all.runs[*run].exchanges).map(|it| it.site);
+        let is_long = |entry: &Entry| entry.value.as_ref().is_some_and(|value| value.len() > 800);
+        let has_failed = |why: &str| run.exchanges.iter().any(|exchange| reason(exchange) == why);
+        let keeps_open =
+            |it: &Exchange| matches!(it.request.end, Some(End::Abort(_))) && it.request.keep_open;
+        let kinds = [
+            (run.commit().is_some(), "chain: commits"),
+            (sites.collect::<BTreeSet<_>>().len() > 1, "chain: commits after several nodes"),
+            (any(&|run| run.earlier.len() > 1), "chain: commits after a join"),
+            (any(&|run| !run.also.is_empty()), "chain: commits with further tokens"),
+            (any(&|run| run.is_repetition), "chain: commits with a repeated function"),
+            (
+                any(&|_| all.chains[run.chain].isolation > Isolation::ReadAtomic),
+                "chain: commits guarded",
+            ),
+            (entries(run).any(is_long), "function: reads a long value"),
+            (run.exchanges.iter().any(keeps_open), "function: fails and leaves the chain open"),
+            (run.exchanges.iter().any(Exchange::is_replay), "function: finds the commit"),
+            (has_failed("conflict"), "function: meets a conflict"),
+            (has_failed("lifetime"), "function: comes too late"),
+            (
+                has_failed("collected") || has_failed("no_fit"),
+                "function: misses a collected version",
+            ),
+            (has_failed("failed_over"), "function: is cut by a failover"),
+            (has_failed("fractured"), "function: joins branches that disagree"),
+        ];
+        kinds.into_iter().filter(|(happened, _)| *happened).for_each(|(_, kind)| counts.note(kind));
+    }
+}

@@ -1,0 +1,58 @@
+//! Chains of functions whose transactions travel in tokens.
+
+use aft_sim::{Feature, Flaw, Options, StoreKind};
+
+use super::{assert_flaw_is_caught, assert_happens, on};
+
+#[test]
+fn chains_fork_join_and_repeat_functions_under_faults() {
+    let kinds = [
+        "chains: chain: commits after several nodes",
+        "chains: chain: commits after a join",
+        "chains: chain: commits with further tokens",
+        "chains: chain: commits with a repeated function",
+        "chains: chain: commits guarded",
+        "chains: function: reads a long value",
+        "chains: function: fails and leaves the chain open",
+        "chains: function: finds the commit",
+        "chains: function: meets a conflict",
+        "chains: function: misses a collected version",
+        "chains: node: crashes",
+    ];
+    assert_happens(&on(StoreKind::Memory, Feature::Chains), &kinds);
+}
+
+#[test]
+fn chains_commit_on_each_store() {
+    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+        assert_happens(&on(store, Feature::Chains), &["chains: chain: commits after a join"]);
+    }
+}
+
+#[test]
+fn chains_pass_ephemeral_nodes_and_failovers() {
+    for store in [StoreKind::Postgres, StoreKind::Redis] {
+        let options = Options { ephemeral: true, failovers: true, ..on(store, Feature::Chains) };
+        let kinds = [
+            "chains: chain: commits after several nodes",
+            "chains: function: is cut by a failover",
+        ];
+        assert_happens(&options, &kinds);
+    }
+}
+
+#[test]
+fn a_fractured_read_across_functions_is_caught() {
+    assert_flaw_is_caught(Flaw::UnpacksNoReads, "no fractured reads across functions");
+}
+
+#[test]
+fn a_function_that_takes_effect_twice_is_caught() {
+    assert_flaw_is_caught(Flaw::RepeatsAfterWrites, "only the runs whose tokens went on count");
+}
+
+#[test]
+fn a_guard_that_is_lost_between_functions_is_caught() {
+    assert_flaw_is_caught(Flaw::UnpacksNoGuard, "a guard holds across functions");
+}
