@@ -16,8 +16,8 @@ export const OPTIONS = {
   put: [...ONCE, ...LIFETIME],
   delete: ONCE,
   run: [...ONCE, "fresh", "keys", "lock"],
-  step: [...ONCE, "fresh", "keys", "lock", "tokens"],
-  join: ["signal", "deadlineMs", "traceparent", "isolation", "fresh"],
+  step: [...ONCE, "fresh", "keys", "lock", "tokens", "abortOnError", "tokenCharsMax"],
+  join: ["signal", "deadlineMs", "traceparent", "isolation", "fresh", "abortOnError"],
   lifetime: LIFETIME,
   range: RANGE,
   declare: [...CALL, "deliveriesMax", "deadLetterTopic", "shared", "pauseMs", "pauseMaxMs"],
@@ -42,6 +42,7 @@ const KINDS: Record<string, string[]> = {
   address: ["String", "URL"], fresh: ["Boolean"], keepTtl: ["Boolean"], expiresAt: ["Date"], keys: ["Array", "Set"],
   reverse: ["Boolean"], shared: ["Boolean"], at: ["Date"], program: ["String"], flags: ["Array"], key: ["String"],
   topic: ["String"], deadLetters: ["Boolean"], ids: ["Array", "Set"], autoAck: ["Boolean"],
+  abortOnError: ["Boolean"],
 };
 
 /** Returns the options of `call`, if it obeys all of them. */

@@ -6,7 +6,7 @@ import { randomBytes } from "./ids.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
 import { fenceStep, isolationOf } from "./options.js";
 import type { Call, Sidecar } from "./sidecar.js";
-import { type Token, writeToken } from "./tokens.js";
+import { TRACE_CHARS, type Token, charsOf, readToken, sessionInToken, writeToken } from "./tokens.js";
 
 /** The bounds of the writes that wait. */
 const [BUFFER_KEYS_MAX, BUFFER_BYTES_MAX] = [256, 256 << 10];
@@ -25,6 +25,8 @@ export class Attempt {
   readonly callbacks: (() => unknown)[] = [];
   /** The function leaves the commit to a later one. */
   handsOn = false;
+  /** A failure ends only this run of the function, so that its tokens serve another run. */
+  keepsOpen = false;
   /** The attempt id, once the sidecar has begun the attempt. */
   #attempt?: string;
   #isolation: number;
@@ -91,21 +93,37 @@ export class Attempt {
     return reply;
   }
 
-  /** Continues the transaction of earlier functions, and merges their branches. */
-  async join(tokens: Token[]): Promise<void> {
-    const { attempt, id } = tokens[0] ?? {};
+  /** Continues the transaction of earlier functions, and merges their branches. Returns the reply if it is a replay. */
+  async join(tokens: Token[]): Promise<Reply | undefined> {
+    const { attempt, id, sealed } = tokens[0] ?? {};
     if (!attempt || tokens.some((token) => token.attempt !== attempt)) {
       throw invalid("token", "the tokens must name one running transaction; give a session token as `after`");
     }
     this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
-    // The number 0 would name no branch.
-    this.#branch = Buffer.concat([Buffer.of(1), randomBytes(7)]);
     // The name in an attempt id is the escaped id. Only a long id is in the token.
     this.once.id = id || decodeURIComponent(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
     this.call.commits.push(...tokens.flatMap((token) => token.commits));
+    return sealed?.length ? this.#resume(attempt, tokens) : this.#takeFromNodes(attempt, tokens);
+  }
+
+  async #resume(first: string, tokens: Token[]): Promise<Reply> {
+    const fresh = this.sidecar.freshIn(this.call);
+    // A fresh function reads the newest versions, as the last one does.
+    const resume = { tokens: tokens.map((token) => writeToken([], token)), isAlone: !this.handsOn || fresh };
+    // With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
+    const request = { attempt: first, resume, fresh, isolation: this.#isolation };
+    return this.#noted(await this.sidecar.ask(request, this.call));
+  }
+
+  async #takeFromNodes(attempt: string, tokens: Token[]): Promise<undefined> {
+    // The number 0 would name no branch.
+    this.#branch = Buffer.concat([Buffer.of(1), randomBytes(7)]);
     this.#attempt = attempt;
+    // All functions share the attempt, so nothing could take the writes of a failed one back.
+    this.keepsOpen = false;
     const fresh = this.sidecar.freshIn(this.call);
     for (const fromNode of new Set(tokens.map(({ node }) => node))) await this.#send(undefined, { fromNode, fresh });
+    return undefined;
   }
 
   read(keys: readonly string[]): Promise<Entry[]> {
@@ -154,12 +172,16 @@ export class Attempt {
   }
 
   /** Sends all that waits. Returns the token for the next function. */
-  handOn(): Promise<string> {
+  handOn(charsMax: number): Promise<string> {
     return this.#last(async () => {
-      const { attempt: named = "", node } = await this.#send(undefined, { handOn: {} });
-      const [attempt = ""] = named.split("@");
-      const [id, { traceparent: given = "" }] = [attempt.includes("=x") ? this.once.id : "", this.call.options];
+      const { traceparent: given = "" } = this.call.options;
       const traceparent = /^[\da-f]{2}-[\da-f]{32}-[\da-f]{16}-[\da-f]{2}$/.test(given) ? given : "";
+      const commits = sessionInToken(this.call.commits, charsMax);
+      const seal = this.#branch ? undefined : { charsMax: charsMax - charsOf(commits) - (traceparent ? TRACE_CHARS : 0) };
+      const { attempt: named = "", node, nextToken } = await this.#send(undefined, { handOn: {}, seal });
+      if (nextToken) return writeToken(commits, { ...readToken(nextToken), traceparent });
+      const [attempt = ""] = named.split("@");
+      const id = attempt.includes("=x") ? this.once.id : "";
       return writeToken(this.call.commits, { attempt, node, id, isolation: this.#isolation, traceparent });
     });
   }
@@ -177,7 +199,7 @@ export class Attempt {
       this.#attempt && !wasOver && !(this.failure?.error instanceof AftError && this.failure.error.endsAttempt);
     const needsAnswer = isRunning && (hasId || this.#isolation > 0 || this.#hasAdded);
     if (!needsAnswer || this.call.options.signal?.aborted) return void (await this.abort());
-    const request = { attempt: this.#attempt, abort: {}, confirm: true, branch: this.#branch };
+    const request = { ...this.#abortion(), confirm: true, branch: this.#branch };
     // A refused increment has read a value, too.
     const isolation = Math.max(this.#isolation, this.#hasAdded ? isolationOf("update-atomic") : 0);
     return this.sidecar.tryAsking({ ...request, isolation, once: hasId ? this.once : undefined }, this.call);
@@ -190,7 +212,11 @@ export class Attempt {
     const hasEnded = this.failure?.error instanceof ConflictError || this.failure?.error instanceof OutcomeUnknownError;
     if (!this.#attempt || hasEnded) return;
     // After a failure, the sidecar ends the attempt when it has been idle for long.
-    await this.sidecar.transport.exchange({ attempt: this.#attempt, abort: {} }, 1000).catch(() => undefined);
+    await this.sidecar.transport.exchange(this.#abortion(), 1000).catch(() => undefined);
+  }
+
+  #abortion(): Request {
+    return { attempt: this.#attempt, abort: {}, keepOpen: this.keepsOpen || undefined };
   }
 
   /** Keeps the attempt from committing. Returns the error. */
@@ -255,7 +281,10 @@ export class Attempt {
   }
 
   async #send(step?: Step, more?: Request): Promise<Reply> {
-    const reply = await this.sidecar.ask(Object.assign(this.#request(step), more), this.call);
+    return this.#noted(await this.sidecar.ask(Object.assign(this.#request(step), more), this.call));
+  }
+
+  #noted(reply: Reply): Reply {
     if (reply.id) this.once = { ...this.once, id: reply.id, scope: undefined };
     this.#attempt = reply.attempt ?? this.#attempt;
     this.#isolation = Math.max(this.#isolation, reply.isolation ?? 0);

@@ -28,9 +28,13 @@ import { type PrefixWatchOptions, type WatchState, watch } from "./watch.js";
 export interface JoinOptions extends Omit<ReadOptions, "after"> {
   /** The transaction commits with the strongest level that one of its functions names. */
   isolation?: Isolation;
+  /** With `false`, the transaction stays open if the function throws, so that it can run again with the same tokens. */
+  abortOnError?: boolean;
 }
 
-export interface StepOptions extends RunOptions {
+export interface StepOptions extends RunOptions, Pick<JoinOptions, "abortOnError"> {
+  /** The most characters of the token: from 2,000 to 4,194,304, by default 6,000. What does not fit waits in the store. */
+  tokenCharsMax?: number;
   /** The tokens of the earlier functions. Without them, the step begins the transaction. */
   tokens?: string | readonly string[];
 }

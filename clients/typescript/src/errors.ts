@@ -78,6 +78,8 @@ export function errorIn({ error, state = 0 }: Reply, id?: string, options?: { ca
     advice: { value: error.retry },
     endsAttempt: { value: STATES[state] === "aborted" },
   });
+  // The functions of a transaction would meet this conflict with each other in each try.
+  if (error.reason === "parallel_writes") Object.assign(made, { retryable: false });
   return Object.assign(made, { id, key: error.key });
 }
 

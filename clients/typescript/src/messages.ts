@@ -60,7 +60,8 @@ export const TransactRequest = {
     isGenerated: [5, "bool"], rememberMs: [6, "uint"] }],
   isolation: [10, "uint"], after: [11, "bytes", "repeated"], fromNode: [12, "string"], branch: [13, "fixed64"],
   traceparent: [14, "string"], wantsLimits: [15, "bool"], wantsId: [16, "bool"], fresh: [18, "bool"], confirm: [19, "bool"],
-  tries: [20, "uint"],
+  tries: [20, "uint"], resume: [24, { tokens: [1, "string", "repeated"], isAlone: [2, "bool"] }],
+  seal: [25, { charsMax: [1, "uint"] }], keepOpen: [26, "bool"],
 } as const;
 
 // prettier-ignore
@@ -72,7 +73,7 @@ export const TransactResponse = {
   result: [10, StoredResult], isolation: [11, "uint"],
   limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"],
     features: [14, "string", "repeated"] }],
-  nextId: [13, "string"],
+  nextId: [13, "string"], nextToken: [15, "string"],
 } as const;
 
 /** The place of a commit in a session token. */

@@ -5,7 +5,7 @@ import type { StepOptions } from "./client.js";
 import { AlreadyCommittedError, OutcomeUnknownError } from "./errors.js";
 import { alreadyCommitted, errorIn, invalid, isRetryable, unconfirmed, warn } from "./errors.js";
 import type { Reply } from "./messages.js";
-import { type RunOptions, onceOf } from "./options.js";
+import { type RunOptions, onceOf, whole } from "./options.js";
 import { type Result, loaded, resultOf, stored } from "./results.js";
 import { Call, type Sidecar, ifRetryable } from "./sidecar.js";
 import { readToken } from "./tokens.js";
@@ -15,6 +15,8 @@ export type Work<T> = (transaction: Transaction) => T | Promise<T>;
 
 /** How long `run` waits by default for a running attempt of its id, in milliseconds. */
 const DUPLICATE_WAIT_MS = 1000;
+/** A token of this length fits into a URL or a header. */
+const TOKEN_CHARS = 6000;
 
 /** A try that has not taken effect. `cause` is the error that allows a retry. */
 class Failed {
@@ -112,16 +114,16 @@ export function runStep<T>(
   work: Work<T>,
   options: StepOptions,
 ): Promise<{ value: T; token: string }> {
-  return runPart(sidecar, options, async (attempt) => {
-    attempt.handsOn = true;
+  const charsMax = whole("tokenCharsMax", options.tokenCharsMax, 2000, 4 << 20) ?? TOKEN_CHARS;
+  return runPart(sidecar, options, true, async (attempt) => {
     const value = await attempt.perform(() => work(new Transaction(attempt)));
-    return { value, token: await attempt.handOn() };
+    return { value, token: await attempt.handOn(charsMax) };
   });
 }
 
 /** @internal */
 export function runLast<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions): Promise<Result<T>> {
-  return runPart(sidecar, options, async (attempt, call) => {
+  return runPart(sidecar, options, false, async (attempt, call) => {
     const value = await attempt.perform(() => work(new Transaction(attempt)));
     const reply = await attempt.commit(stored(value));
     if (reply?.replayed) throw replayError(reply, attempt, call);
@@ -130,10 +132,11 @@ export function runLast<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions
   });
 }
 
-/** Runs one function of a transaction. Its failure aborts the whole transaction. */
+/** Runs one function of a transaction. Its failure aborts the whole transaction, unless `abortOnError` is false. */
 async function runPart<T>(
   sidecar: Sidecar,
   options: StepOptions,
+  handsOn: boolean,
   action: (attempt: Attempt, call: Call) => Promise<T>,
 ): Promise<T> {
   const { id, scope, operation, fingerprint, rememberMs, after, keys, lock } = options;
@@ -149,6 +152,7 @@ async function runPart<T>(
   }
   const call = new Call({ ...options, traceparent: options.traceparent ?? tokens?.[0]?.traceparent });
   const attempt = new Attempt(sidecar, call, onceOf(options));
+  [attempt.handsOn, attempt.keepsOpen] = [handsOn, options.abortOnError === false];
   try {
     const begun = await (tokens ? attempt.join(tokens) : call.retrying(() => attempt.begin()));
     if (begun?.replayed) throw replayError(begun, attempt, call);
@@ -163,7 +167,7 @@ async function runPart<T>(
     const reply = await (isRetryable(attempt.failure?.error) ? attempt.abort() : attempt.confirm(!!(id ?? tokens)));
     if (reply?.replayed && !reply.error) throw replayError(reply, attempt, call);
     // A parallel function may have failed for the same reason, and has then ended the attempt.
-    const isGivenUp = reply?.error?.code === "ABORTED" && reply.error.reason === "client";
+    const isGivenUp = reply?.error?.code === "ABORTED" && ["client", "settled_aborted"].includes(reply.error.reason ?? "");
     if (!reply?.error || isGivenUp || reply.error.code === "FORBIDDEN") throw error;
     throw unconfirmed(reply, attempt.once.id, error);
   }

@@ -50,11 +50,11 @@ function featuresOf({ fresh, once, steps = [] }: Request): string[] {
 }
 
 /** How long the sidecar may take for its reply, in milliseconds. */
-function replyWithinMs({ begin, steps, commit, abort }: Request): number {
+function replyWithinMs({ begin, steps, commit, abort, seal }: Request): number {
   const { receive, consume, acquire, watch, declare, release, redrive } = steps?.[0] ?? {};
   const writing = receive ?? consume ?? acquire ?? declare ?? release ?? redrive;
   const waitMs = (begin ?? receive ?? consume ?? acquire ?? watch)?.waitMs ?? 0;
-  return STEPS_WITHIN_MS + (commit || abort || writing ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
+  return STEPS_WITHIN_MS + (commit || abort || seal || writing ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
 }
 
 /** One call of the user, with its retries. */

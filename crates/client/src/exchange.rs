@@ -123,10 +123,15 @@ impl Client {
     }
 
     /// Aborts an attempt without waiting for the reply.
-    pub(crate) fn abandon(&self, attempt: &str) {
+    pub(crate) fn abandon(&self, attempt: &str, keep_open: bool) {
         if let Ok(attempt) = self.stored_attempt(attempt) {
             let end = Some(End::Abort(v1::Mark {}));
-            self.transport.tell(TransactRequest { attempt, end, ..TransactRequest::default() });
+            self.transport.tell(TransactRequest {
+                attempt,
+                end,
+                keep_open,
+                ..TransactRequest::default()
+            });
         }
     }
 

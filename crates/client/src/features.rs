@@ -6,7 +6,11 @@ use aft_api::v1::{TransactRequest, step::Step};
 pub(crate) fn needed_by(request: &TransactRequest) -> Vec<&'static str> {
     let remembers = request.once.as_ref().is_some_and(|once| once.remember_ms != 0);
     let of_steps = request.steps.iter().filter_map(|step| of_step(step.step.as_ref()?));
-    let of_request = [request.fresh.then_some("fresh"), remembers.then_some("remember")];
+    let of_request = [
+        request.fresh.then_some("fresh"),
+        remembers.then_some("remember"),
+        request.resume.as_ref().map(|_| "tokens"),
+    ];
     of_request.into_iter().flatten().chain(of_steps).collect()
 }
 

@@ -29,6 +29,7 @@
 //! - `once`: what names work, and what work returns. `exact` finds results that JSON would change.
 //! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
 //! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
+//!   `transaction/dag` hands it to other functions, in a `dag_token`.
 //! - `requests`: single requests. `values` and `range` have the types of keys and values.
 //! - `emit`, `messages`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
 //!   `outage` keeps the loops of all three going. `features` says which requests need a newer sidecar.
@@ -45,6 +46,7 @@ mod callbacks;
 mod confirmation;
 mod connection;
 mod consume;
+mod dag_token;
 mod emit;
 mod errors;
 mod exact;
@@ -87,6 +89,7 @@ pub use aft_wire::anna::Limits;
 pub use address::{Address, BadAddress};
 pub use aft_api::v1::{GroupStatus, LockStatus};
 pub use consume::{ConsumeOptions, Messages};
+pub use dag_token::Token;
 pub use emit::EmitOptions;
 pub use errors::{Error, RunError};
 use exchange::Learned;

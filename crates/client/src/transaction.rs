@@ -1,5 +1,7 @@
 //! A transaction: its steps, and the requests that carry them.
 
+mod dag;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -79,8 +81,10 @@ struct Running {
     calls: AtomicUsize,
     /// The writes that were sent, and have no reply.
     doubtful_writes: AtomicUsize,
-    /// The sidecar has said that the attempt is aborted.
+    /// The sidecar has said that the attempt is aborted, or the attempt was handed on.
     is_aborted: AtomicBool,
+    /// A drop ends only this run of a function.
+    keeps_open: AtomicBool,
 }
 
 /// Counts a call for as long as it lasts.
@@ -138,14 +142,7 @@ impl Client {
         once: &Once,
         name: v1::Once,
     ) -> Result<Beginning, Refusal> {
-        let mut progress = Progress {
-            name,
-            buffer: Buffer::default(),
-            read_ahead: HashMap::new(),
-            last_request: Instant::now(),
-            isolation: once.options.isolation,
-            phase: Phase::Open,
-        };
+        let mut progress = Progress::new(name, once.options.isolation);
         let place = OnceLock::new();
         // Under an id, the work must not run before the sidecar has said that this is no replay.
         let get = (!once.keys.is_empty()).then(|| get_step(&once.keys));
@@ -161,8 +158,20 @@ impl Client {
             let entries = reply.results.pop().unwrap_or_default().entries;
             progress.read_ahead = once.keys.iter().cloned().zip(entries).collect();
         }
-        let running = Running {
-            client: self.clone(),
+        Ok(Beginning::Running(Transaction::new(self, once, mode, place, progress)))
+    }
+}
+
+impl Transaction {
+    fn new(
+        client: &Client,
+        once: &Once,
+        mode: Mode,
+        place: OnceLock<(String, String)>,
+        progress: Progress,
+    ) -> Self {
+        Self(Arc::new(Running {
+            client: client.clone(),
             once: once.clone(),
             mode,
             place,
@@ -172,12 +181,10 @@ impl Client {
             calls: AtomicUsize::new(0),
             doubtful_writes: AtomicUsize::new(0),
             is_aborted: AtomicBool::new(false),
-        };
-        Ok(Beginning::Running(Transaction(Arc::new(running))))
+            keeps_open: AtomicBool::new(false),
+        }))
     }
-}
 
-impl Transaction {
     /// The attempt id. With it and [`node`](Self::node), a function on another node can continue the transaction.
     ///
     /// In [`Client::run_once`], call [`flush`](Self::flush) first: both texts are empty before the first request.
@@ -490,7 +497,9 @@ impl Transaction {
             progress.phase = Phase::Committed(Box::default());
             return Ok(TransactResponse::default());
         }
-        self.0.client.name(&mut progress.name)?;
+        if is_whole {
+            self.0.client.name(&mut progress.name)?;
+        }
         let mut request = TransactRequest {
             end: Some(End::Commit(v1::Commit { result: result.clone(), ..v1::Commit::default() })),
             once: Some(progress.name.clone()),
@@ -597,6 +606,17 @@ impl Running {
 }
 
 impl Progress {
+    fn new(name: v1::Once, isolation: Isolation) -> Self {
+        Self {
+            name,
+            buffer: Buffer::default(),
+            read_ahead: HashMap::new(),
+            last_request: Instant::now(),
+            isolation,
+            phase: Phase::Open,
+        }
+    }
+
     /// Keeps the attempt from committing, unless that is too late.
     fn fail(&mut self, error: Error) {
         if matches!(self.phase, Phase::Open) {
@@ -619,7 +639,7 @@ impl Drop for Running {
         let phase = std::mem::replace(&mut self.progress.get_mut().phase, Phase::Open);
         let may_run = self.may_run(&phase);
         if let Some((attempt, _)) = self.place.get().filter(|_| may_run) {
-            self.client.abandon(attempt);
+            self.client.abandon(attempt, self.keeps_open.load(SeqCst));
         }
     }
 }

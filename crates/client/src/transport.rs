@@ -82,8 +82,13 @@ pub(crate) fn reply_within(request: &TransactRequest) -> Duration {
 
 /// Stands for the reply of a sidecar that would ignore a field.
 pub(crate) fn lacks(feature: &str) -> TransactResponse {
+    let release = match feature {
+        "tokens" => "0.6.0",
+        "workers" => "0.5.0",
+        _ => "0.4.0",
+    };
     let why = format!(
-        "the sidecar is older than 0.4.0, and lacks the feature {feature:?}: upgrade the sidecar first"
+        "the sidecar is older than {release}, and lacks the feature {feature:?}: upgrade the sidecar first"
     );
     Failure::new(ErrorCode::Unsupported, "old_sidecar", why).into()
 }

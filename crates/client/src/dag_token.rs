@@ -1,0 +1,88 @@
+//! The token that one function of a transaction hands to the next ones. docs/formats.md has its layout.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+
+use crate::{Error, ErrorCode, Isolation};
+
+/// Begins each field of the sealed part.
+const SEALED: &[u8] = b"\x0a\x010\x7a";
+const LEVELS: [(Isolation, &str); 3] = [
+    (Isolation::ReadAtomic, "read-atomic"),
+    (Isolation::UpdateAtomic, "update-atomic"),
+    (Isolation::Serializable, "serializable"),
+];
+
+/// A running transaction between two functions. Its text is safe in URLs and headers, and shows no key or value.
+///
+/// The clients of all languages take the same text.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    text: String,
+    pub(crate) attempt: String,
+    pub(crate) isolation: Isolation,
+    /// The node on which the transaction waits, while its cluster has members of release 0.5.0 or earlier.
+    pub(crate) waits_on: Option<String>,
+}
+
+impl Token {
+    /// The token of a transaction that waits on a node.
+    pub(crate) fn on_node(attempt: &str, node: &str, id: &str, isolation: Isolation) -> Self {
+        let level =
+            LEVELS.iter().find(|(level, _)| *level == isolation).map_or("", |(_, name)| name);
+        let mut bytes = vec![3];
+        for field in [attempt, node, id, level] {
+            bytes.extend(u16::try_from(field.len()).unwrap_or(u16::MAX).to_be_bytes());
+            bytes.extend(field.as_bytes());
+        }
+        let text = BASE64_URL_SAFE_NO_PAD.encode(bytes);
+        Self { text, attempt: attempt.to_owned(), isolation, waits_on: Some(node.to_owned()) }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (&version @ 1..=4, mut rest) = bytes.split_first()? else { return None };
+        let mut fields = Vec::new();
+        while let Some((length, further)) = rest.split_first_chunk() {
+            let (field, further) = further.split_at_checked(u16::from_be_bytes(*length).into())?;
+            fields.push(field);
+            rest = further;
+        }
+        let (head, commits) = fields.split_at_checked(1 + usize::from(version))?;
+        let text_at = |at: usize| std::str::from_utf8(head.get(at)?).ok();
+        let level = text_at(3).unwrap_or("read-atomic");
+        let is_sealed = commits.iter().any(|field| field.starts_with(SEALED));
+        Some(Self {
+            text: text.to_owned(),
+            attempt: text_at(0)
+                .filter(|attempt| !attempt.is_empty() && rest.is_empty())?
+                .to_owned(),
+            isolation: LEVELS.iter().find(|(_, name)| *name == level)?.0,
+            waits_on: text_at(1).filter(|_| !is_sealed).map(str::to_owned),
+        })
+    }
+}
+
+impl FromStr for Token {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let why = "this is not the token of a function: hand on what `hand_on` gave, unchanged";
+        Self::parse(text).ok_or_else(|| Error::new(ErrorCode::Invalid, why))
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.text)
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Token").field(&self.attempt).finish()
+    }
+}
