@@ -2,18 +2,18 @@
 
 While the sidecar learns of no version and the session tokens stay the same, the same get would have the
 same answer. So one get reads all these keys, and its answer serves the calls of the next moments.
-ALGORITHM.md has the argument in "Carried transactions".
+ALGORITHM.md has the argument in "Calls of Cloudburst".
 """
 
 import contextlib
 import os
 import time
 from collections import OrderedDict
-from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
+from typing import Any, Dict, Iterable, List, Mapping, Optional, Sequence, Set
 
 from . import _messages as wire
 from ._errors import Refused, TemporaryError
-from ._sidecar import COMMITS_BEGIN, END_S, Sidecar, add_get, request_after
+from ._sidecar import COMMITS_BEGIN, Sidecar, add_get, add_seal, request_after
 
 #: The bytes of this file change before the sidecar shows a new version to any client.
 _NOTE_FILE, _NOTE_BYTES = ".aft.changes", 8
@@ -37,8 +37,9 @@ class Copies:
         self._entries: Dict[str, Any] = OrderedDict()
         #: The keys whose last entry could not be copied. No copies serve a call that has read one.
         self._uncopied: Set[str] = set()
-        #: The pins of the copies. All come from one get.
-        self._pins: Dict[str, bytes] = {}
+        #: The versions of the copies. All come from one get, and `token` has its reads.
+        self._versions: Dict[str, int] = {}
+        self.token = ""
         #: The note and the tokens at the last get of a function, and since when they are the same.
         self._note = b""
         self._after: Sequence[str] = ()
@@ -46,22 +47,20 @@ class Copies:
         self._until = 0.0
 
     def read(
-        self, keys: Sequence[str], known: Dict[str, int], after: Sequence[str], pins: Dict[str, bytes]
+        self, keys: Sequence[str], known: Dict[str, int], after: Sequence[str], read: Mapping[str, int]
     ) -> Optional[Dict[str, Any]]:
-        """Give the entries of keys, and add their pins to ``pins``. ``None``: ask the sidecar."""
+        """Give the entries of keys, for a call with these reads. ``None``: ask the sidecar."""
         now, note = time.monotonic(), self._read_note()
         if note != self._note or after != self._after:
             self._note, self._after, self._quiet_since, self._until = note, after, now, 0.0
             return None
-        if not (now < self._until and self._serve(keys, known, pins)):
-            if now < self._quiet_since + _QUIET_S or not self._may_serve(keys, pins):
+        if not (now < self._until and self._serve(keys, known, read)):
+            if now < self._quiet_since + _QUIET_S or not self._may_serve(keys, read):
                 return None
-            self._make(pins, now)
-            if not self._serve(keys, known, pins):
+            self._make(read, now)
+            if not self._serve(keys, known, read):
                 self._quiet_since = now
                 return None
-        for key in keys:
-            pins[key] = self._pins[key]
         return {key: self._entries[key] for key in keys}
 
     def note(self, entries: Iterable[Any]) -> None:
@@ -72,35 +71,35 @@ class Copies:
             elif entry.key not in self._entries:
                 self._keep(entry)
 
-    def _may_serve(self, keys: Sequence[str], pinned: Iterable[str]) -> bool:
-        return all(key in self._entries for key in keys) and self._uncopied.isdisjoint(pinned)
+    def _may_serve(self, keys: Sequence[str], read: Iterable[str]) -> bool:
+        return all(key in self._entries for key in keys) and self._uncopied.isdisjoint(read)
 
     def _leave_out(self, key: str) -> None:
         if len(self._uncopied) >= _UNCOPIED_MAX:
             self._uncopied.clear()
         self._uncopied.add(key)
         self._entries.pop(key, None)
-        self._pins.pop(key, None)
+        self._versions.pop(key, None)
 
     def _read_note(self) -> bytes:
         return b"" if self._file is None else os.pread(self._file, _NOTE_BYTES, 0)
 
-    def _serve(self, keys: Sequence[str], known: Dict[str, int], pins: Dict[str, bytes]) -> bool:
+    def _serve(self, keys: Sequence[str], known: Dict[str, int], read: Mapping[str, int]) -> bool:
         """Whether the copies have the earlier reads of a transaction, and all that it needs of keys."""
-        for key, pin in pins.items():
-            if self._pins.get(key) != pin:
+        for key, version in read.items():
+            if self._versions.get(key) != version:
                 return False
         for key in keys:
-            if key not in self._pins:
+            if key not in self._versions:
                 return False
             entry = self._entries[key]
             if not (entry.HasField("value") or entry.timestamp_ns == known.get(key)):
                 return False
         return True
 
-    def _make(self, pinned: Iterable[str], now: float) -> None:
+    def _make(self, read: Iterable[str], now: float) -> None:
         """Read the keys that functions have read here, and those that the running call has read."""
-        self._pins, keys = {}, list(dict.fromkeys([*self._entries, *pinned]))
+        self._versions, keys = {}, list(dict.fromkeys([*self._entries, *read]))
         # The note comes first: a change during the get must end the copies.
         self._open()
         self._note = self._read_note()
@@ -110,28 +109,30 @@ class Copies:
         if response is None:
             self._entries.clear()
             return
-        for key, entry, pin in zip(keys, response.results[0].entries, response.view.pins):
+        entries = list(response.results[0].entries)
+        for key, entry in zip(keys, entries):
             before = self._entries.pop(key, None)
             if _may_be_copied(entry):
                 is_same = before is not None and before.timestamp_ns == entry.timestamp_ns
-                self._pins[key] = pin
+                self._versions[key] = entry.timestamp_ns
                 self._keep(before if is_same else entry)
             else:
                 self._leave_out(key)
-        self._until = now + _KEPT_S
+        # The token would bind a call to a value that changes without a commit.
+        if not all(map(_may_be_copied, entries)):
+            self._versions = {}
+        self.token, self._until = response.next_token, now + _KEPT_S
 
     def _get(self, keys: List[str]) -> Any:
         """Return the response, or ``None``. A function meets a failure again if it concerns its keys."""
         request = request_after(self._after)
         request.begin.SetInParent()
-        request.view.ends = True
         versions = [self._entries[key].timestamp_ns if key in self._entries else 0 for key in keys]
         add_get(request, keys, versions)
+        add_seal(request)
         with contextlib.suppress(TemporaryError, Refused):
             response = self._sidecar.ask(request)
-            if response.view.ends:
-                return response
-            self._sidecar.ask(wire.TransactRequest(attempt=response.attempt, abort={}), END_S)
+            return response if response.next_token else None
         return None
 
     def _keep(self, entry: Any) -> None:
@@ -143,7 +144,7 @@ class Copies:
         if len(self._entries) > _KEYS_MAX:
             oldest = next(iter(self._entries))
             del self._entries[oldest]
-            self._pins.pop(oldest, None)
+            self._versions.pop(oldest, None)
 
     def _open(self) -> None:
         """Open the file again, because each sidecar makes its own."""
@@ -153,6 +154,20 @@ class Copies:
             self._file = os.open(self._path, os.O_RDONLY)
         except OSError:
             self._file = None
+
+
+def versions_after(
+    before: Optional[Mapping[str, int]], entries: Iterable[Any]
+) -> Optional[Mapping[str, int]]:
+    """Add a get to the versions that a call has read. ``None`` if no copies can stand for them."""
+    if before is None:
+        return None
+    versions = dict(before)
+    for entry in entries:
+        if not _may_be_copied(entry):
+            return None
+        versions[entry.key] = entry.timestamp_ns
+    return versions if len(versions) <= _KEYS_MAX else None
 
 
 def _may_be_copied(entry: Any) -> bool:

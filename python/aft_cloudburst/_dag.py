@@ -2,25 +2,34 @@
 
 import logging
 import time
-from typing import Any, Dict, List, Optional, Sequence, Tuple
+from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
+from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, STATES, Handover, Plan
+from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, STATES, Handover, Plan
 from ._repairs import BatchSize
-from ._session import encode
+from ._session import decode, encode
 from ._sidecar import Sidecar
 from ._sink import Sink, Step
 from ._transaction import Transaction
 from ._variants import Cloudburst
 from ._waiting import Wait, Waiting
-from ._watcher import Watcher
 
 #: Each function passes the text of an error on, so the text has a limit.
 _ERROR_CHARACTERS_MAX = 10_000
 _NO_PLAN = Plan(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
 _log = logging.getLogger("aft_cloudburst")
+
+
+class _Work(NamedTuple):
+    """What Cloudburst's main loop provides for the runs of one function."""
+
+    function: Any
+    library: Any
+    batching: bool
+    runtimes: Dict[str, List[float]]
 
 
 class _Part:
@@ -33,13 +42,16 @@ class _Part:
         if len(triggers) > 1:
             triggers = [one for name in step.schedule.triggers for one in triggers if one.source == name]
         self.triggers = triggers
-        self.branches = [Handover.of(trigger) for trigger in self.triggers]
-        before = _joined(self.branches)
-        self.transaction = Transaction(sidecar, step.plan, before, copies)
+        #: The triggers that make Cloudburst bring this part again.
+        self.reminders = triggers
+        self.before = before = _joined([Handover.of(trigger) for trigger in triggers])
+        self.followers = _followers(step)
+        self.transaction = Transaction(sidecar, step.plan, before, copies, is_last=not self.followers)
         #: Why the function does not run, or has failed.
         self.failure: Optional[Handover] = None if before.state == RUNNING else before
         #: The function's last wait for references.
         self.wait: Optional[Wait] = None
+        self.is_aside = False
 
     def arguments(self) -> List[Any]:
         """List the caller's arguments for the function, and then the results of its predecessors."""
@@ -71,17 +83,17 @@ class DagCalls:
         copies: Copies,
         functions: Functions,
         sink: Sink,
-        watcher: Watcher,
         waiting: Waiting,
     ) -> None:
         self._cloudburst = cloudburst
         self._sidecar, self._copies = sidecar, copies
         self._functions = functions
         self._sink = sink
-        self._watcher = watcher
         self._waiting = waiting
         #: The functions that wait for references. Cloudburst keeps their schedules.
-        self._aside: Dict[Tuple[str, str], _Part] = {}
+        self._aside: Dict[Tuple[str, ...], _Part] = {}
+        #: The functions of conditional DAGs that still expect triggers.
+        self._choices: Dict[Tuple[str, ...], Choice] = {}
         self._batches = BatchSize(cloudburst.server)
 
     def execute(
@@ -100,23 +112,73 @@ class DagCalls:
         """Replace Cloudburst's ``exec_dag_function``. ``True`` makes Cloudburst forget a schedule."""
         if batching:
             self._batches.follow(schedules)
-        parts = []
-        for schedule, triggers in zip(schedules, trigger_sets):
-            step = Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers)
-            waited = self._aside.pop(_name_of(schedule), None)
-            parts.append(waited or self._enter(step, triggers))
+        plans = [Plan.decode(schedule.client_id) or _NO_PLAN for schedule in schedules]
+        steps = [Step(schedule, plan, pushers, schedulers) for schedule, plan in zip(schedules, plans)]
+        work = _Work(function, library, batching, runtimes)
+        if any(plan.conditional for plan in plans):
+            return [self._choose(step, triggers, work) for step, triggers in zip(steps, trigger_sets)]
+        parts = [self._part_for(step, triggers) for step, triggers in zip(steps, trigger_sets)]
         results = self._run_batch(parts, function, library) if batching else {}
         for part in parts:
-            try:
-                if part.failure is None and part not in results:
-                    results.update(self._run(part, function, library, batching))
-                if part in results:
-                    self._leave(part, results[part], runtimes)
-            except FUNCTION_ERRORS as error:
-                part.fail(error)
+            self._serve(part, work, results)
             if part.failure is not None:
-                self._pass_on(part, part.failure)
-        return [_name_of(schedule) not in self._aside for schedule in schedules]
+                self._pass_on(part.step, part.failure)
+        return [not part.is_aside for part in parts]
+
+    def _part_for(self, step: Step, triggers: List[Any]) -> _Part:
+        waited = self._aside.pop(_name_of(step, triggers), None) if self._aside else None
+        part = waited or self._enter(step, triggers)
+        part.is_aside = False
+        return part
+
+    def _serve(self, part: _Part, work: _Work, results: Dict[_Part, Any]) -> None:
+        """Run a function, unless ``results`` has its result, and hand the result on."""
+        try:
+            if part.failure is None and part not in results:
+                results.update(self._run(part, work.function, work.library, work.batching))
+            if part in results:
+                self._leave(part, results[part], work.runtimes)
+        except FUNCTION_ERRORS as error:
+            part.fail(error)
+
+    def _choose(self, step: Step, triggers: List[Any], work: _Work) -> bool:
+        """Take triggers in a DAG with conditional branches. Returns whether they were the last."""
+        choice = self._choices.setdefault(_name_of(step), Choice(step))
+        for candidate in choice.candidates(triggers):
+            if choice.is_made:
+                break
+            part = self._part_for(step, candidate)
+            part.reminders = triggers
+            self._serve(part, work, {})
+            if part.is_aside:
+                return False
+            choice.settle(candidate[:1], part.failure)
+            # A failure of this function itself ends the try. That of a branch counts only in the end.
+            failure = part.failure
+            choice.is_made = failure is None or (failure is not part.before and failure.state != SKIPPED)
+            if choice.is_made and failure is not None:
+                self._pass_on(part.step, failure)
+        choice.settle(triggers)
+        if choice.is_complete:
+            del self._choices[_name_of(step)]
+            if not choice.is_made:
+                self._end_without_result(step, choice)
+        return choice.is_complete
+
+    def _end_without_result(self, step: Step, choice: Choice) -> None:
+        """Skip the next functions. In place of a last sink that is skipped, an earlier one answers."""
+        if choice.failure.state != SKIPPED or not choice.of_sinks:
+            self._pass_on(step, choice.failure)
+            return
+        part = self._enter(step, choice.of_sinks)
+        try:
+            if part.failure is None:
+                result = Handover.of(part.triggers[-1]).text or ""
+                self._sink.commit(step, part.transaction, decode(result))
+        except Exception as error:
+            part.fail(error)
+        if part.failure is not None:
+            self._pass_on(part.step, part.failure)
 
     def _run(self, part: _Part, function: Any, library: Any, batching: bool) -> Dict[_Part, Any]:
         """Run a function for one call. There is no result if the function has to wait."""
@@ -131,35 +193,35 @@ class DagCalls:
     def _put_aside(self, part: _Part, missing: List[str]) -> None:
         """Let a function wait. Its triggers come again when its references have values."""
         schedule = part.step.schedule
-        # The commit that brings a missing key may also write a key that the attempt has read.
+        # The commit that brings a missing key may also write a key that the call has read.
         keeps_reads = not part.transaction.start_over()
         if keeps_reads and part.wait is not None and not part.wait.is_expired:
             raise Hidden(missing[0])
         endpoint = self._cloudburst.utils.get_dag_trigger_address(schedule.locations[part.name])
-        wait = Wait(missing, endpoint, [trigger.SerializeToString() for trigger in part.triggers])
-        if keeps_reads:
-            part.transaction.open()
-            self._watcher.keep_branch(part.transaction.handover().attempt)
+        wait = Wait(missing, endpoint, [trigger.SerializeToString() for trigger in part.reminders])
         self._waiting.add(wait, part.wait)
-        part.wait = wait
-        self._aside[_name_of(schedule)] = part
+        part.wait, part.is_aside = wait, True
+        self._aside[_name_of(part.step, part.triggers)] = part
 
     def _enter(self, step: Step, triggers: List[Any]) -> _Part:
-        """Merge the branches before a function. The first source may have to begin the attempt."""
+        """Join the branches before a function. The first source may have to begin the transaction."""
         part, plan = _Part(self._sidecar, self._copies, step, triggers), step.plan
         is_first = part.triggers[0].source == BEGIN and part.name not in plan.later_sources
+        shared = Handover()
         try:
             if is_first and plan.refusal:
                 raise Refused(plan.refusal)
-            if is_first and (plan.transaction_id or plan.has_branches):
+            if (is_first and plan.transaction_id) or (
+                part.failure is None and len(part.before.tokens) > 1
+            ):
                 part.transaction.open()
-            elif part.failure is None and len(part.branches) > 1:
-                part.transaction.join(part.branches)
+            if is_first and plan.later_sources:
+                shared = part.transaction.share()
         except Exception as error:
             part.fail(error)
         if is_first and plan.later_sources:
             begin = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=BEGIN)
-            self._send(step, begin, part.failure or part.transaction.handover(), plan.later_sources)
+            self._send(step, begin, part.failure or shared, plan.later_sources)
         return part
 
     def _run_batch(self, parts: List[_Part], function: Any, library: Any) -> Dict[_Part, Any]:
@@ -180,23 +242,29 @@ class DagCalls:
     def _leave(self, part: _Part, result: Any, runtimes: Dict[str, List[float]]) -> None:
         """Hand the result to the next functions, or commit."""
         step, schedule = part.step, part.step.schedule
-        followers = _followers(part)
-        if not followers:
-            self._sink.commit(step, part.transaction, self._cloudburst.serializer.dump(result))
+        dump = self._cloudburst.serializer.dump
+        if part.name in step.plan.conditional and is_invalid(step, dump(result)):
+            part.transaction.end("abort")
+            part.failure = Handover(SKIPPED, part.transaction.after)
+            return
+        if not part.followers:
+            self._sink.commit(step, part.transaction, dump(result))
             runtimes.setdefault(schedule.dag.name, []).append(time.time() - schedule.start_time)
             return
-        passed = () if part.name in step.plan.earlier_sinks else result
-        trigger = self._cloudburst.call._construct_trigger(schedule.id, part.name, passed)
+        is_sink = part.name in step.plan.earlier_sinks
+        trigger = self._cloudburst.call._construct_trigger(
+            schedule.id, part.name, () if is_sink else result
+        )
         handover = part.transaction.hand_over()
-        self._send(step, trigger, handover, followers)
-        if step.plan.has_branches and part.transaction.is_here:
-            self._watcher.keep_branch(handover.attempt)
+        if is_sink and step.plan.conditional:
+            handover = handover._replace(text=encode(dump(result)))
+        self._send(step, trigger, handover, part.followers)
 
-    def _pass_on(self, part: _Part, failure: Handover) -> None:
-        step, followers = part.step, _followers(part)
+    def _pass_on(self, step: Step, failure: Handover) -> None:
+        followers, name = _followers(step), step.schedule.target_function
         try:
             if followers:
-                trigger = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=part.name)
+                trigger = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=name)
                 self._send(step, trigger, failure, followers)
             else:
                 self._sink.conclude(step, failure)
@@ -212,12 +280,13 @@ class DagCalls:
             step.pushers.get(endpoint).send(trigger.SerializeToString())
 
 
-def _name_of(schedule: Any) -> Tuple[str, str]:
-    return schedule.id, schedule.target_function
+def _name_of(step: Step, triggers: Sequence[Any] = ()) -> Tuple[str, ...]:
+    return (step.schedule.id, step.schedule.target_function, *sorted(one.source for one in triggers))
 
 
-def _followers(part: _Part) -> List[str]:
-    return [link.sink for link in part.step.schedule.dag.connections if link.source == part.name]
+def _followers(step: Step) -> List[str]:
+    name = step.schedule.target_function
+    return [link.sink for link in step.schedule.dag.connections if link.source == name]
 
 
 def _joined(branches: List[Handover]) -> Handover:
@@ -227,4 +296,5 @@ def _joined(branches: List[Handover]) -> Handover:
     if decisive.state != RUNNING:
         return decisive
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
-    return decisive._replace(after=after, has_written=any(branch.has_written for branch in branches))
+    tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
+    return Handover(RUNNING, after, tokens, any(branch.has_written for branch in branches))

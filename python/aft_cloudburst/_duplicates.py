@@ -1,8 +1,8 @@
 """Lets the calls with one ``client_id`` take turns at their scheduler.
 
-A new attempt at an id replaces the running one. If a caller repeats its call faster than the call
-takes, no attempt would ever commit. A duplicate cannot wait in an executor, because the first call
-may need that executor. So it waits here, while the executors of the first call live.
+A new attempt at an id replaces the running one. If a caller repeats its call faster than the first
+function takes, no attempt would ever commit. A duplicate cannot wait in an executor, because the first
+call may need that executor. So it waits here, while the executors of the first call live.
 """
 
 import time

@@ -45,9 +45,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         cloudburst, store, copies, functions, answers, waiting, conf["ip"]
     ).execute
     sink = Sink(cloudburst, store, answers)
-    server.exec_dag_function = DagCalls(
-        cloudburst, sidecar, copies, functions, sink, watcher, waiting
-    ).execute
+    server.exec_dag_function = DagCalls(cloudburst, sidecar, copies, functions, sink, waiting).execute
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
     server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)

@@ -10,14 +10,15 @@ from typing import Any, Mapping, NamedTuple, Optional, Sequence
 from . import _messages as wire
 from ._retries import pause_s
 
-_PLAN_PREFIX, _HANDOVER_PREFIX = "aft2:", b"aft3:"
+_PLAN_PREFIX, _HANDOVER_PREFIX = "aft2:", b"aft4:"
 #: The newest protocol of pickle that Python 3.6 knows.
 _PICKLE = 4
 
 #: The source of the trigger that starts a source of a DAG.
 BEGIN = "BEGIN"
 #: The states of a `Handover`. At a join, the state that comes last in this list counts.
-STATES = RUNNING, RETRY, FAILED, COMMITTED = "running", "retry", "failed", "committed"
+STATES = "running", "skipped", "retry", "failed", "committed"
+RUNNING, SKIPPED, RETRY, FAILED, COMMITTED = STATES
 
 
 def transaction_id(*parts: str) -> str:
@@ -36,7 +37,7 @@ class Plan(NamedTuple):
     fingerprint: str = ""
     #: Whether functions of the DAG run in parallel.
     has_branches: bool = False
-    #: The sources that get the attempt from the first source.
+    #: The sources that get their token from the first source.
     later_sources: Sequence[str] = ()
     #: The sinks that the last sink waits for. The last sink does not get their results.
     earlier_sinks: Sequence[str] = ()
@@ -55,6 +56,8 @@ class Plan(NamedTuple):
     is_in_doubt: bool = False
     #: The direct response of that try, if the store lacks it.
     unsent_result: Optional[str] = None
+    #: The functions that run for each predecessor, until their result is valid.
+    conditional: Sequence[str] = ()
 
     @property
     def name(self) -> str:
@@ -62,8 +65,8 @@ class Plan(NamedTuple):
         return self.transaction_id.rpartition("-")[0] if self.fingerprint else self.transaction_id
 
     @property
-    def carries_reads(self) -> bool:
-        """Whether the reads travel with the call. Only an attempt keeps old versions for a retry."""
+    def may_use_copies(self) -> bool:
+        """Whether the call may go on from the token of an executor's copies, which other calls share."""
         return not (self.transaction_id or self.has_branches or self.failures)
 
     def encode(self) -> str:
@@ -106,17 +109,14 @@ class Handover(NamedTuple):
     state: str = RUNNING
     #: The session tokens of the commits that the call must read.
     after: Sequence[str] = ()
-    #: The attempt, and the node on which it ran last. Empty until a function needs an attempt.
-    attempt: str = ""
-    node: str = ""
+    #: The reads and writes so far. There is no token until a function needs one.
+    tokens: Sequence[str] = ()
     has_written: bool = False
-    #: The reason of a failure. In the state COMMITTED: the stored result, if there is one.
+    #: The reason of a failure. In the state COMMITTED: the stored result, if there is one. After an
+    #: earlier sink of a DAG with conditional branches: its result.
     text: Optional[str] = None
-    #: The writes that no sidecar has yet.
-    writes: Mapping[str, bytes] = {}
-    #: Without an attempt: the pin of each key that the call has read, and when its transaction began.
-    pins: Mapping[str, bytes] = {}
-    began_ns: int = 0
+    #: The version of each key that the call has read, as long as copies could stand for its token.
+    versions: Optional[Mapping[str, int]] = {}
 
     def append_to(self, trigger: Any) -> None:
         trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(tuple(self), _PICKLE))

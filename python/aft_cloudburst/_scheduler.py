@@ -160,25 +160,26 @@ class _Calls:
         return shape
 
     def _new_shape(self, registered: Any) -> _Shape:
-        dag, refusal = self._messages.Dag(), ""
+        dag = self._messages.Dag()
         dag.CopyFrom(registered)
-        for function in dag.functions:
-            if function.type == self._messages.MULTIEXEC:
-                refusal = f"{function.name} would run before its branches end; "
-                refusal += "register it without invalid results"
-                function.ClearField("type")
         names = [function.name for function in dag.functions]
         sinks = [name for name in names if all(link.source != name for link in dag.connections)]
         # Only one function can commit, and only after all others have ended.
         for sink in sinks[:-1]:
             dag.connections.add(source=sink, sink=sinks[-1])
+        conditional = [one for one in dag.functions if one.type == self._messages.MULTIEXEC]
+        for function in conditional:
+            # Cloudburst then brings all triggers at once. It mixes up those of a batch, and the last
+            # sink must wait for the others.
+            if function.batching or (len(sinks) > 1 and function.name == sinks[-1]):
+                function.ClearField("type")
         sources = [name for name in names if all(link.sink != name for link in dag.connections)]
         plan = Plan(
             scheduler=self._ip,
             has_branches=len({link.sink for link in dag.connections}) < len(dag.connections),
             later_sources=sources[1:],
             earlier_sinks=sinks[:-1],
-            refusal=refusal,
+            conditional=[function.name for function in conditional],
         )
         return _Shape(registered, dag, sources[0], plan, plan.encode())
 

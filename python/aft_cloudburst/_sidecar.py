@@ -19,6 +19,8 @@ END_S = 1.0
 COMMITS_BEGIN = 10**18
 #: The sidecar keeps the id that it hands out for longer than this, also with short time-outs.
 _ID_KEPT_S = 1.0
+#: A trigger takes a long token. What does not fit would need a key, which Anna keeps for good.
+_TOKEN_CHARS_MAX = 4 << 20
 #: Anna's numbers for a value that the store will never take.
 _ANNA_REFUSALS = (4, 17)
 _BY_CODE = {
@@ -31,7 +33,8 @@ _BY_CODE = {
     "STORE_TIMEOUT": TemporaryError,
     "STORE_UNAVAILABLE": TemporaryError,
 }
-_BY_REASON = {"lifetime": Refused, "no_such_peer": TemporaryError, "other_lattice": OtherLattice}
+#: Anna may have lost the secret of a token. The next try makes a new one.
+_BY_REASON = {"lifetime": Refused, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
 
 
 class Sidecar:
@@ -42,8 +45,6 @@ class Sidecar:
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
         self._next_id, self._next_id_until = "", 0.0
-        #: Whether the sidecar has answered with a view. An older one would ignore the pins of a commit.
-        self.knows_views = False
 
     def ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
@@ -53,10 +54,8 @@ class Sidecar:
             if response.HasField("error"):
                 raise _error_of(response.error)
         except SidecarAway:
-            self.knows_views = False
             self.on_away()
             raise
-        self.knows_views = self.knows_views or response.HasField("view")
         if request.wants_id:
             self._next_id, self._next_id_until = response.next_id, time.monotonic() + _ID_KEPT_S
         return response
@@ -123,6 +122,20 @@ def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:
     get = request.steps.add().get
     get.keys.extend(keys)
     get.known_versions.extend(known)
+
+
+def add_seal(request: Any) -> None:
+    """Let a request end its attempt in a token. All executors take tokens, whatever other clients do."""
+    request.hand_on.SetInParent()
+    request.seal.chars_max, request.seal.insists = _TOKEN_CHARS_MAX, True
+
+
+def token_in(response: Any) -> str:
+    """Give the token in the response to a request with a seal."""
+    if not response.next_token:
+        raise TemporaryError("the sidecar is older than this executor, and makes no tokens")
+    token: str = response.next_token
+    return token
 
 
 def _error_of(failure: Any) -> Exception:

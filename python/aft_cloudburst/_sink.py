@@ -10,7 +10,7 @@ from . import _messages as wire
 from ._answers import Answers
 from ._errors import Refused, TemporaryError
 from ._futures import may_be_plain
-from ._plan import COMMITTED, RETRY, Handover, Plan
+from ._plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
 from ._session import decode
 from ._store import Store
 from ._transaction import Transaction, large_result
@@ -79,6 +79,8 @@ class Sink:
                 self._answers.tell_end(step.plan, step.call_id)
             elif handover.state == RETRY:
                 self._retry(step, str(handover.text))
+            elif handover.state == SKIPPED:
+                self._fail(step, "no branch has led to a valid result")
             else:
                 self._fail(step, str(handover.text))
         except TemporaryError as error:

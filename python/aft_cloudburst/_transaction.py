@@ -1,7 +1,7 @@
 """The part of one function in a transaction.
 
-A call carries its transaction as far as it can: the triggers have its writes, and the pins of its reads.
-No sidecar holds an attempt then, and one request commits. A call that outgrows this opens an attempt.
+The triggers of a call have its tokens. A function that reads or writes goes on from them in an attempt
+of its own, which ends in the next token or in the commit. No sidecar holds anything between functions.
 """
 
 import contextlib
@@ -9,12 +9,12 @@ import threading
 from typing import Any, Dict, Optional, Sequence
 
 from . import _messages as wire
-from ._copies import Copies
+from ._copies import Copies, versions_after
 from ._errors import AlreadyCommitted, OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from ._futures import add_change
 from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
-from ._sidecar import END_S, OUTCOME_S, Sidecar, add_get, request_after
+from ._sidecar import END_S, OUTCOME_S, Sidecar, add_get, add_seal, request_after, token_in
 
 #: The sidecar publishes the key that this one names after the commit's other keys. Without a name, it
 #: publishes all keys before it acknowledges the commit.
@@ -27,33 +27,34 @@ _RESULT_BYTES_MAX = 1 << 20
 _RESULT_TTL_MS = 4 * 3600 * 1000
 #: Writes wait in the executor up to these limits.
 _WAITING_BYTES_MAX, _WAITING_KEYS_MAX = 1 << 20, 64
-#: Writes travel in a trigger up to this size.
-_CARRIED_BYTES_MAX = 64 << 10
+#: A sidecar before 0.6.0 would ignore tokens. It refuses a request that also names this attempt.
+_NO_ATTEMPT = "tokens"
 
 
 class Transaction:
     """All methods may be called by threads of the function, and `keep_alive` by any thread."""
 
     def __init__(
-        self, sidecar: Sidecar, plan: Plan, before: Handover, copies: Optional[Copies] = None
+        self,
+        sidecar: Sidecar,
+        plan: Plan,
+        before: Handover,
+        copies: Optional[Copies] = None,
+        is_last: bool = True,
     ) -> None:
-        self._sidecar, self._copies = sidecar, copies
+        self._sidecar, self._before, self._is_last = sidecar, before, is_last
+        self._copies = copies if plan.may_use_copies and UNTOLD not in before.after else None
         self.plan = plan
         #: The session tokens of the commits that the call must read.
-        self.after = self._first_after = before.after
+        self.after = before.after
         #: The commits that this function has made outside of the transaction.
         self._outside: Optional[Session] = None
-        self._pins, self._began_ns = dict(before.pins), before.began_ns
-        self._attempt, self._node, self.has_written = before.attempt, before.node, before.has_written
-        #: Whether other functions rely on the reads.
-        self._is_shared = bool(before.attempt or before.pins) or plan.has_branches
-        #: Whether this node may lack commits that the call must read, and that no token names.
-        self._is_behind = UNTOLD in before.after
-        #: Whether the attempt runs on this node.
-        self.is_here = False
+        self._tokens, self._versions = before.tokens, before.versions
+        self.has_written = before.has_written
+        self._attempt = ""
         self._is_over = False
-        self._waiting = dict(before.writes)
-        self._waiting_bytes = sum(map(len, self._waiting.values()))
+        self._waiting: Dict[str, bytes] = {}
+        self._waiting_bytes = 0
         self._is_forked = False
         self._lock = threading.RLock()
 
@@ -62,22 +63,23 @@ class Transaction:
         with self._lock:
             self._outside = self._outside or Session()
             self._outside.add(token)
-            self.after = [*self._first_after, *self._outside.tokens()]
+            self.after = [*self._before.after, *self._outside.tokens()]
 
     def open(self) -> None:
-        """Begin the attempt, or continue it on this node. Raises ``AlreadyCommitted`` for a replay."""
+        """Begin the attempt, and so join the branches. Raises ``AlreadyCommitted`` for a replay."""
         with self._lock:
-            if not self.is_here:
+            if not self._attempt:
+                is_first = not self._tokens
                 response = self._ask(self._request())
-                if self.plan.fingerprint and response.id not in ("", self.plan.transaction_id):
+                if is_first and self.plan.fingerprint and response.id != self.plan.transaction_id:
                     self._look_for_released_commit()
 
-    def join(self, branches: Sequence[Handover]) -> None:
-        """Merge the branches that meet at this function."""
-        nodes = list(dict.fromkeys(branch.node for branch in branches))
-        for node in nodes if len(nodes) > 1 else ():
-            self._node, self.is_here = node, False
-            self.open()
+    def share(self) -> Handover:
+        """Before the first function runs: make the token from which all sources go on."""
+        with self._lock:
+            self._seal()
+            self._before = self._handover()
+            return self._before
 
     def get(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
         """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
@@ -107,27 +109,23 @@ class Transaction:
         """Hand the waiting writes to the sidecar."""
         with self._lock:
             if self._waiting:
-                request = self._request()
-                self._add_waiting(request)
-                self._ask(request)
+                self._ask(self._with_waiting(self._request()))
                 self._waiting, self._waiting_bytes = {}, 0
 
     def start_over(self) -> bool:
-        """Before the function has run: drop its reads. ``False`` if other functions rely on them."""
+        """Before the function has run: drop its reads. Returns whether the call has no others."""
         with self._lock:
-            if self._is_shared:
-                return False
             self.end("abort")
-            self._attempt = self._node = ""
-            self._pins, self._began_ns = {}, 0
-            self.is_here = self._is_over = False
-            return True
+            self._tokens, self._versions = self._before.tokens, self._before.versions
+            self._attempt, self._is_over = "", False
+            return not self._tokens
 
     def prepare(self) -> None:
         """Send all that cannot travel with the commit."""
         with self._lock:
-            if self._has_reserved_key() or (self._needs_attempt() and not self.is_here):
+            if any(key.startswith(_RESERVED) for key in self._waiting):
                 self.flush()
+            if self.plan.transaction_id:
                 self.open()
 
     def before_fork(self) -> None:
@@ -136,31 +134,27 @@ class Transaction:
             self.open()
             self.flush()
             self._is_forked = self.has_written = True
+            self._versions = None
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
         self._lock = threading.RLock()
 
     def keep_alive(self) -> None:
-        """Tell the sidecar that the function still runs. Its next request meets any failure again."""
-        with self._lock, contextlib.suppress(TemporaryError, Refused):
-            if self._attempt and not self._is_over:
+        """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
+        with self._lock, contextlib.suppress(TemporaryError, Refused, AlreadyCommitted):
+            if (self._attempt or self._tokens) and not self._is_over:
                 self._ask(self._request())
 
     def hand_over(self) -> Handover:
         """End this part, and say how the next function goes on."""
         with self._lock:
-            # Only the sidecars can merge the writes of branches.
-            is_large = self._waiting_bytes > _CARRIED_BYTES_MAX
-            if self._waiting and (self.plan.has_branches or is_large or self._has_reserved_key()):
-                self.flush()
+            # Branches can be joined only if they go on from one token.
+            needs_token = self.plan.has_branches or self.plan.transaction_id
+            if self._attempt or self._waiting or (needs_token and not self._tokens):
+                self._seal()
             self._is_over = True
-            return self.handover()
-
-    def handover(self) -> Handover:
-        """Say how a function goes on from here."""
-        place = self._attempt, self._node, self.has_written
-        return Handover(RUNNING, self.after, *place, None, self._waiting, self._pins, self._began_ns)
+            return self._handover()
 
     def commit(self, result: bytes, future_key: str, has_other_writes: bool) -> bytes:
         """Commit, and return the session token. Only a call with an id stores ``result``."""
@@ -188,65 +182,62 @@ class Transaction:
             return token
 
     def end(self, how: str) -> None:
-        """End an attempt without effect, by ``commit`` or ``abort``, if the sidecar answers."""
+        """End the attempt without effect, by ``commit`` or ``abort``, if the sidecar answers."""
         with self._lock, contextlib.suppress(TemporaryError, Refused):
             was_over, self._is_over = self._is_over, True
             if self._attempt and not was_over:
-                request = self._request()
+                # The last sink decides about the call, so parallel functions go on.
+                request = wire.TransactRequest(attempt=self._attempt, keep_open=how == "abort")
                 getattr(request, how).SetInParent()
                 self._sidecar.ask(request, END_S)
+
+    def _handover(self) -> Handover:
+        return Handover(RUNNING, self.after, self._tokens, self.has_written, None, self._versions)
+
+    def _seal(self) -> None:
+        request = self._with_waiting(self._request())
+        add_seal(request)
+        self._tokens = (token_in(self._ask(request, OUTCOME_S)),)
+        self._attempt, self._waiting, self._waiting_bytes = "", {}, 0
 
     def _read(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
         if not keys:
             return {}
-        carries = not self._attempt and self.plan.carries_reads
-        copies = self._copies if carries and not self._is_behind else None
-        found = copies and copies.read(keys, known, self.after, self._pins)
-        if found:
-            return found
+        copies, versions = self._copies, self._versions
+        if copies is not None and versions is not None and not self._attempt:
+            found = copies.read(keys, known, self.after, versions)
+            if found:
+                # The token of the copies has all reads of the call.
+                self._tokens, self._versions = (copies.token,), versions_after(versions, found.values())
+                return found
         request = self._request()
         add_get(request, keys, [known.get(key, 0) for key in keys] if known else ())
-        if carries:
-            request.view.ends = True
-        if self._is_behind:
-            request.fresh = True
-        response = self._ask(request)
-        self._is_behind, entries = False, list(response.results[0].entries)
-        if not self._attempt:
-            view = response.view
-            self._pins.update(zip(keys, view.pins))
-            self._began_ns = view.began_ns
-        if copies:
+        entries = list(self._ask(request).results[0].entries)
+        if copies is not None:
             copies.note(entries)
+            self._versions = versions_after(versions, entries)
         return dict(zip(keys, entries))
 
-    def _needs_attempt(self) -> bool:
-        is_unsure = self._pins and not self._sidecar.knows_views
-        return bool(self._attempt or self.plan.transaction_id or is_unsure)
-
-    def _has_reserved_key(self) -> bool:
-        return any(key.startswith(_RESERVED) for key in self._waiting)
-
-    def _add_waiting(self, request: Any) -> None:
+    def _with_waiting(self, request: Any) -> Any:
         if self._waiting:
-            changes = request.steps.add().put.changes
+            self._versions, changes = None, request.steps.add().put.changes
             for key, value in self._waiting.items():
                 add_change(changes, key, value)
+        return request
 
     def _request(self) -> Any:
-        if self.is_here:
-            return wire.TransactRequest(attempt=self._attempt)
         if self._attempt:
-            return wire.TransactRequest(attempt=self._attempt, from_node=self._node)
+            return wire.TransactRequest(attempt=self._attempt)
         request = request_after(self.after)
-        request.begin.SetInParent()
-        if self._pins:
-            view = request.view
-            view.pins.extend(self._pins.values())
-            view.began_ns = self._began_ns
-            # The function that has read first on this node has waited for the log already.
-            request.fresh = request.fresh and self._is_behind
-        self._name(request)
+        if self._tokens:
+            # The token tells whether the call must read the store's log.
+            request.attempt, request.fresh = _NO_ATTEMPT, False
+            request.resume.tokens.extend(self._tokens)
+            request.resume.is_alone = self._is_last or not self.plan.has_branches
+        # Under a new id, the commit needs no look at the store. And many calls have the token of copies.
+        if not self._tokens or (self._is_last and not self.plan.transaction_id):
+            request.begin.SetInParent()
+            self._name(request)
         return request
 
     def _name(self, request: Any) -> None:
@@ -257,11 +248,10 @@ class Transaction:
             )
 
     def _commit_request(self, result: bytes) -> Any:
-        request = self._request()
+        request = self._with_waiting(self._request())
         request.reserved = True
         request.commit.SetInParent()
         self._name(request)
-        self._add_waiting(request)
         stored = request.commit.result
         if self.plan.transaction_id and len(result) <= _RESULT_BYTES_MAX:
             stored.format, stored.value = wire.RESULT_FORMAT_BYTES, result
@@ -277,12 +267,8 @@ class Transaction:
         if response.replayed:
             has_result = response.result.format == wire.RESULT_FORMAT_BYTES
             raise AlreadyCommitted(response.token, response.result.value if has_result else None)
-        if self.is_here or request.HasField("commit") or response.view.ends:
-            return response
-        self._attempt, self._node, self.is_here = response.attempt, response.node, True
-        pins, self._pins = self._pins, {}
-        if pins and not response.HasField("view"):
-            raise TemporaryError("the sidecar is older than this executor, and ignores earlier reads")
+        if not (self._attempt or request.HasField("commit")):
+            self._attempt = response.attempt
         return response
 
     def _look_for_released_commit(self) -> None:

@@ -1,14 +1,13 @@
 """A thread of the executor for all that must go on while a function runs.
 
-It keeps attempts alive, tells the schedulers whether there is a sidecar, and commits values for them.
+It keeps the attempt of a long function alive, tells the schedulers whether there is a sidecar, and
+commits values for them.
 """
 
-import contextlib
 import logging
 import threading
 import time
-from collections import deque
-from typing import Any, Deque, Sequence, Tuple
+from typing import Any, Sequence
 
 import zmq
 
@@ -19,10 +18,9 @@ from ._sidecar import Sidecar
 from ._store import Store
 
 #: The time between two looks at the sidecar: while it is there, and while it is away.
-_PRESENT_S, _AWAY_S = 1.0, 0.1
+_PRESENT_S, _AWAY_S = 0.7, 0.1
 #: An attempt gets this many requests within the sidecar's time-out.
 _SIGNS_OF_LIFE = 4
-_BRANCHES_MAX = 10_000
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -36,14 +34,9 @@ class Watcher:
         self.is_away = False
         #: The time between two requests for an attempt.
         self._keep_alive_s = _PRESENT_S
-        self._kept_alive_at = 0.0
-        #: Attempts that wait here for another branch or for a key, each with its last request's time.
-        self._branches: Deque[Tuple[float, str]] = deque(maxlen=_BRANCHES_MAX)
+        #: The transactions that ran at the last look.
+        self._seen: Sequence[Any] = ()
         threading.Thread(target=self._run, name="aft watcher", daemon=True).start()
-
-    def keep_branch(self, attempt: str) -> None:
-        """Keep an attempt alive until it has ended."""
-        self._branches.append((time.monotonic(), attempt))
 
     def _run(self) -> None:
         poller = zmq.Poller()
@@ -87,16 +80,10 @@ class Watcher:
                 self.is_away = False
 
     def _keep_alive(self) -> None:
-        now = time.monotonic()
-        if now >= self._kept_alive_at + self._keep_alive_s:
-            self._kept_alive_at = now
-            for transaction in self._store.running():
-                transaction.keep_alive()
-        while self._branches and now >= self._branches[0][0] + self._keep_alive_s:
-            _, attempt = self._branches.popleft()
-            with contextlib.suppress(TemporaryError, Refused):
-                self._sidecar.ask(wire.TransactRequest(attempt=attempt))
-                self.keep_branch(attempt)
+        """Serve a function that ran at the last look, too. A short one needs no attempt for its token."""
+        seen, self._seen = self._seen, self._store.running()
+        for transaction in self._seen if self._seen is seen else ():
+            transaction.keep_alive()
 
     def _put(
         self, socket: Any, schedulers: Sequence[Any], name: bytes, key: bytes, value: bytes

@@ -226,13 +226,20 @@ class Cloudburst:
         """Register a `Function` at the scheduler, and return whether that has succeeded."""
         return bool(self._ask(_CREATE_FUNCTION, function).success)
 
-    def dag(self, links: str, batched: str = "", **member: Any) -> Dag:
-        """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d."""
+    def dag(
+        self, links: str, batched: str = "", special: Mapping[str, Any] | None = None, **member: Any
+    ) -> Dag:
+        """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d.
+
+        `special` has further fields of single members.
+        """
         dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
         message = messages().Dag(name=dag.name)
         for letter in dag.letters:
             own = {**member, "batching": True} if letter in batched else member
-            message.functions.add(name=self.function(dag.name + letter), **own)
+            message.functions.add(
+                name=self.function(dag.name + letter), **own, **(special or {}).get(letter, {})
+            )
         for link in links.split():
             if len(link) == 2:
                 message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])

@@ -304,7 +304,6 @@ def test_what_no_transaction_can_run_is_refused(cloudburst: Cloudburst, prefix: 
     steps = {"a": [["count", prefix]]}
     assert "causal" in error_of(cloudburst.run(cloudburst.dag("ab").call(steps, consistency=2)))
     assert "causal" in error_of(cloudburst.result(cloudburst.single(steps["a"], consistency=2)))
-    assert "invalid results" in error_of(cloudburst.run(cloudburst.dag("ac bc", type=1).call(steps)))
     assert_uncommitted(cloudburst, prefix)
 
 

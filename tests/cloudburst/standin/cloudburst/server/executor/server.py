@@ -10,7 +10,7 @@ from cloudburst import HAS_TAGS
 from cloudburst.server import utils
 from cloudburst.server.executor.utils import retrieve_function
 from cloudburst.shared.anna_ipc_client import AnnaIpcClient
-from cloudburst.shared.proto.cloudburst_pb2 import DagSchedule, DagTrigger, Member
+from cloudburst.shared.proto.cloudburst_pb2 import MULTIEXEC, DagSchedule, DagTrigger, Member
 from cloudburst.shared.serializer import Serializer
 
 AnnaTcpClient = None
@@ -64,11 +64,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
 
     def run_complete(keys):
         """Run and return the calls that have all their triggers."""
-        keys = [
-            key
-            for key in keys
-            if key in schedules and len(triggers[key]) == len(schedules[key].triggers)
-        ]
+        keys = [key for key in keys if key in schedules and _can_run(schedules[key], triggers[key])]
         for name, group in itertools.groupby(keys, lambda key: key[1]):
             group = list(group)
             for batch in [group] if name in batching else [[key] for key in group]:
@@ -128,6 +124,11 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
     ]:
         sockets.listen(kind, utils.endpoint(f"{ip}:{thread_id}", port), handler)
     sockets.serve()
+
+
+def _can_run(schedule, triggers):
+    [member] = (one for one in schedule.dag.functions if one.name == schedule.target_function)
+    return len(triggers) >= (1 if member.type == MULTIEXEC else len(schedule.triggers))
 
 
 def _waiting(socket):
