@@ -117,6 +117,11 @@ def nonce_of(attempt: str) -> str:
     return attempt.partition(".")[2]
 
 
+def is_of_same_try(attempt: str, first: str) -> bool:
+    """Whether an attempt is that of a DAG's first function, or has gone on from its token."""
+    return nonce_of(attempt)[:8] == nonce_of(first)[:8]
+
+
 def name_of_attempt(attempt: str) -> str:
     """Give the name in an attempt id."""
     return attempt.partition(".")[0]

@@ -34,17 +34,20 @@ _VERSIONS = (_VERSION, _WITH_ID, _WITH_ISOLATION, _WITH_TRACE)
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _LENGTH = struct.Struct(">H")
 
+_SEALED = b"\x0a\x010\x7a"
+"""Begins each field of the sealed part. Older clients take such a field for a commit."""
+
 
 @dataclass(frozen=True, repr=False)
 class Token:
-    """Names a running transaction, a session, or both. Hand a token on unchanged.
+    """Holds a running transaction, a session, or both. Hand a token on unchanged.
 
     Tokens are immutable, hashable and can be pickled. ``str(token)`` is safe in URLs and JSON, and
     ``bytes(token)`` is shorter. ``Token.parse`` reads both.
     """
 
     attempt: str = ""
-    """The attempt id of the running transaction; empty if there is none."""
+    """The attempt id with which the running transaction has begun; empty if there is none."""
 
     node: str = ""
     """The address of the node where that transaction ran last."""
@@ -60,6 +63,12 @@ class Token:
 
     traceparent: str = ""
     """The trace of the running transaction, as W3C's header of this name. Empty without a trace."""
+
+    sealed: tuple[bytes, ...] = ()
+    """The reads and writes of the running transaction, encrypted. Opaque.
+
+    Empty while a cluster has members of release 0.5.0 or earlier. The transaction then waits on `node`.
+    """
 
     def __post_init__(self) -> None:
         if len(self.commits) > COMMITS_MAX:
@@ -77,7 +86,9 @@ class Token:
             level = Level.parse(rest.pop(0).decode()) if has_isolation else Level(0)
             trace = rest.pop(0).decode() if body.startswith(_WITH_TRACE) else ""
             names = attempt.decode("ascii"), node.decode("ascii")
-            token = cls(*names, tuple(rest), id, level.isolation, trace)
+            sealed = tuple(field for field in rest if field.startswith(_SEALED))
+            commits = tuple(field for field in rest if not field.startswith(_SEALED))
+            token = cls(*names, commits, id, level.isolation, trace, sealed)
             token._check()
         except (ValueError, LookupError, DecodeError, InvalidRequest):
             raise InvalidRequest(
@@ -108,7 +119,7 @@ class Token:
         if self.traceparent:
             own, version = (self.id, self.isolation, self.traceparent), _WITH_TRACE
         texts = (self.attempt, self.node, *own)
-        fields = (*(text.encode() for text in texts), *self.commits)
+        fields = (*(text.encode() for text in texts), *self.commits, *self.sealed)
         return version + b"".join(_LENGTH.pack(len(field)) + field for field in fields)
 
     def __str__(self) -> str:
@@ -120,7 +131,7 @@ class Token:
         return f"<Token {', '.join([*running, *(f'after {name}' for name in names)]) or 'of nothing'}>"
 
     def _check(self) -> None:
-        if bool(self.attempt) != bool(self.node):
+        if bool(self.attempt) != bool(self.node) or (self.sealed and not self.attempt):
             raise ValueError
         if self.attempt:
             ids.checked_attempt_id(self.attempt)

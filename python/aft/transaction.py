@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, maps, messages
+from aft._flows import blocks, hand_over, maps, messages
 from aft._flows.attempt import Attempt
 from aft._flows.messages import Message
 from aft._flows.nesting import Block, EntryStack, entry_stack
@@ -79,9 +79,10 @@ class Transaction(Generic[V]):
 
     @property
     def attempt(self) -> str:
-        """The attempt id."""
+        """The attempt id. It is the same in all functions of one try at a DAG."""
         attempt = self._begun()
-        return AttemptId(attempt.name or f"{attempt.tell_id()}.{checked_nonce(0)}", attempt.id)
+        name = attempt.first or attempt.name or f"{attempt.tell_id()}.{checked_nonce(0)}"
+        return AttemptId(name, attempt.id)
 
     @property
     def node(self) -> str:
@@ -99,7 +100,7 @@ class Transaction(Generic[V]):
     def token(self) -> Token:
         """The token to hand on when the block has ended.
 
-        After a step, the token names the running transaction; give it to `Client.step` or
+        After a step, the token holds the running transaction; give it to `Client.step` or
         `Client.join` in the next function. After a commit, it names the session; give it as
         ``after`` to transactions that must read the commit.
         """
@@ -440,6 +441,8 @@ class TransactionScope(Generic[V]):
         tokens: Tokens = None,
         *,
         hands_on: bool = False,
+        keeps_open: bool = False,
+        token_chars_max: int = hand_over.TOKEN_CHARS,
     ) -> None:
         self._driver = driver
         self._settings = settings
@@ -447,6 +450,8 @@ class TransactionScope(Generic[V]):
         self._options = options
         self._tokens = tokens
         self._hands_on = hands_on
+        self._keeps_open = keeps_open
+        self._token_chars_max = token_chars_max
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
 
@@ -471,6 +476,7 @@ class TransactionScope(Generic[V]):
                     self._options,
                     self._tokens,
                     self._hands_on,
+                    self._keeps_open,
                 )
                 attempt = driver.drive(_telemetry.below(span, enter))
         except BaseException as error:
@@ -479,7 +485,7 @@ class TransactionScope(Generic[V]):
                 _telemetry.end_span(span, None, error)
             raise
         if self._hands_on:
-            attempt.hands_on = True
+            attempt.hands_on, attempt.token_chars_max = True, self._token_chars_max
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
         return Transaction(driver, attempt, attempt.settings.codec)

@@ -13,17 +13,7 @@ from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest
 from aft.ids import checked_nonce, id_from_request, name_of_attempt, name_of_id, new_id
 from aft.policy import Level
-from aft.testing._cluster import (
-    BranchReads,
-    ClockEntry,
-    Cluster,
-    Conflict,
-    NoFittingVersion,
-    Range,
-    Stored,
-    View,
-    Write,
-)
+from aft.testing._cluster import Cluster, Conflict, NoFittingVersion, Range, Stored, View, Write
 from aft.tokens import attempt_of_commit
 
 
@@ -59,8 +49,6 @@ class Node:
         self.versions = self.cluster.versions
         self.running = self.cluster.attempts.setdefault(address, {})
         self.outcomes: dict[str, wire.TransactionStatus] = {}
-        #: By attempt id, then by branch.
-        self._branch_reads: dict[str, dict[int, BranchReads]] = {}
         self._serve: dict[Kind, Callable[[bytes], tuple[str, bytes]]] = {
             Kind.START: self._start,
             Kind.GET: self._get,
@@ -121,26 +109,25 @@ class Node:
         request = wire.MetadataRequest.FromString(frame)
         if self._has_committed(request.tid):
             return request.responseAddress, f"{self.address}~{int(anna.INVALID)}~{_COMMITTED}".encode()
-        why = self.cluster.migrate(request.tid, request.address, self.address)
+        is_here = request.tid in self.running and request.address == self.address
+        why = "" if is_here else f"node {request.address} says: no such transaction runs on this node"
         answer = f"{self.address}~{int(anna.RETRY)}~{why}" if why else self.address
         return request.responseAddress, answer.encode()
 
     def _commit(self, frame: bytes) -> tuple[str, bytes]:
         request = wire.CommitRequest.FromString(frame)
         attempt, name = request.tid, name_of_attempt(request.tid)
-        why = ""
         if attempt in self.running:
             if name not in self.outcomes:
+                self.running[attempt].isolation = Level(request.isolation)
                 try:
-                    why = self.cluster.commit(
-                        attempt, self.address, list(request.addresses), Level(request.isolation)
-                    )
+                    self.cluster.commit(attempt, self.address)
                 except Conflict as conflict:
                     # The id stays open for the next attempt.
                     self.end(attempt)
                     tag = self._tag(attempt, wire.ABORTED, anna.CONFLICT, conflict.args[0])
                     return request.responseAddress, tag
-                self.outcomes[name] = wire.ABORTED if why else wire.COMMITTED
+                self.outcomes[name] = wire.COMMITTED
             self.end(attempt)
         elif name not in self.outcomes and self.cluster.has_attempt(name):
             unknown = self._tag(attempt, wire.RUNNING, anna.UNDECIDED, "an attempt still runs")
@@ -149,8 +136,7 @@ class Node:
             unknown = self._tag(attempt, wire.RUNNING, anna.RETRY, "nothing is known of it")
             return request.responseAddress, unknown
         outcome = self.outcomes.setdefault(name, wire.ABORTED)
-        error = anna.RETRY if why else anna.NO_ERROR
-        return request.responseAddress, self._tag(attempt, outcome, error, why)
+        return request.responseAddress, self._tag(attempt, outcome)
 
     def _abort(self, frame: bytes) -> tuple[str, bytes]:
         attempt, _, reply_to = frame.decode().partition("~")
@@ -176,12 +162,10 @@ class Node:
         stored = [tuple_.key for tuple_ in tuples if tuple_.key not in view.writes]
         try:
             values = self.versions.read(stored, view.reads, view.began_ms)
-            self._clock_entry(view).steps += 1
         except NoFittingVersion:
             self.end(attempt or "")
             return _refused(request, anna.GET, tuples, anna.RETRY, "no version of a key fits")
         view.read_back.update(tuple_.key for tuple_ in tuples if tuple_.key in view.writes)
-        self._reads_of(attempt, request.branch).note_read(view, (tuple_.key for tuple_ in tuples))
         values |= self._written(view)
         response = anna.KeyResponse(type=anna.GET, response_id=request.request_id)
         for tuple_ in tuples:
@@ -201,15 +185,12 @@ class Node:
             return _refused(request, anna.PUT, tuples, anna.RETRY, "no such transaction runs here")
         if self._has_lost(attempt):
             return _refused(request, anna.PUT, tuples, anna.INVALID, _COMMITTED)
-        entry = self._clock_entry(view)
-        entry.steps, entry.puts = entry.steps + 1, entry.puts + 1
         response = anna.KeyResponse(type=anna.PUT, response_id=request.request_id)
         for tuple_ in tuples:
             error = anna.NO_ERROR if tuple_.lattice_type == anna.LWW else anna.LATTICE
             response.tuples.add(key=tuple_.key, lattice_type=anna.LWW, error=error)
             if error == anna.NO_ERROR:
-                write = Write(view.hops, self.address, entry.puts, self._stored(tuple_))
-                self._reads_of(attempt, request.branch).note_write(view, tuple_.key, write)
+                write = Write(self._stored(tuple_))
                 view.writes[tuple_.key] = write
         if attempt is None:
             self.versions.commit({key: write.stored for key, write in view.writes.items()})
@@ -242,10 +223,7 @@ class Node:
             self.end(request.tid)
             why = "no version of a key fits"
             return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
-        self._clock_entry(view).steps += 1
         view.reads.ranges.add(Range(request.prefix, request.startAfter, up_to, frozenset(view.writes)))
-        listed = Range(request.prefix, request.startAfter, up_to)
-        self._reads_of(request.tid, request.branch).note_listed(view, listed)
         response = wire.ScanResponse(next=up_to)
         for key, value in page.items():
             response.keys.add(key=key, value=value if request.values else b"")
@@ -267,19 +245,8 @@ class Node:
                 page[key] = value
         return page, ""
 
-    def _reads_of(self, attempt: str | None, branch: int) -> BranchReads:
-        """Give what a branch has read. Nothing is kept for a request that names no branch."""
-        if not attempt or not branch:
-            return BranchReads()
-        for ended in self._branch_reads.keys() - self.running.keys():
-            del self._branch_reads[ended]
-        return self._branch_reads.setdefault(attempt, {}).setdefault(branch, BranchReads())
-
     def _new_view(self) -> View:
         return View(self.cluster.now_ms())
-
-    def _clock_entry(self, view: View) -> ClockEntry:
-        return view.clock.setdefault(self.address, ClockEntry())
 
     def _tag(
         self,

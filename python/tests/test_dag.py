@@ -83,31 +83,32 @@ def test_sinks_are_named_when_it_commits(fake: FakeAft) -> None:
     assert {"source", "sink", "last"} <= set(fake.values)
 
 
-def test_branches_that_read_a_fraction_together_are_aborted(fake: FakeAft) -> None:
+def test_branches_agree_unless_one_of_them_asks_for_fresh_reads(fake: FakeAft) -> None:
     with fake.client(0).step() as source:
         pass
     with fake.client(1).step(source.token) as left:
         assert left.get("stock") == b"1"
     fake.client().put_many({"stock": b"2", "price": b"2"})
     with fake.client(2).step(source.token) as right:
-        assert right.get("price") == b"2"
+        assert right.get("stock") == b"1"
+    with fake.client(2).step(source.token) as fresh:
+        assert fresh.get("price", fresh=True) == b"2"
     with pytest.raises(aft.TransactionAborted, match="fraction"):
-        fake.client(0).join([left.token, right.token]).__enter__()
+        fake.client(0).join([left.token, fresh.token]).__enter__()
+    with fake.client(0).join([left.token, right.token]):
+        pass
 
 
-def test_what_is_written_after_it_was_handed_on_aborts(fake: FakeAft) -> None:
+def test_a_branch_that_no_token_names_has_no_effect(fake: FakeAft) -> None:
     with fake.client(0).step() as first:
         pass
     with fake.client(1).step(first.token) as second:
         second.put("b", b"1")
     with fake.client(0).step(first.token) as late:
         late.put("late", b"1")
-    with (
-        pytest.raises(aft.TransactionAborted, match="after it had gone on"),
-        fake.client(2).join(second.token),
-    ):
+    with fake.client(2).join(second.token):
         pass
-    assert "b" not in fake.values
+    assert ("b" in fake.values, "late" in fake.values) == (True, False)
 
 
 def test_a_step_that_raises_aborts_all_of_it(fake: FakeAft) -> None:
@@ -120,16 +121,17 @@ def test_a_step_that_raises_aborts_all_of_it(fake: FakeAft) -> None:
         pytest.fail("the block must not run")
 
 
-def test_a_lost_node_is_a_retry_of_the_whole(fake: FakeAft) -> None:
+def test_a_lost_attempt_is_a_retry_of_the_whole(fake: FakeAft) -> None:
     tries = []
 
     def dag(id: str) -> aft.Token:  # noqa: A002
         with fake.client(0).step(id=id) as first:
             first.put("a", b"1")
         tries.append(first.attempt)
-        if len(tries) == 1:
-            fake.restart(0)
+        fake.restart(0)
         with fake.client(1).join(first.token) as last:
+            if len(tries) == 1:
+                fake.restart(1)
             last.put("b", b"1")
         return last.token
 

@@ -153,7 +153,7 @@ def test_a_store_that_cannot_tell_gives_a_retryable_error():
     assert isinstance(raised.value.__cause__, SoldOut)
 
 
-def test_an_error_does_not_stand_if_a_duplicate_has_replaced_the_attempt(world):
+def test_an_error_stands_beside_a_duplicate_that_has_not_committed(world):
     client = world.client
 
     def steps(given):
@@ -163,6 +163,5 @@ def test_an_error_does_not_stand_if_a_duplicate_has_replaced_the_attempt(world):
             pass
         raise SoldOut
 
-    with pytest.raises(aft.TransactionAborted) as raised:
+    with pytest.raises(SoldOut):
         client.run_dag(steps, id="event", isolation="serializable", retries=0)
-    assert isinstance(raised.value.__cause__, SoldOut)

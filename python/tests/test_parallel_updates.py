@@ -1,4 +1,4 @@
-"""Parallel functions on one node update the same key: each update counts, or the transaction fails."""
+"""Parallel functions update the same key: each update counts, or the transaction fails."""
 
 import threading
 
@@ -54,12 +54,28 @@ def test_interleaved_steps_fail_unless_they_are_read_atomic(client, read):
     assert client.get("stock") == b"9"
 
 
-def test_steps_that_do_not_overlap_both_count(client):
+def test_steps_that_do_not_overlap_fail_too(client):
     with client.step(isolation="serializable") as first:
         READS["get"](first)
-    with client.join([take_one(client, first.token), take_one(client, first.token)]):
+    tokens = [take_one(client, first.token), take_one(client, first.token)]
+    with pytest.raises(aft.Conflict, match=r"parallel.*stock"), client.join(tokens):
         pass
-    assert client.get("stock") == b"8"
+    with client.join(tokens[1]):
+        pass
+    assert client.get("stock") == b"9"
+
+
+def test_increments_of_parallel_steps_all_count(client):
+    def add(token, amount):
+        with client.step(token) as txn:
+            txn.increment("stock", amount)
+        return txn.token
+
+    first = add(None, 1)
+    left, right = add(first, 10), add(first, 100)
+    with client.join([add([left, right], 1000), add(left, 10_000)]) as txn:
+        assert txn.get("stock") == b"11121"
+    assert client.get("stock") == b"11121"
 
 
 @dag.function

@@ -368,3 +368,52 @@ print(*(span.parent and names[span.parent.span_id] for span in spans if span.nam
 def test_a_dag_is_one_trace() -> None:
     pytest.importorskip("opentelemetry.sdk")
     assert output_of(TRACED) == "1 trace\naft.run_dag aft.run_dag\n"
+
+
+class Lossy:
+    """A platform that runs each call, and loses the first replies."""
+
+    def __init__(self, client, losses):
+        self.local, self.losses, self.runs = dag.Local(client), losses, []
+
+    def start(self, task):
+        future = self.local.start(task)
+        self.runs.append(task.number)
+        if self.losses.get(task.number):
+            self.losses[task.number] -= 1
+            future = Future()
+            future.set_exception(dag.FunctionLost("the reply is lost"))
+        return future
+
+
+@dag.function
+def charge(txn, *_after):
+    return txn.increment("charged", 30)
+
+
+def test_a_lost_function_runs_again_alone_and_counts_once(world):
+    def plan():
+        return dag.call(charge, dag.call(charge, dag.call(charge)))
+
+    platform = Lossy(world.client, {2: 2})
+    result = dag.run(plan, client=world.client, on=platform)
+    assert (result.value, result.attempts, platform.runs) == (90, 1, [1, 2, 2, 2, 3])
+    platform = Lossy(world.client, {1: 100})
+    with pytest.raises(dag.FunctionLost):
+        dag.run(plan, client=world.client, on=platform, retries=2)
+    assert (platform.runs, world.client.get("charged")) == ([1, 1, 1], b"90")
+
+
+def test_a_function_gets_few_tokens_after_a_wide_gather(world):
+    sizes = []
+
+    class Counting(dag.Local):
+        def start(self, task):
+            sizes.append(len(task.tokens))
+            return super().start(task)
+
+    def plan():
+        return dag.call(charge, [dag.call(charge) for _ in range(40)])
+
+    assert dag.run(plan, client=world.client, on=Counting(world.client)).value == 41 * 30
+    assert max(sizes) == 1

@@ -25,7 +25,14 @@ CONSTANTS = {
 }
 """For each limit, the folder and the name of its constant."""
 
-OPTIONS = ("value_bytes_max", "message_bytes_max", "keys_max", "txn_bytes_max", "retry_window")
+OPTIONS = (
+    "value_bytes_max",
+    "message_bytes_max",
+    "keys_max",
+    "txn_bytes_max",
+    "retry_window",
+    "txn_lifetime",
+)
 """The options whose defaults are limits. A duration is in seconds."""
 
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "s": 1, "m": 60, "h": 3600}

@@ -185,3 +185,32 @@ def test_the_waiter_for_a_lock_reads_the_record_once_before_its_grant(stores):
     ):
         # Polls add calls to some tries.
         until(lambda: all(calls_of_a_hand_over() == 2 for _ in range(3)), 60)
+
+
+@pytest.mark.parametrize("isolation", ["read-atomic", "serializable"])
+def test_a_chain_takes_no_more_trips_than_one_function(distant, isolation):
+    url, trips = distant
+    with (
+        aft.start(url, program=BINARY) as first,
+        aft.start(url, program=BINARY, flags=["--log", "warn"]) as last,
+    ):
+        first.put_many(KEYS)
+
+        def work(txn, key):
+            txn.put(key, txn.get(key) + b"")
+            txn.put(f"{key}/note", b"n" * 1000)
+
+        def alone():
+            with first.transaction(isolation=isolation) as txn:
+                work(txn, "a")
+                work(txn, "b")
+
+        def chain():
+            with first.step(isolation=isolation) as txn:
+                work(txn, "a")
+            with last.step(txn.token) as txn:
+                pass
+            with last.join(txn.token) as txn:
+                work(txn, "b")
+
+        assert trips(chain) <= trips(alone)

@@ -18,6 +18,7 @@ from children import SHARED, Stores, options_of
 from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, Served, until
 from redis_server import Redis
+from releases import RELEASES, extract, start_program
 from restarts import PATIENCE_S, Load, Site, sites_on
 
 OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
@@ -139,6 +140,53 @@ def assert_a_transaction_migrates(first: Site, second: Site) -> None:
         found = here.run(lambda txn: txn.get_many(keys), after=done.token).value
         assert found == {keys[0]: b"first", keys[1]: b"first second"}
         assert here.run(lambda txn: pytest.fail("the id ran again"), id=done.id).replayed
+
+
+def test_chains_commit_while_their_nodes_are_upgraded(mixed: Mixed) -> None:
+    """Each chain begins before a restart, and ends after it."""
+    mixed.wait_until_all_know_each_other()
+    sites, is_sealed = mixed.sites, []
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(site.client()) for site in sites]
+
+        def run_chain(restarts: list[Site]) -> None:
+            def dag(name: str) -> aft.Uncommitted[None]:
+                token = None
+                for client in clients:
+                    with client.step(token, id=None if token else name) as txn:
+                        txn.increment("functions")
+                    token = txn.token
+                    while restarts:
+                        restarts.pop().restart(NEW)
+                is_sealed.append(bool(txn.token.sealed))
+                return aft.Uncommitted(None, token)
+
+            clients[0].run_dag(dag, deadline=PATIENCE_S)
+
+        for site in sites:
+            run_chain([site])
+        chains = len(sites)
+        while not is_sealed[-1] and chains < 1000:
+            run_chain([])
+            chains += 1
+        assert (is_sealed[0], is_sealed[-1]) == (False, True)
+        assert clients[0].get("functions", fresh=True) == b"%d" % (len(sites) * chains)
+
+
+def test_a_chain_passes_a_client_of_the_last_release(launch: Callable[..., Daemon], place: Path) -> None:
+    site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
+    with site.client() as client, start_program(tree, "one_step.py", site.daemon.ipc) as old:
+
+        def dag(name: str) -> aft.Uncommitted[None]:
+            with client.step(id=name) as txn:
+                txn.increment("functions")
+            print(txn.token, file=old.stdin, flush=True)
+            if (answer := old.stdout.readline().strip()) == "retry":
+                raise aft.TransactionAborted("the older function asks for a retry")
+            return aft.Uncommitted(None, aft.Token.parse(answer))
+
+        assert client.run_dag(dag).attempts <= 2
+        assert client.get("functions") == b"2"
 
 
 @pytest.mark.parametrize("program", [OLD, NEW], ids=["old", "new"])

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from aft import _telemetry, results
-from aft._flows import outcomes, retries
+from aft._flows import hand_over, outcomes, retries
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
-from aft._flows.settings import Settings, session_for
+from aft._flows.settings import Settings
 from aft._flows.turns import Turns, nested_calls
 from aft._functions.typed import Returns
 from aft._process import NOTED_PID
@@ -86,6 +87,11 @@ class Attempt(Operations):
     """The type of the function's value."""
     hands_on = False
     """Whether another function goes on with the attempt after this block."""
+    token_chars_max = hand_over.TOKEN_CHARS
+    earlier: tuple[Token, ...] = ()
+    """The tokens from which the attempt goes on."""
+    _next: Token | None = None
+    """The token in which the attempt has ended. ``None`` if the attempt waits on its node."""
     is_retried = False
     """Whether the function runs again if the sidecar objects to its failure or its abort."""
     objection: AftError | None = None
@@ -159,11 +165,7 @@ class Attempt(Operations):
     def token(self) -> Token:
         """The token for the next function, or the session after a commit."""
         if self.phase is Phase.HANDED_ON:
-            untold_id = self.id if id_of_attempt(self.name) is None else ""
-            commits = commits_of(self._session) if self._session else ()
-            return Token(
-                self.name, self.node, commits, untold_id, self._isolation.isolation, self.traceparent
-            )
+            return self._token_to_hand_on()
         if self.phase is COMMITTED:
             own = session_of(self._commit_token)
             return Token.merge((*self._session, own)) if self._session else own
@@ -173,28 +175,47 @@ class Attempt(Operations):
             why = f"{self.phase.value}, so there is nothing to hand on"
         raise InvalidRequest(f"the transaction {why}", self.id)
 
-    def join(self, tokens: tuple[Token, ...]) -> Flow[None]:
-        """Continue the attempt of earlier functions, given one token for each of their branches."""
-        first = tokens[0]
-        self.id = first.id or id_of_attempt(first.attempt) or ""
-        self._note_name(first.attempt)
+    def _token_to_hand_on(self) -> Token:
+        commits, trace = self._commits_to_hand_on(), self.traceparent
+        if self._next is None:
+            untold_id = self.id if id_of_attempt(self.name) is None else ""
+            return Token(self.name, self.node, commits, untold_id, self._isolation.isolation, trace)
+        return (
+            replace(self._next, commits=commits, traceparent=trace) if commits or trace else self._next
+        )
+
+    def _commits_to_hand_on(self) -> tuple[bytes, ...]:
+        return hand_over.session_in_token(self._session, self.token_chars_max) if self._session else ()
+
+    def join(self, tokens: tuple[Token, ...], is_alone: bool) -> Flow[None]:
+        """Go on after earlier functions. ``is_alone``: no function runs in parallel to this one."""
+        first, self.earlier = tokens[0], tokens
+        self.id, self.first = first.id or id_of_attempt(first.attempt) or "", first.attempt
         self.traceparent = _telemetry.traceparent_after(first.traceparent)
+        self._isolation = strongest(self._isolation, tokens)
+        self._session = tuple(Token(commits=token.commits) for token in tokens if token.commits)
+        reply = yield from (self._resume(tokens, is_alone) if first.sealed else self._take_over(tokens))
+        self.node = reply.node
+        # An earlier function may have used another way in, whose token does not tell the level.
+        self._isolation = max(self._isolation, Level(min(reply.isolation, max(Level))))
+        self._note_request()
+
+    def _resume(self, tokens: tuple[Token, ...], is_alone: bool) -> Flow[Reply]:
+        resume = v1.Resume(tokens=[str(token) for token in tokens], is_alone=is_alone)
+        # With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
+        request = Request(attempt=self.first, resume=resume, isolation=self._isolation.number)
+        request.traceparent = self.traceparent
+        reply = yield from hand_over.resume(self.settings, self._sidecar, request, self.id)
+        self._note_name(reply.attempt.partition("@")[0])
+        return reply
+
+    def _take_over(self, tokens: tuple[Token, ...]) -> Flow[Reply]:
+        self._note_name(self.first)
         # The system's random bytes differ in forked processes, too.
         self.branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
-        after: Sequence[bytes] = ()
-        if len(tokens) > 1 or first.commits or first.isolation != "read-atomic":
-            self._isolation = strongest(self._isolation, tokens)
-            self._session = tuple(Token(commits=token.commits) for token in tokens)
-            if commits := commits_of(tokens):
-                after = session_for(self.settings, commits)
-        for node in dict.fromkeys([token.node for token in tokens]):
-            request = Request(from_node=node, after=after)
-            request.MergeFromString(self._address())
-            reply = yield from outcomes.continue_attempt(self.settings, request, self.id)
-            self.node, after = reply.node, ()
-            # An earlier function may have used another way in, whose token does not tell the level.
-            self._isolation = max(self._isolation, Level(min(reply.isolation, max(Level))))
-        self._note_request()
+        # All functions share the attempt, so nothing could take the writes of a failed one back.
+        self.keeps_open = False
+        return hand_over.take_from_nodes(self.settings, self._address(), tokens, self.id)
 
     def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
         """Run a nested function as a part of this attempt, after the earlier ones beside it.
@@ -251,7 +272,7 @@ class Attempt(Operations):
             # Somebody may have aborted the id that the function has learned.
             yield from self.begin()
         if branches:
-            tokens_of_one_transaction((Token(self.name, self.node), *branches))
+            tokens_of_one_transaction((Token(self.first or self.name, self.node), *branches))
             self._isolation = strongest(self._isolation, branches)
             self._session += tuple(Token(commits=branch.commits) for branch in branches)
         if not self._sending.acquire(False):
@@ -340,8 +361,10 @@ class Attempt(Operations):
     def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
         end = COMMIT
         if branches or result is not None:
-            nodes = dict.fromkeys(branch.node for branch in branches)
-            end = Request(commit=v1.Commit(nodes=list(nodes), result=result)).SerializeToString()
+            nodes = dict.fromkeys(branch.node for branch in branches if not branch.sealed)
+            tokens = [str(branch) for branch in branches if branch.sealed]
+            commit = v1.Commit(nodes=list(nodes), tokens=tokens, result=result)
+            end = Request(commit=commit).SerializeToString()
         if not self.name:
             # The client must know the id to ask for a lost reply.
             self.tell_id()
@@ -386,14 +409,15 @@ class Attempt(Operations):
         """Ask whether a failure stands, and set `objection` if not. Returns whether it was asked."""
         can_ask = self.is_running and self.name and "confirm" in self._sidecar.features
         # A later function of a DAG does not know who has chosen the id.
-        if not (can_ask and self.is_of_this_process and (self._has_reasons or self.branch)):
+        if not (can_ask and self.is_of_this_process and (self._has_reasons or self.first)):
             return False
         request = parsed(self._address())
         request.confirm = True
-        if self.branch or (self.once is not None and not self.once.is_generated):
+        if self.first or (self.once is not None and not self.once.is_generated):
             request.once.CopyFrom(self._once_in_use())
         if aborts:
             request.abort.SetInParent()
+            request.keep_open = self.keeps_open
             self.phase = Phase.ABORTED
         try:
             reply: Reply = yield request, self.settings.outcome_s
@@ -404,7 +428,7 @@ class Attempt(Operations):
             return False
         except AftError as answer:
             # A parallel function has aborted, after it has confirmed its own failure.
-            if answer.code == "ABORTED" and answer.reason == "client":
+            if answer.code == "ABORTED" and answer.reason in ("client", "settled_aborted"):
                 return True
             # The sidecar may know of a level that this function does not.
             if self._has_reasons or isinstance(answer, (AlreadyCommitted, Conflict)):
@@ -423,6 +447,7 @@ class Attempt(Operations):
     def abort(self) -> Flow[None]:
         """Abort the attempt."""
         self._check_running()
+        self.keeps_open = False
         # To give up is a decision of the function, as an exception is.
         if self.is_retried and (yield from self.confirm()):
             if isinstance(self.objection, AlreadyCommitted):
@@ -469,7 +494,7 @@ class Attempt(Operations):
             return
         if error is not None:
             # `run_dag` runs the functions of a DAG again. Other blocks do not run again.
-            is_in_dag = self.hands_on or self.branch
+            is_in_dag = self.hands_on or self.first
             if not (is_in_dag and (yield from self.check_failure(error, aborts=True))):
                 yield from self._abort_quietly(error)
             return
@@ -486,8 +511,10 @@ class Attempt(Operations):
 
     def tell_dag(self) -> None:
         """Tell `run_dag` how the block has ended."""
-        if self.dag is not None:
-            self.dag.note_end(self.name, self.token if self.phase is Phase.HANDED_ON else None)
+        if self.dag is None or (self.keeps_open and self.phase is Phase.ABORTED):
+            return
+        token = self.token if self.phase is Phase.HANDED_ON else None
+        self.dag.note_end(self.first or self.name, self.earlier, token)
 
     def _hand_on(self) -> Flow[None]:
         self._check_running()
@@ -495,13 +522,24 @@ class Attempt(Operations):
         # A write of another task would stay in the buffer.
         self.phase = ENDING
         try:
-            # Without writes there is no request, unless the sidecar has to pass on more than the token.
-            remembers = self.once is not None and self.once.remember_ms
-            yield from self._send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
+            is_on_nodes = self.branch or "tokens" not in self._sidecar.features
+            yield from (self._leave_on_node() if is_on_nodes else self._seal())
         except BaseException:
             self.phase = Phase.ABORTED
             raise
         self.phase = Phase.HANDED_ON
+
+    def _seal(self) -> Flow[None]:
+        end = hand_over.sealing(self.token_chars_max, self._commits_to_hand_on(), self.traceparent)
+        # Large writes go to the store, so the answer may take as long as that to a commit.
+        wait_s = self.settings.outcome_s - self.settings.deadline_s
+        reply = yield from self._send([b""], with_buffer=True, end=end, longer_s=wait_s)
+        self._next = Token.parse(reply.next_token) if reply.next_token else None
+
+    def _leave_on_node(self) -> Flow[Reply]:
+        # Without writes there is no request, unless the sidecar has to pass on more than the token.
+        remembers = self.once is not None and self.once.remember_ms
+        return self._send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
 
     def run(self, call: Flow[object], until: float) -> Flow[object]:
         """Run the user's function and commit with its value, unless it has ended the attempt."""

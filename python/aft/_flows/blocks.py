@@ -51,6 +51,7 @@ def enter(
     options: Options | None,
     tokens: Tokens,
     hands_on: bool,
+    keeps_open: bool,
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
     options = options or Options()
@@ -61,8 +62,8 @@ def enter(
     # This refuses the other options that need an id.
     options.once()
     yield from options.check_features(settings, sidecar)
-    attempt = yield from join(settings, sidecar, level, tokens)
-    attempt.dag = dag_tries.of_attempt(attempt.name, attempt.id)
+    attempt = yield from join(settings, sidecar, level, tokens, not hands_on, keeps_open)
+    attempt.dag = dag_tries.of_attempt(attempt.first, attempt.id)
     if attempt.dag is not None:
         attempt.raise_level(attempt.dag.level)
     if settings.is_fresh(options.fresh):
@@ -70,8 +71,16 @@ def enter(
     return attempt
 
 
-def join(settings: Settings, sidecar: Sidecar, level: Level, tokens: Tokens) -> Flow[Attempt]:
+def join(
+    settings: Settings,
+    sidecar: Sidecar,
+    level: Level,
+    tokens: Tokens,
+    is_alone: bool = True,
+    keeps_open: bool = False,
+) -> Flow[Attempt]:
     """Continue a transaction, given the token of one function or the tokens of several branches."""
     attempt = Attempt(settings, sidecar, level)
-    yield from attempt.join(tokens_of_one_transaction(tokens))
+    attempt.keeps_open = keeps_open
+    yield from attempt.join(tokens_of_one_transaction(tokens), is_alone)
     return attempt

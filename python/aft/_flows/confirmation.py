@@ -5,7 +5,7 @@ A function may fail because it has read an outdated value, or the write of its o
 
 from __future__ import annotations
 
-from aft._flows.retries import is_retryable, single_errors
+from aft._flows.retries import is_fault_of_program, is_retryable, single_errors
 from aft._protocol.flow import ShieldedError
 from aft.errors import (
     AftError,
@@ -20,6 +20,8 @@ from aft.errors import (
 def is_decision(error: BaseException, id: str) -> bool:  # noqa: A002
     """Whether an error is the function's own answer: no interrupt, and no news of its transaction."""
     if not isinstance(error, Exception) or is_retryable(error, begun=True):
+        return False
+    if is_fault_of_program(error):
         return False
     outcomes = (AlreadyCommitted, OutcomeUnknown)
     return not any(isinstance(one, outcomes) and one.id == id for one in single_errors(error))

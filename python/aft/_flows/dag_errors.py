@@ -6,7 +6,7 @@ from aft._flows import outcomes
 from aft._flows.blocks import join
 from aft._flows.confirmation import as_objection, unshielded
 from aft._flows.dag_tries import DagTry
-from aft._flows.retries import require
+from aft._flows.retries import is_fault_of_program, require
 from aft._flows.settings import Settings
 from aft._protocol.flow import Flow
 from aft._protocol.sidecar import Sidecar
@@ -18,11 +18,11 @@ from aft.errors import (
     TransactionAborted,
     Unsupported,
 )
-from aft.ids import nonce_of
+from aft.ids import is_of_same_try
 from aft.policy import Level
-from aft.tokens import attempt_of_commit, session_of_commit
+from aft.tokens import Token, attempt_of_commit, session_of_commit
 
-_ENDED_BY_A_STEP = ("client", "ended_elsewhere")
+_ENDED_BY_A_STEP = ("client", "ended_elsewhere", "settled_aborted")
 """With these reasons, a step in another process has aborted, after it has confirmed its own error."""
 
 
@@ -53,13 +53,31 @@ def check_failure(
 def _confirm(
     settings: Settings, sidecar: Sidecar, dag: DagTry, level: Level, has_id: bool
 ) -> Flow[AftError | None]:
-    """Join the known branches, and end the attempt. Gives the sidecar's objection."""
+    """Confirm the reads of the known branches. Gives the sidecar's objection."""
+    tokens, id = tuple(dag.tokens.copy().values()), dag.id if has_id else ""  # noqa: A001
+    objection = yield from _confirm_joined(settings, sidecar, tokens, level, id)
+    if objection is None or not is_fault_of_program(objection):
+        return objection
+    # Two runs of one function look like parallel branches.
+    for token in tokens:
+        if objection := (yield from _confirm_joined(settings, sidecar, (token,), level, id)):
+            break
+    return objection
+
+
+def _confirm_joined(
+    settings: Settings,
+    sidecar: Sidecar,
+    tokens: tuple[Token, ...],
+    level: Level,
+    id: str,  # noqa: A002
+) -> Flow[AftError | None]:
     try:
-        attempt = yield from join(settings, sidecar, level, tuple(dag.tokens.copy().values()))
+        attempt = yield from join(settings, sidecar, level, tokens, keeps_open=True)
     except AftError as refused:
         return refused
-    if has_id:
-        attempt.once = v1.Once(id=dag.id)
+    if id:
+        attempt.once = v1.Once(id=id)
     yield from attempt.confirm()
     return attempt.objection
 
@@ -78,5 +96,5 @@ def _check_has_no_duplicate(settings: Settings, dag: DagTry) -> Flow[None]:
     # A commit without writes names no attempt, and no error can rest on it.
     if reply.state != v1.STATE_COMMITTED or session_of_commit(reply.token) is None:
         return
-    if not (dag.attempt and nonce_of(attempt_of_commit(reply.token)) == nonce_of(dag.attempt)):
+    if not (dag.attempt and is_of_same_try(attempt_of_commit(reply.token), dag.attempt)):
         raise outcomes.already_committed(settings, reply, dag.id)

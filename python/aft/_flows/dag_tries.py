@@ -23,8 +23,8 @@ class DagTry:
     """The level that the caller of `run_dag` has named. The first function begins with it."""
     attempt: str = ""
     """The attempt id. Empty if no step has run in this process."""
-    tokens: dict[str, Token] = field(default_factory=dict)
-    """For each node, the token of the last step there."""
+    tokens: dict[object, Token] = field(default_factory=dict)
+    """The tokens that no step has continued. For an attempt that waits on nodes: one for each node."""
     is_over: bool = False
     """Whether a step has ended the attempt, so that no reads are left to confirm."""
 
@@ -32,14 +32,16 @@ class DagTry:
         """Take the attempt of a first step. It replaces an earlier attempt of this try."""
         self.attempt, self.tokens, self.is_over = attempt, {}, False
 
-    def note_end(self, attempt: str, token: Token | None) -> None:
-        """Take the end of a block. ``token`` is ``None`` if the block has handed nothing on."""
+    def note_end(self, attempt: str, earlier: tuple[Token, ...], token: Token | None) -> None:
+        """Take the end of a block after ``earlier``. ``token`` is ``None`` if nothing goes on."""
         if attempt != self.attempt:
             return
         if token is None:
             self.is_over = True
-        else:
-            self.tokens[token.node] = token
+            return
+        self.tokens[token.sealed or token.node] = token
+        for one in earlier:
+            self.tokens.pop(one.sealed, None)
 
 
 of_dags: dict[DagTry, None] = {}

@@ -205,7 +205,8 @@ def _is_decided(request: Request, reply: Reply, is_sent: bool) -> bool:
 def is_repeatable(request: Request) -> bool:
     """Whether a commit that names only the attempt does the same as a request."""
     commit = request.commit
-    has_more = request.steps or request.isolation or commit.nodes or commit.HasField("result")
+    has_branches = commit.nodes or commit.tokens
+    has_more = request.steps or request.isolation or has_branches or commit.HasField("result")
     return request.HasField("commit") and not (
         has_more or request.once.operation or request.once.fingerprint
     )
@@ -275,7 +276,12 @@ def abort(settings: Settings, attempt: str, id: str | None) -> Flow[None]:  # no
         raise error_of(reply, id, attempt)
 
 
-def abort_quietly(attempt: str, id: str | None, why: BaseException | None) -> Flow[None]:  # noqa: A002
+def abort_quietly(
+    attempt: str,
+    id: str | None,  # noqa: A002
+    why: BaseException | None,
+    keeps_open: bool = False,
+) -> Flow[None]:
     """Free what the sidecar holds for a failed attempt. Never raises an error of its own.
 
     ``why`` is the error of the attempt. No abort is sent if the sidecar has ended the attempt itself or
@@ -285,4 +291,4 @@ def abort_quietly(attempt: str, id: str | None, why: BaseException | None) -> Fl
     # An error of another transaction tells nothing about this attempt.
     if attempt and not (isinstance(why, needs_none) and why.id is not None and why.id == id):
         with contextlib.suppress(AftError):
-            yield Request(attempt=attempt, abort=v1.Mark()), QUIET_ABORT_S
+            yield Request(attempt=attempt, abort=v1.Mark(), keep_open=keeps_open), QUIET_ABORT_S

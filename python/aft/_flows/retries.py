@@ -181,4 +181,9 @@ def is_retryable(error: BaseException, begun: bool) -> bool:
     knows the outcome of the earlier ones.
     """
     kinds = (RetryableError, SidecarUnavailable, *(() if begun else (OutcomeUnknown,)))
-    return all(isinstance(one, kinds) for one in single_errors(error))
+    return all(isinstance(one, kinds) and not is_fault_of_program(one) for one in single_errors(error))
+
+
+def is_fault_of_program(error: BaseException) -> bool:
+    """Whether a conflict is between the functions of one DAG, and so would be the same in each try."""
+    return isinstance(error, Conflict) and error.reason == "parallel_writes"

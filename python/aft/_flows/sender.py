@@ -98,8 +98,12 @@ class Sender:
     """The attempt id. Empty until the attempt has begun."""
     node = ""
     traceparent = ""
+    first = ""
+    """In a later function of a DAG: the attempt id of the first function."""
     branch = 0
-    """Tells the requests of this function from those of parallel functions. 0 in the first function."""
+    """Tells parallel functions apart, if they share one attempt on the nodes of an older release."""
+    keeps_open = False
+    """Whether a failure ends only this run of a function, so that its tokens serve another run."""
     phase = Phase.RUNNING
     once: v1.Once | None = None
     """Names the work, if the caller or an earlier try has chosen the id."""
@@ -394,9 +398,17 @@ class Sender:
         return limits is None or (keys <= limits.keys_max // 2 and size <= limits.message_bytes_max // 4)
 
     def _send(
-        self, steps: list[bytes], with_buffer: bool = False, end: bytes = b"", wait_s: float = 0.0
+        self,
+        steps: list[bytes],
+        with_buffer: bool = False,
+        end: bytes = b"",
+        wait_s: float = 0.0,
+        longer_s: float = 0.0,
     ) -> Flow[Reply]:
-        """Send fields that do not end the attempt. They take along what has to go before them."""
+        """Send fields that do not commit. They take along what has to go before them.
+
+        A beginning waits up to ``wait_s`` for a duplicate. The answer may take ``longer_s`` more.
+        """
         is_exclusive = not self.name or (with_buffer and bool(self._buffer))
         if is_exclusive and not self._sending.acquire(False):
             yield from self._wait_for_sender()
@@ -407,7 +419,7 @@ class Sender:
             if self.name and not steps:
                 return Reply()
             request = joined([self._address(wait_s), *steps, end])
-            return (yield from self._await_reply(request, writes, wait_s))
+            return (yield from self._await_reply(request, writes, wait_s + longer_s))
         finally:
             if is_exclusive:
                 self._sending.release()
@@ -529,7 +541,7 @@ class Sender:
         if self.is_of_this_process:
             if self.phase in (RUNNING, Phase.RETURNED):
                 self.phase = Phase.ABORTED
-            yield from outcomes.abort_quietly(self.name, self.id, error)
+            yield from outcomes.abort_quietly(self.name, self.id, error, self.keeps_open)
 
     def _check_running(self) -> None:
         if self.phase is not RUNNING:

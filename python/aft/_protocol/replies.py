@@ -79,6 +79,8 @@ def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftErr
         error = _plain_error(failure.code, why, id)
     error.reason, error.key = failure.reason, failure.key or None
     error.is_restart = failure.code == "SIDECAR_UNAVAILABLE"
+    if failure.reason == "parallel_writes":
+        error.hint = "nothing took effect: let one function change the key, or use `increment` in each"
     if failure.HasField("retry"):
         error._advice = failure.retry.pause_ms / 1000, failure.retry.wait_ms / 1000
     return error
@@ -120,10 +122,16 @@ def away(error: SidecarUnavailable) -> SidecarAway:
     return made
 
 
+def leaves_attempt(request: Request) -> bool:
+    """Whether a request may leave an attempt running whose name only its reply tells."""
+    begins = request.HasField("begin") or request.HasField("resume")
+    return begins and not request.HasField("commit")
+
+
 def undo(request: Request, reply: Reply) -> Request | None:
     """Make the request that aborts what a request has begun, for a caller that was interrupted."""
-    if request.HasField("begin") and reply.state == v1.STATE_RUNNING and reply.attempt:
-        return Request(attempt=reply.attempt, abort=v1.Mark())
+    if leaves_attempt(request) and reply.state == v1.STATE_RUNNING and reply.attempt:
+        return Request(attempt=reply.attempt, abort=v1.Mark(), keep_open=request.HasField("resume"))
     return None
 
 

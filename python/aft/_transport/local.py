@@ -22,7 +22,7 @@ from aft._older.kinds import Kind
 from aft._process import NOTED_PID, PerProcess
 from aft._protocol.encoding import Parts, Sendable, parsed
 from aft._protocol.flow import Reply, Request
-from aft._protocol.replies import unanswered, undo
+from aft._protocol.replies import leaves_attempt, unanswered, undo
 from aft._protocol.sidecar import Bounds
 from aft._transport.call_channel import SOCKET_WAIT_MIN_S, CallChannel
 from aft._transport.directory import CALL, ENDED, Endpoint, IpcDir
@@ -393,7 +393,7 @@ def _exchange(channel: CallChannel, request: Request | None, until: float) -> Re
 
 def _undo(channel: CallChannel, request: Request) -> None:
     """Abort the attempt that an interrupted request has begun: the caller never learns its name."""
-    if request.HasField("begin") and not request.HasField("commit"):
+    if leaves_attempt(request):
         until = time.monotonic() + UNDO_S
         with contextlib.suppress(AftError, OSError, DecodeError):
             if (abort := undo(request, _exchange(channel, None, until))) is not None:

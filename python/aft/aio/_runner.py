@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, overload
 from aft import _telemetry
 from aft._flows import autocommit, dags, runs
 from aft._flows.attempt import Attempt
+from aft._flows.hand_over import TOKEN_CHARS, checked_token_chars
 from aft._flows.nesting import Block
 from aft._flows.options import Options
 from aft._flows.outcomes import outcome_wait_s
@@ -113,6 +114,8 @@ class AsyncRunner(Generic[V]):
         scope: str | None = None,
         fresh: bool | None = None,
         remember: float | timedelta | None = None,
+        abort_on_error: bool = True,
+        token_chars_max: int = TOKEN_CHARS,
     ) -> AsyncTransactionScope[V]:
         """Run one function of a DAG: ``async with client.step(token) as txn``.
 
@@ -121,21 +124,44 @@ class AsyncRunner(Generic[V]):
         transaction commits with the strongest ``isolation`` of all steps.
 
         The transaction does not commit at the end of the block. ``txn.token`` is then the token for the
-        next functions. If the block raises, the transaction is aborted on all nodes. If the exception
-        rests on outdated reads, ``Conflict`` takes its place, so that `run_dag` tries again.
+        next functions, on any sidecar of the same store. A step sees the writes in its tokens and no
+        others, so a function may run several times: only the run whose token goes on counts.
+
+        If the block raises, the transaction is aborted. With ``abort_on_error=False`` it stays open, and
+        the function can run again with the same tokens. If the exception rests on outdated reads,
+        ``Conflict`` takes its place, so that `run_dag` tries again.
+
+        The text of the token has at most ``token_chars_max`` characters, from 2,000 to 4,194,304. Writes
+        that do not fit wait in the store, which costs a commit and a read.
         """
         options = Options(id, scope, as_tuple(after), wait=0.0, fresh=fresh, remember=remember)
-        earlier = None if tokens is None else as_tuple(tokens)
         return AsyncTransactionScope(
-            self._driver, self._settings, isolation, options, earlier, hands_on=True
+            self._driver,
+            self._settings,
+            isolation,
+            options,
+            None if tokens is None else as_tuple(tokens),
+            hands_on=True,
+            keeps_open=not abort_on_error,
+            token_chars_max=checked_token_chars(token_chars_max),
         )
 
-    def join(self, tokens: Tokens, *, isolation: Isolation | None = None) -> AsyncTransactionScope[V]:
+    def join(
+        self, tokens: Tokens, *, isolation: Isolation | None = None, abort_on_error: bool = True
+    ) -> AsyncTransactionScope[V]:
         """Run the last function of a DAG: ``async with client.join(tokens) as txn``.
 
-        The transaction continues as in `step`, and commits at the end of the block.
+        The transaction continues as in `step`, and commits at the end of the block. If it has committed
+        before, entering or leaving the block raises ``AlreadyCommitted``.
         """
-        return AsyncTransactionScope(self._driver, self._settings, isolation, None, as_tuple(tokens))
+        return AsyncTransactionScope(
+            self._driver,
+            self._settings,
+            isolation,
+            None,
+            as_tuple(tokens),
+            keeps_open=not abort_on_error,
+        )
 
     async def run(
         self,

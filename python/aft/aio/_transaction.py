@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, messages
+from aft._flows import blocks, hand_over, messages
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
@@ -80,9 +80,10 @@ class AsyncTransaction(Generic[V]):
 
     @property
     def attempt(self) -> str:
-        """The attempt id."""
+        """The attempt id. It is the same in all functions of one try at a DAG."""
         attempt = self._begun()
-        return AttemptId(attempt.name or f"{attempt.tell_id()}.{checked_nonce(0)}", attempt.id)
+        name = attempt.first or attempt.name or f"{attempt.tell_id()}.{checked_nonce(0)}"
+        return AttemptId(name, attempt.id)
 
     @property
     def node(self) -> str:
@@ -100,7 +101,7 @@ class AsyncTransaction(Generic[V]):
     def token(self) -> Token:
         """The token to hand on when the block has ended.
 
-        After a step, the token names the running transaction; give it to `AsyncClient.step` or
+        After a step, the token holds the running transaction; give it to `AsyncClient.step` or
         `AsyncClient.join` in the next function. After a commit, it names the session; give it as
         ``after`` to transactions that must read the commit.
         """
@@ -455,6 +456,8 @@ class AsyncTransactionScope(Generic[V]):
         tokens: Tokens = None,
         *,
         hands_on: bool = False,
+        keeps_open: bool = False,
+        token_chars_max: int = hand_over.TOKEN_CHARS,
     ) -> None:
         self._driver = driver
         self._settings = settings
@@ -462,6 +465,8 @@ class AsyncTransactionScope(Generic[V]):
         self._options = options
         self._tokens = tokens
         self._hands_on = hands_on
+        self._keeps_open = keeps_open
+        self._token_chars_max = token_chars_max
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
 
@@ -486,6 +491,7 @@ class AsyncTransactionScope(Generic[V]):
                     self._options,
                     self._tokens,
                     self._hands_on,
+                    self._keeps_open,
                 )
                 attempt = await driver.drive(_telemetry.below(span, enter))
         except BaseException as error:
@@ -494,7 +500,7 @@ class AsyncTransactionScope(Generic[V]):
                 _telemetry.end_span(span, None, error)
             raise
         if self._hands_on:
-            attempt.hands_on = True
+            attempt.hands_on, attempt.token_chars_max = True, self._token_chars_max
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
         return AsyncTransaction(driver, attempt, attempt.settings.codec)

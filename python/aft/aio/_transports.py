@@ -22,7 +22,7 @@ from aft._functions.calls import call_coroutine_function
 from aft._process import PerProcess
 from aft._protocol.encoding import Encoded, Sendable, parsed, serialized
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
-from aft._protocol.replies import away, undo
+from aft._protocol.replies import away, leaves_attempt, undo
 from aft._protocol.sidecar import too_large
 from aft._transport.background import Waits
 from aft._transport.call_channel import CONNECT_RETRY_S, CallChannel, parts_of
@@ -156,7 +156,7 @@ class AsyncDriver:
         except asyncio.CancelledError:
             if asking.cancel():
                 self._abort_later(request)
-            elif request.HasField("begin") and not request.HasField("commit"):
+            elif leaves_attempt(request):
                 undone: Future[None] = Future()
                 asking.add_done_callback(functools.partial(self._undo, request, undone))
                 await _despite_cancellation(lambda: _wait_for(undone), time.monotonic() + UNDO_S)
@@ -363,7 +363,7 @@ async def _receive(channel: CallChannel, until: float) -> Reply:
 
 async def _undo(channel: CallChannel, request: Request) -> None:
     """Abort the attempt that a cancelled request has begun: the caller never learns its name."""
-    if request.HasField("begin") and not request.HasField("commit"):
+    if leaves_attempt(request):
         until = time.monotonic() + UNDO_S
         with contextlib.suppress(AftError, OSError):
             reply = await _despite_cancellation(lambda: _receive(channel, until), until)

@@ -22,8 +22,11 @@ from aft._flows.confirmation import is_decision
 from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client
+from aft.dag import _on_nodes
 from aft.dag._platforms import Local, OnExecutor, Platform
+from aft.dag._reruns import Reruns
 from aft.dag._tasks import (
+    TOKEN_CHARS,
     AnyFunction,
     FunctionLost,
     RemoteTraceback,
@@ -35,7 +38,7 @@ from aft.dag._tasks import (
     name_of,
 )
 from aft.decorator import default_client
-from aft.errors import AftError, AlreadyCommitted, InvalidRequest, RetryableError, WrongType
+from aft.errors import InvalidRequest, RetryableError, WrongType
 from aft.policy import Isolation, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
 from aft.tokens import Token, Tokens, as_tuple
@@ -48,6 +51,12 @@ CALLS_MAX = 10_000
 
 NAMED_MAX = 5
 """How many branches an error names."""
+
+JOINED_MAX = 16
+"""The most tokens that a function gets. The plan merges more, so that events stay small."""
+
+MERGED_BYTES_MAX = 1 << 20
+"""The plan merges tokens of about this total size in one request."""
 
 _current: contextvars.ContextVar[Schedule] = contextvars.ContextVar("aft.dag.schedule")
 
@@ -127,6 +136,8 @@ class _Call:
     ancestors: int = 0
     #: The number of the first call in this call's chain. 0 if no later call may continue the chain.
     chain: int = 0
+    #: How often the function was started.
+    runs: int = 0
     value: Any = None
     #: The token of the branch; ``None`` until the function has ended.
     token: Token | None = None
@@ -135,7 +146,20 @@ class _Call:
 class Schedule:
     """The calls of one try at a plan."""
 
-    def __init__(self, token: Token, id: str, on: Platform, timeout_s: float) -> None:  # noqa: A002
+    def __init__(
+        self,
+        client: Client[Any],
+        token: Token,
+        id: str,  # noqa: A002
+        on: Platform,
+        timeout_s: float,
+        reruns: Reruns,
+    ) -> None:
+        self._client = client
+        self._is_sealed = bool(token.sealed)
+        self._reruns = reruns
+        #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
+        self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
         self._id = id
         self._platform = on
         self._timeout_s = timeout_s
@@ -144,7 +168,7 @@ class Schedule:
         self._joined = self._calls[:]
         #: The started calls with their futures and deadlines, the earliest first.
         self._running: dict[_Call, tuple[Future[Reply], float]] = {}
-        self._ended: SimpleQueue[_Call] = SimpleQueue()
+        self._ended: SimpleQueue[tuple[_Call, Future[Reply]]] = SimpleQueue()
         self._failure: BaseException | None = None
 
     def run(self, plan: Callable[[], Any]) -> Uncommitted[Any]:
@@ -153,7 +177,7 @@ class Schedule:
         try:
             value = self.join(calls.call_function(plan))
             self._check_all_joined()
-            return Uncommitted(value, _tokens_of(self._joined))
+            return Uncommitted(value, self._few_tokens_of(self._joined))
         finally:
             _current.reset(outer[0])
             is_in_function.reset(outer[1])
@@ -165,8 +189,8 @@ class Schedule:
         # The worker of a function has confirmed the error of that function.
         if error is self._failure or not is_decision(error, self._id):
             return ()
-        tokens = _tokens_of(self._joined)
-        return tokens if any(token.isolation != "read-atomic" for token in tokens) else ()
+        is_guarded = any(token.isolation != "read-atomic" for token in _tokens_of(self._joined))
+        return self._few_tokens_of(self._joined) if is_guarded else ()
 
     def add(self, function: AnyFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Branch[Any]:
         """Add a call, and start it if its inputs are there."""
@@ -191,7 +215,7 @@ class Schedule:
         return _with_values(given)
 
     def _advance(self, action: Callable[[], None]) -> None:
-        """Start or await calls. The first failure is final: its function may have left some writes."""
+        """Start or await calls. The first failure that no rerun cures is final."""
         if self._failure is not None:
             raise self._failure
         try:
@@ -215,11 +239,18 @@ class Schedule:
         if any(parent.token is None for parent in reversed(waiting.parents)):
             return
         args, kwargs = _with_values(waiting.arguments)
-        tokens, number = _tokens_of(waiting.parents), waiting.number
+        tokens, number = self._few_tokens_of(waiting.parents), waiting.number
         task = Task(waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain)
+        waiting.runs += 1
         future = self._platform.start(task)
         self._running[waiting] = future, time.monotonic() + self._timeout_s
-        future.add_done_callback(lambda _: self._ended.put(waiting))
+        future.add_done_callback(lambda _: self._ended.put((waiting, future)))
+
+    def _few_tokens_of(self, calls: list[_Call]) -> tuple[Token, ...]:
+        given = _tokens_of(calls)
+        if len(given) > JOINED_MAX and given != self._merged[0] and self._is_sealed:
+            self._merged = given, _merged(self._client, given)
+        return self._merged[1] if given == self._merged[0] else given
 
     def _wait_for(self, calls: Iterable[_Call]) -> None:
         for one in calls:
@@ -228,23 +259,35 @@ class Schedule:
 
     def _receive(self) -> None:
         """Wait for the next reply, and start the calls that have waited for it."""
-        earliest, (_, deadline) = next(iter(self._running.items()))
+        earliest, (awaited, deadline) = next(iter(self._running.items()))
         try:
-            ended = self._ended.get(timeout=max(deadline - time.monotonic(), 0))
+            ended, future = self._ended.get(timeout=max(deadline - time.monotonic(), 0))
         except Empty:
             why = (
                 f"{name_of(earliest.function)} gave no reply within timeout={self._timeout_s:g} seconds"
             )
-            raise FunctionLost(why, self._id) from None
-        future, _ = self._running.pop(ended)
-        reply = future.result()
-        if reply.error is not None:
-            if reply.error.__traceback__ is None and reply.traceback:
-                raise reply.error from RemoteTraceback(f"\n{reply.traceback}")
-            raise reply.error
+            del self._running[earliest]
+            awaited.cancel()
+            self._run_again(earliest, FunctionLost(why, self._id))
+            return
+        # The late reply of a run that has timed out is not taken, so that run has no effect.
+        if ended not in self._running or self._running[ended][0] is not future:
+            return
+        del self._running[ended]
+        try:
+            reply = _without_error(future.result())
+        except Exception as error:
+            self._run_again(ended, error)
+            return
         ended.value, ended.token = reply.value, reply.token
         for child in ended.children:
             self._start_if_ready(child)
+
+    def _run_again(self, failed: _Call, error: Exception) -> None:
+        """Start a call again with the same tokens, or raise its error."""
+        if not (self._is_sealed and self._reruns.wait_for_rerun(self._id, failed.runs, error)):
+            raise error
+        self._start_if_ready(failed)
 
     def _check_all_joined(self) -> None:
         joined = _history(self._joined)
@@ -260,6 +303,29 @@ class Schedule:
         more = f" and {len(left) - NAMED_MAX} more" if len(left) > NAMED_MAX else ""
         why = f"the DAG was not committed, since a branch was joined nowhere: {', '.join(named)}{more}"
         raise UnjoinedBranch(why, self._id)
+
+
+def _without_error(reply: Reply) -> Reply:
+    if reply.error is None:
+        return reply
+    if reply.error.__traceback__ is None and reply.traceback:
+        raise reply.error from RemoteTraceback(f"\n{reply.traceback}")
+    raise reply.error
+
+
+def _merged(client: Client[Any], tokens: tuple[Token, ...]) -> tuple[Token, ...]:
+    """Join tokens in steps that do nothing else, until few are left."""
+    while len(tokens) > JOINED_MAX:
+        width = max(MERGED_BYTES_MAX // max(sum(map(len, one.sealed)) for one in tokens), 2)
+        parts = [tokens[at : at + width] for at in range(0, len(tokens), width)]
+        tokens = tuple(_joined_alone(client, part) for part in parts)
+    return tokens
+
+
+def _joined_alone(client: Client[Any], tokens: tuple[Token, ...]) -> Token:
+    with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+        pass
+    return replace(txn.token, traceparent=tokens[0].traceparent)
 
 
 def _chain_after(parents: list[_Call]) -> int:
@@ -342,9 +408,10 @@ def run(
     """Run ``plan(*args)``, and commit the writes of all functions that the plan calls, or none.
 
     The plan uses `call` and `gather`. In its value, branches are replaced by their values. If a worker
-    or a node is lost, the whole plan runs again under the same id. An exception of a function or of the
-    plan aborts the transaction, and is raised if its reasons stand, as in `aft.Client.run`. A branch
-    that the plan has not used raises `UnjoinedBranch`.
+    or its sidecar is lost, only that function runs again. After a conflict, the whole plan runs again
+    under the same id. Both count against ``retries``. After an exception of a function or of the plan,
+    nothing takes effect. It is raised if its reasons stand, as in `aft.Client.run`. A branch that the
+    plan has not used raises `UnjoinedBranch`.
 
     ``on`` runs the functions: a platform, or an executor of `concurrent.futures`. By default they run in
     this thread. ``client`` begins and commits the transaction; by default the default client does.
@@ -361,25 +428,28 @@ def run(
         lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
     )
     first_step = calls.given(fresh=fresh, remember=remember)
+    reruns = Reruns(chosen, retries, deadline)
 
     def try_once(id: str) -> Uncommitted[Any]:  # noqa: A002
+        reruns.tries += 1
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass
         token = replace(txn.token, traceparent=_telemetry.traceparent())
-        schedule = Schedule(token, txn.id, platform, timeout)
+        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns)
         try:
             return run_plan(schedule)
         except BaseException as error:
             if reasons := schedule.reasons_of(error):
                 _confirm(chosen, reasons, error)
-            _abort(chosen, token, error)
+            if not token.sealed:
+                _on_nodes.abort(chosen, token, error)
             raise
 
     return chosen.run_dag(
         try_once,
         id=id,
-        retries=retries,
+        retries=reruns.policy_of_plan(),
         deadline=deadline,
         serializer=serializer,
         fingerprint=fingerprint,
@@ -403,20 +473,7 @@ def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platfor
 def _confirm(client: Client[Any], tokens: tuple[Token, ...], error: BaseException) -> None:
     """Raise in place of a plan's error that does not stand."""
     try:
-        with client.step(tokens) as txn:
+        with client.step(tokens, token_chars_max=TOKEN_CHARS) as txn:
             txn._driver.drive(txn._attempt.check_failure(error, aborts=False))
     except RetryableError as objection:
         raise objection from error
-
-
-def _abort(client: Client[Any], token: Token, why: BaseException) -> None:
-    """Free what the nodes hold for a failed try. If this fails, their time-outs do it."""
-    try:
-        with client.step(token) as txn:
-            txn.abort()
-    except AlreadyCommitted:
-        # Another process has run the same id, so this run is a replay.
-        if isinstance(why, Exception):
-            raise
-    except AftError:
-        return

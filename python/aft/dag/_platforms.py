@@ -12,6 +12,7 @@ import functools
 import itertools
 import json
 import multiprocessing
+import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import (
@@ -38,7 +39,7 @@ class Platform(Protocol):
     def start(self, task: Task) -> Future[Reply]:
         """Let a worker call ``task.run()``.
 
-        If the worker is lost, the future raises `FunctionLost`, and the whole DAG is retried. Any other
+        If the worker is lost, the future raises `FunctionLost`, and the task is started again. Any other
         exception ends the DAG.
         """
 
@@ -219,7 +220,7 @@ class Handler:
                 value = _packed(reply.value, f"the value of {task.name}")
                 return {"aft": FORMAT, "value": value, "token": str(reply.token)}
         except InvalidRequest as error:
-            reply = Reply(error=error)
+            return failed_with(error)
         return {"aft": FORMAT, "error": _described(reply)}
 
     def _task_in(self, event: object) -> Task:
@@ -266,6 +267,8 @@ class ThreadedPlatform:
             "tokens": [str(token) for token in task.tokens],
             "number": task.number,
             "branch": task.branch,
+            # Tells a rerun from a recorded request.
+            "run": os.urandom(8).hex(),
         }
         return self._threads.get().submit(self._reply_to, task, event)
 
@@ -294,7 +297,7 @@ class Invoker(ThreadedPlatform):
     """Runs functions on any platform that can bring an event to a `Handler` and return the response.
 
     ``invoke(event)`` does that, in up to ``concurrency`` threads at once. It may repeat a delivery. If
-    it raises `FunctionLost` or one of the exceptions ``lost``, the DAG is retried.
+    it raises `FunctionLost` or one of the exceptions ``lost``, the function is invoked again.
     """
 
     def __init__(
@@ -324,11 +327,17 @@ def reply_in(response: object, task: Task) -> Reply:
                 of = rest.get("id")
                 error = restored(message, of if isinstance(of, str) else None)
                 error.reason = str(rest.get("reason", ""))
+                error.key = key if isinstance(key := rest.get("key"), str) else None
             if isinstance(error, AlreadyCommitted) and isinstance(session := rest.get("token"), str):
                 # Without the token, the plan's node may not see the value that the commit has stored.
                 error = AlreadyCommitted(message, error.id, Token.parse(session))
             return Reply(error=error, traceback=str(rest.get("traceback", "")))
     raise InvalidRequest(f"{task.name} got no response of aft.dag, but {quoted(str(response))}", task.id)
+
+
+def failed_with(error: Exception) -> Json:
+    """Make the response for an event whose function has not run."""
+    return {"aft": FORMAT, "error": _described(Reply(error=error))}
 
 
 def _described(reply: Reply) -> Json:
@@ -339,6 +348,7 @@ def _described(reply: Reply) -> Json:
         "aft_kind": next((name for name, kind in _RESTORED.items() if isinstance(error, kind)), None),
         "message": message[:MESSAGE_LENGTH_MAX],
         "reason": error.reason if isinstance(error, AftError) else "",
+        "key": error.key if isinstance(error, AftError) else None,
         "id": error.id if isinstance(error, AftError) else None,
         "token": str(error.token) if isinstance(error, AlreadyCommitted) and error.token else None,
         "traceback": reply.traceback,

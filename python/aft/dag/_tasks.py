@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextvars
-import hashlib
 import importlib
 import pickle
 import traceback
@@ -15,15 +14,9 @@ from typing import Any, NoReturn, TypeAlias, TypeVar
 from aft import _telemetry
 from aft._functions import calls
 from aft.client import Client
+from aft.dag import _on_nodes
 from aft.decorator import default_client
-from aft.errors import (
-    AftError,
-    AlreadyCommitted,
-    InvalidRequest,
-    OutcomeUnknown,
-    TransactionAborted,
-    WrongType,
-)
+from aft.errors import AftError, InvalidRequest, TransactionAborted, WrongType
 from aft.ids import id_of_attempt
 from aft.tokens import Token
 from aft.transaction import Transaction
@@ -135,6 +128,9 @@ def _functions_in(source: Source) -> list[AnyFunction]:
 TRACEBACK_LENGTH_MAX = 20_000
 """How many characters of a traceback travel to the plan. The end is kept."""
 
+TOKEN_CHARS = 32_000
+"""The longest token of a function. It travels in no URL, and what it has needs no trip to the store."""
+
 is_in_function = contextvars.ContextVar("aft.dag.is_in_function", default=False)
 """Whether a function of a DAG runs. It can run in the thread of its plan."""
 
@@ -179,7 +175,7 @@ class Task:
     branch: int = 0
     """The number of the first call in the chain of this call; 0 if the plan does not tell it.
 
-    A call may write what an earlier call of its chain has read, so the node takes both for one branch.
+    It counts only while the transaction waits on nodes of 0.5.0, which take a chain for one branch.
     """
 
     @property
@@ -195,58 +191,29 @@ class Task:
     def run(self, client: Client[Any] | None = None, *, may_repeat: bool = True) -> Reply:
         """Run the function on this machine. The reply holds the function's exception, if there is one.
 
-        ``client`` names another sidecar than the function's own client. ``may_repeat`` says whether the
-        platform can deliver a task twice. Then the task costs one more commit, and only its first
-        delivery runs.
+        ``client`` names another sidecar than the function's own client. A task may run several
+        times, and only the run whose reply the plan takes has an effect.
+
+        ``may_repeat`` says whether the platform can deliver a task twice. While a cluster has members of
+        0.5.0, the task then costs one more commit, and only its first delivery runs.
         """
         first, outer = self.tokens[0], is_in_function.set(True)
         try:
             with _telemetry.dag_span(self.name, first.traceparent):
-                client = client_for(self.function, client)
-                if may_repeat:
-                    self._record_delivery(client)
-                value, token = self._step(client)
+                value, token = self._step(client_for(self.function, client), may_repeat)
         except Exception as error:
             return Reply.failed(error)
         finally:
             is_in_function.reset(outer)
         return Reply(value, replace(token, traceparent=first.traceparent))
 
-    def _record_delivery(self, client: Client[Any]) -> None:
-        """Commit an empty transaction under an id of this task, which succeeds once in the cluster.
-
-        A second run would read the writes of the first, and add an amount twice, for example.
-        """
-        digest = hashlib.sha256(f"{self.tokens[0].attempt}/{self.number}".encode()).hexdigest()
-        try:
-            with client.transaction(f"aft-dag-{digest[:32]}", isolation="read-atomic"):
-                pass
-        except AlreadyCommitted:
-            why = f"the platform has delivered a call of {self.name} twice"
-            raise TransactionAborted(why, self.id) from None
-        except OutcomeUnknown as unknown:
-            why = f"the delivery of a call of {self.name} could not be recorded: {unknown.message}"
-            raise TransactionAborted(why, self.id) from None
-
-    def _step(self, client: Client[Any]) -> tuple[Any, Token]:
-        failure: Exception | None = None
-        try:
-            with client.step(self.tokens) as txn:
-                attempt = txn._attempt
-                attempt.branch = self.branch or attempt.branch
-                # The plan aborts, and not this block. Otherwise a parallel function could report the
-                # abort first, and the plan would retry in place of raising the real error.
-                try:
-                    value = self._call(txn)
-                except Exception as error:
-                    failure = error
-                    txn._driver.drive(attempt.check_failure(error, aborts=False))
-        except InvalidRequest as refused:
-            # The block refuses to end after a failed write. The write's own error says more.
-            if failure is None or refused.__cause__ is failure:
-                raise
-        if failure is not None:
-            raise failure
+    def _step(self, client: Client[Any], may_repeat: bool) -> tuple[Any, Token]:
+        if not self.tokens[0].sealed:
+            if may_repeat:
+                _on_nodes.record_delivery(self, client)
+            return _on_nodes.step(self, client, self._call)
+        with client.step(self.tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+            value = self._call(txn)
         return value, txn.token
 
     def _call(self, txn: Transaction[Any]) -> Any:

@@ -40,7 +40,7 @@ def serve(app: celery.Celery, *functions: Source, client: Client[Any] | None = N
 
 
 class Celery(ThreadedPlatform):
-    """The platform for an application of Celery. Each machine with workers needs a sidecar.
+    """The platform for an application of Celery. Each worker needs a client of the same store.
 
     ``options`` are those of Celery's ``send_task``, such as ``queue``. At most ``concurrency`` calls are
     in progress at once. With ``task_always_eager``, the functions run in this process.

@@ -20,10 +20,10 @@ _LOST = (distributed.KilledWorker, CancelledError, OSError)
 
 
 class Dask:
-    """The platform for a ``distributed.Client``. Each machine of the cluster needs a sidecar.
+    """The platform for a ``distributed.Client``. Each worker needs a client of the same store.
 
     ``options`` are those of Dask's ``submit``, such as ``resources``. If a worker dies, Dask delivers
-    its tasks again. The second delivery does not run the function, and the whole DAG is retried.
+    its tasks again. Only the run whose reply arrives has an effect.
     """
 
     def __init__(self, client: distributed.Client, **options: Any) -> None:

@@ -6,6 +6,7 @@ never travels. Nothing is encrypted unless the URL begins with ``https``.
 
 from __future__ import annotations
 
+import collections
 import hashlib
 import hmac
 import http.client
@@ -13,14 +14,23 @@ import itertools
 import json
 import math
 import os
+import threading
 import time
 import urllib.parse
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from aft.dag._platforms import CONCURRENCY, VALUE_BYTES_MAX, Handler, Json, ThreadedPlatform, reply_in
+from aft.dag._platforms import (
+    CONCURRENCY,
+    VALUE_BYTES_MAX,
+    Handler,
+    Json,
+    ThreadedPlatform,
+    failed_with,
+    reply_in,
+)
 from aft.dag._tasks import Reply, Task
-from aft.errors import InvalidRequest, SidecarUnavailable, StoreUnavailable, quoted
+from aft.errors import InvalidRequest, SidecarUnavailable, StoreUnavailable, TransactionAborted, quoted
 
 __all__ = ["Workers", "application"]
 
@@ -35,6 +45,9 @@ CONNECT_S = 5.0
 
 AVOID_S = 30.0
 """How long other workers are preferred to a worker that has failed, in seconds."""
+
+SEEN_MAX = 100_000
+"""How many of its latest requests a worker knows again."""
 
 _SIGNATURE = "Aft-Signature"
 
@@ -63,12 +76,29 @@ class _Signer:
         return signature.isascii() and hmac.compare_digest(signature, self.sign(body, request))
 
 
+class _Seen:
+    """The signatures of the latest requests, so that a recorded one does not run its function again."""
+
+    def __init__(self) -> None:
+        self._signatures: collections.OrderedDict[str, None] = collections.OrderedDict()
+        self._lock = threading.Lock()
+
+    def is_new(self, signature: str) -> bool:
+        with self._lock:
+            if signature in self._signatures:
+                return False
+            self._signatures[signature] = None
+            if len(self._signatures) > SEEN_MAX:
+                self._signatures.popitem(last=False)
+            return True
+
+
 def application(handler: Handler, secret: str | None = None) -> Application:
     """Make a WSGI application that gives signed events to a handler, and refuses all other requests.
 
     The default of ``secret`` is the environment variable ``AFT_DAG_SECRET``.
     """
-    signer = _Signer(secret)
+    signer, seen = _Signer(secret), _Seen()
 
     def answer(environ: dict[str, Any], signature: str) -> tuple[str, Json]:
         length = environ.get("CONTENT_LENGTH", "")
@@ -79,6 +109,8 @@ def application(handler: Handler, secret: str | None = None) -> Application:
         body = environ["wsgi.input"].read(int(length))
         if not signer.is_signed(signature, body):
             return "403 Forbidden", {"refused": f"the request is not signed with this {SECRET_VARIABLE}"}
+        if not seen.is_new(signature):
+            return "200 OK", failed_with(TransactionAborted("a call was delivered twice to one worker"))
         return "200 OK", handler(_parsed(body))
 
     def serve(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:

@@ -24,7 +24,7 @@ _LOST = (
 
 
 def _run(task: Task) -> Reply:
-    # Without retries, Ray runs a task at most once. The whole DAG is retried instead.
+    # Without retries, Ray runs a task at most once. The plan starts a lost task again.
     return task.run(may_repeat=False)
 
 
@@ -32,14 +32,16 @@ _remote_run = ray.remote(max_retries=0)(_run)
 
 
 class Ray:
-    """The platform for the cluster of ``ray.init``. Each machine of the cluster needs a sidecar.
+    """The platform for the cluster of ``ray.init``. Each worker needs a client of the same store.
 
     ``options`` are Ray's options for each task, such as ``num_cpus``.
     """
 
     def __init__(self, **options: Any) -> None:
         if "max_retries" in options:
-            raise WrongType("Ray may not retry a single function: give `retries` to aft.dag.run")
+            raise WrongType(
+                "the plan retries lost functions, and not Ray: give `retries` to aft.dag.run"
+            )
         self._options = options
         #: The process whose connection to Ray this platform uses.
         self._pid = os.getpid() if ray.is_initialized() else None

@@ -12,7 +12,9 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(("confirm", "fresh", "locks", "queue", "ranges", "remember", "watch", "workers"))
+FEATURES = frozenset(
+    ("confirm", "fresh", "locks", "queue", "ranges", "remember", "tokens", "watch", "workers")
+)
 
 LOCK_NAME_BYTES_MAX = 512
 MESSAGE_KEY_BYTES_MAX = 128

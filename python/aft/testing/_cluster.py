@@ -5,11 +5,12 @@ from __future__ import annotations
 import collections
 import itertools
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from aft._protocol.arguments import is_reserved
 from aft._wire import aft_pb2 as wire
+from aft._wire import v1_pb2 as v1
 from aft.ids import name_of_attempt
 from aft.policy import Level
 from aft.results import Outcome
@@ -103,7 +104,7 @@ class ReadSet:
         return len(guarded)
 
     def copy(self) -> ReadSet:
-        """Copy the read set for another branch."""
+        """Copy the read set for another run of a function."""
         return ReadSet(**{name: part.copy() for name, part in vars(self).items()})
 
     def merge(self, other: ReadSet) -> None:
@@ -126,6 +127,11 @@ class Versions:
     def __init__(self) -> None:
         self._by_key: dict[str, list[Version]] = {}
         self._number = 0
+
+    @property
+    def last_number(self) -> int:
+        """The number of the last commit."""
+        return self._number
 
     def commit(self, writes: Mapping[str, bytes | Stored]) -> int:
         """Add the writes of one transaction. Returns the number of the commit."""
@@ -158,14 +164,17 @@ class Versions:
         """Remove all versions of a key that no transaction reads."""
         self._by_key.pop(key, None)
 
-    def read(self, keys: Collection[str], seen: ReadSet, time_ms: int = 0) -> dict[str, bytes | None]:
+    def read(
+        self, keys: Collection[str], seen: ReadSet, time_ms: int = 0, moment: int | None = None
+    ) -> dict[str, bytes | None]:
         """Read keys, read-atomically with all earlier reads in ``seen``.
 
-        Values that expire by ``time_ms`` are missing.
+        Values that expire by ``time_ms`` are missing. The versions up to the commit ``moment`` are
+        preferred.
         """
         again = seen.missing.intersection(keys)
         seen.missing -= again
-        values = {key: self._read_one(key, seen, time_ms) for key in keys}
+        values = {key: self._read_one(key, seen, time_ms, moment) for key in keys}
         seen.appeared |= again - seen.missing
         return values
 
@@ -189,14 +198,24 @@ class Versions:
                 return key
         return None
 
-    def _read_one(self, key: str, seen: ReadSet, time_ms: int) -> bytes | None:
-        version = seen.versions.get(key) or self._choose(key, seen)
+    def _read_one(self, key: str, seen: ReadSet, time_ms: int, moment: int | None) -> bytes | None:
+        version = seen.versions.get(key) or self._at(moment, key, seen) or self._choose(key, seen)
         if version is None:
             seen.missing.add(key)
             return None
         seen.versions[key] = version
         seen.commits.add(version.number)
         return version.stored.at(time_ms)
+
+    def _at(self, moment: int | None, key: str, seen: ReadSet) -> Version | None:
+        """Give the version that was the newest one at a moment, if it fits."""
+        if moment is None:
+            return None
+        earlier = [version for version in self._by_key.get(key, []) if version.number <= moment]
+        needed = (read.number for read in seen.versions.values() if key in read.write_set)
+        if earlier and earlier[-1].number >= max(needed, default=0) and fits(earlier[-1], seen):
+            return earlier[-1]
+        return None
 
     def _choose(self, key: str, seen: ReadSet) -> Version | None:
         # The latest version that fits is the one to read.
@@ -224,91 +243,47 @@ def fits(version: Version, seen: ReadSet) -> bool:
     return True
 
 
-HOPS_MAX = 16
-"""How many migrations a commit follows from its node."""
-
-
-@dataclass
-class ClockEntry:
-    """What an attempt did on one node: an entry of the branch clock."""
-
-    steps: int = 0
-    puts: int = 0
-
-
 @dataclass(frozen=True)
 class Write:
-    """A value that an attempt wrote: on which node, and after how many hops."""
+    """A value that a transaction wrote, with the runs of functions that have written its key."""
 
-    hops: int
-    node: str
-    #: The number of the put among those of the attempt on ``node``, from 1 on.
-    put: int
     stored: Stored
+    #: The runs in their order, each with its amount if it has only added to the key.
+    writers: tuple[tuple[int, int | None], ...] = ()
 
 
 @dataclass
 class View:
-    """An attempt, as one node sees it."""
+    """The reads and writes of an attempt, or of a token."""
 
     #: Start of the attempt, in milliseconds since the Unix epoch. Values that expire later are readable.
     began_ms: int
+    #: Tells this run of a function from all others.
+    run: int = 0
     reads: ReadSet = field(default_factory=ReadSet)
     writes: dict[str, Write] = field(default_factory=dict)
-    #: The branch clock, by node.
-    clock: dict[str, ClockEntry] = field(default_factory=dict)
-    hops: int = 0
-    #: The node to which the attempt migrated from here.
-    migrated_to: str | None = None
     #: Keys whose written value the attempt has read back.
     read_back: set[str] = field(default_factory=set)
-    #: Keys that were read, and that parallel branches wrote. The merge has dropped one of the writes.
+    #: Keys that were read, and that parallel branches wrote. The join has dropped one of the writes.
     lost_updates: set[str] = field(default_factory=set)
-    #: The highest level that a request of the attempt has named, on any node.
+    #: The highest level that a request of the transaction has named.
     isolation: Level = Level.READ_ATOMIC
     written_bytes: int = 0
     #: The locks that the commit needs, each with its token.
     fences: set[tuple[str, int]] = field(default_factory=set)
-    #: What the branches on this node have read, by their numbers.
-    branches: dict[int, BranchReads] = field(default_factory=dict)
-
-    def for_node(self, node: str) -> View:
-        """Copy the view for the next node."""
-        clock = {name: ClockEntry(entry.steps, entry.puts) for name, entry in self.clock.items()}
-        writes = dict(self.writes)
-        hops = self.hops if node in clock else self.hops + 1
-        read_back, lost = set(self.read_back), set(self.lost_updates)
-        view = View(self.began_ms, self.reads.copy(), writes, clock, hops, None, read_back, lost)
-        view.isolation, view.written_bytes = self.isolation, self.written_bytes
-        return view
-
-    def knows(self, write: Write) -> bool:
-        """Whether a write happened before this view, by the branch clock."""
-        return write.node in self.clock and self.clock[write.node].puts >= write.put
-
-    def includes(self, other: View) -> bool:
-        """Whether this view is as new as the other or newer, by the branch clocks."""
-        return all(
-            name in self.clock and self.clock[name].steps >= entry.steps
-            for name, entry in other.clock.items()
-        )
-
-    def merge(self, other: View) -> None:
-        """Join a parallel branch."""
-        self.reads.merge(other.reads)
-        self.read_back |= other.read_back
-        self.lost_updates |= other.lost_updates
-        for key, write in other.writes.items():
-            mine = self.writes.get(key)
-            is_parallel = mine is not None and not self.knows(write) and not other.knows(mine)
-            if is_parallel and (key in self.reads or key in self.read_back):
-                self.lost_updates.add(key)
-            if mine is None or (mine.hops, mine.node, mine.put) < (write.hops, write.node, write.put):
-                self.writes[key] = write
-        for name, entry in other.clock.items():
-            if name not in self.clock or self.clock[name].steps < entry.steps:
-                self.clock[name] = entry
-        self.hops = max(self.hops, other.hops)
+    #: The messages that the commit acknowledges.
+    acks: list[v1.Ack] = field(default_factory=list)
+    #: The id that the beginning has named, and for how long that id protects.
+    to_remember: tuple[str, int] | None = None
+    #: The id in use, and the attempt of the first function.
+    id: str = ""
+    first: str = ""
+    #: The number of the last commit when the first function ended. ``None`` in the first function.
+    moment: int | None = None
+    #: Whether the reads of this run prefer the versions at the moment.
+    reads_at_moment: bool = False
+    #: What this run has added to each key. ``None`` for a key that it has put, or has read before.
+    added: dict[str, int | None] = field(default_factory=dict)
 
 
 class Conflict(Exception):
@@ -329,8 +304,8 @@ class Cluster:
         self.forgotten: set[str] = set()
         #: The attempts that their clients have aborted.
         self.given_up: set[str] = set()
-        #: By attempt id: the id that the beginning has named, and for how long that id protects.
-        self.to_remember: dict[str, tuple[str, int]] = {}
+        #: What each token of a DAG holds, by its sealed part.
+        self.sealed: dict[bytes, View] = {}
         #: Commit tokens by the name of the transaction id.
         self.tokens: dict[str, bytes] = {}
         #: Running attempts by node, then by attempt id.
@@ -357,7 +332,7 @@ class Cluster:
             self.forgotten.add(name)
 
     def end(self, attempt: str) -> None:
-        """End an attempt on all nodes. Its transaction id stays open."""
+        """End an attempt. Its transaction id stays open."""
         for running in self.attempts.values():
             running.pop(attempt, None)
 
@@ -367,55 +342,10 @@ class Cluster:
             name_of_attempt(attempt) == name for running in self.attempts.values() for attempt in running
         )
 
-    def migrate(self, attempt: str, upstream: str, here: str) -> str:
-        """Continue an attempt of the node ``upstream`` on ``here``. Returns an error, or ``""``."""
-        theirs = self.attempts.get(upstream, {}).get(attempt)
-        mine = self.attempts[here].get(attempt)
-        if theirs is None:
-            return f"node {upstream} says: no such transaction runs on this node"
-        if upstream == here:
-            return ""
-        theirs.migrated_to = here
-        theirs.clock.setdefault(upstream, ClockEntry())
-        taken = theirs.for_node(here)
-        if mine is None or taken.includes(mine):
-            taken.branches = {} if mine is None else mine.branches
-            self.attempts[here][attempt] = taken
-        elif not mine.includes(taken):
-            try:
-                mine.merge(taken)
-            except NoFittingVersion:
-                self.end(attempt)
-                return "the branches of this transaction show a fraction of another one"
-        # The attempt is back, so a commit on this node is not forwarded any more.
-        joined = self.attempts[here][attempt]
-        joined.migrated_to = None
-        joined.isolation = max(theirs.isolation, (mine or theirs).isolation)
-        return ""
-
-    def commit(self, attempt: str, here: str, addresses: list[str], isolation: Level) -> str:
-        """Commit an attempt and its branches on other nodes. Returns an error, or ``""``."""
-        for _ in range(HOPS_MAX):
-            migrated_to = self.attempts[here][attempt].migrated_to
-            if migrated_to is None or attempt not in self.attempts.get(migrated_to, {}):
-                break
-            here = migrated_to
-        for upstream in addresses:
-            why = self.migrate(attempt, upstream, here)
-            if why:
-                return why
+    def commit(self, attempt: str, here: str) -> None:
+        """Commit an attempt that runs on a node."""
         mine = self.attempts[here][attempt]
-        for name, entry in mine.clock.items():
-            view = self.attempts.get(name, {}).get(attempt)
-            if view is None and entry.puts:
-                return f"node {name} does not have what it wrote there any more"
-            if name != here and view is not None and view.clock[name].puts > entry.puts:
-                return f"this transaction wrote on node {name} after it had gone on from there"
-        isolation = max(isolation, mine.isolation)
-        if mine.lost_updates and isolation is not Level.READ_ATOMIC:
-            lost = min(mine.lost_updates)
-            raise Conflict(f"parallel branches have read and written the key {lost!r}", lost)
-        changed = self.versions.changed_since(mine.reads, mine.writes, isolation)
+        changed = self.versions.changed_since(mine.reads, mine.writes, mine.isolation)
         if changed is not None:
             raise Conflict(f"another transaction has written the key {changed!r}", changed)
         values = {key: write.stored for key, write in mine.writes.items()}
@@ -423,36 +353,3 @@ class Cluster:
         token = wire.CommitToken(id=attempt, node=here, incarnation="fake", number=number)
         self.tokens[name_of_attempt(attempt)] = token.SerializeToString()
         self.written_keys[name_of_attempt(attempt)] = frozenset(values)
-        return ""
-
-
-@dataclass
-class BranchReads:
-    """What one branch of an attempt has read, each with the attempt's writes at that time."""
-
-    keys: dict[str, Write | None] = field(default_factory=dict)
-    ranges: list[tuple[Range, dict[str, Write]]] = field(default_factory=list)
-
-    def note_read(self, view: View, keys: Iterable[str]) -> None:
-        """Note a get. Only the first read of a key counts: a later write may still rest on it."""
-        for key in keys:
-            if not self._has_read(key):
-                self.keys[key] = view.writes.get(key)
-
-    def note_listed(self, view: View, listed: Range) -> None:
-        """Note a scan."""
-        self.ranges.append((listed, dict(view.writes)))
-
-    def note_write(self, view: View, key: str, write: Write) -> None:
-        """Note a put, before the view has the write."""
-        if self._has_read(key):
-            if view.writes.get(key) != self.keys[key]:
-                view.lost_updates.add(key)
-            self.keys[key] = write
-
-    def _has_read(self, key: str) -> bool:
-        """Whether the branch has read or listed a key. If so, ``keys`` has the key afterwards."""
-        for listed, writes in self.ranges:
-            if key in listed:
-                self.keys.setdefault(key, writes.get(key))
-        return key in self.keys

@@ -14,8 +14,9 @@ from aft.policy import Level
 from aft.results import Outcome
 from aft.testing import _limits as limits
 from aft.testing import _records as records
+from aft.testing import _tokens as tokens
 from aft.testing._checks import Refusal, check, check_amount, level_of, too_old
-from aft.testing._cluster import BranchReads, Cluster, Conflict, NoFittingVersion, View
+from aft.testing._cluster import Cluster, Conflict, NoFittingVersion, View
 from aft.testing._locks import Locks
 from aft.testing._outbox import Outbox
 from aft.testing._steps import Work
@@ -26,6 +27,10 @@ Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
 """Surrounds each part of a request, given its kind and its attempt. Planned faults strike there."""
 
 _MESSAGE_LOST = "another consumer has taken the message over, or it is handled or cancelled"
+
+
+def _settled_aborted() -> Refusal:
+    return Refusal("ABORTED", "settled_aborted", "the transaction was aborted", state=v1.STATE_ABORTED)
 
 
 class Node:
@@ -101,6 +106,8 @@ class _Served:
         request = self._request
         if request.HasField("begin"):
             self._begin()
+        elif request.HasField("resume"):
+            self._resume()
         elif request.attempt:
             self._go_on()
         elif request.HasField("outcome"):
@@ -166,9 +173,9 @@ class _Served:
                 for earlier in node.attempts_at(self.reply.id):
                     self._cluster.end(earlier)
                     node.fenced.add(earlier)
-                node.running[self._attempt] = View(self._cluster.now_ms())
-                if once.remember_ms:
-                    self._cluster.to_remember[self._attempt] = named, once.remember_ms
+                view = View(self._cluster.now_ms(), id=self.reply.id, first=self._attempt)
+                view.to_remember = (named, once.remember_ms) if once.remember_ms else None
+                node.running[self._attempt] = view
         if remembered or self._outcome is not None:
             self._replay()
             return
@@ -182,11 +189,25 @@ class _Served:
                 self.reply.state = v1.STATE_NONE
             raise
 
+    def _resume(self) -> None:
+        cluster, resume = self._cluster, self._request.resume
+        with self._part("continue", ""):
+            view = tokens.joined(tokens.opened(cluster, resume.tokens), level_of(self._request))
+            self._attempt, self.reply.id = view.first, view.id
+            if self._outcome is Outcome.ABORTED:
+                raise _settled_aborted()
+            if self._outcome is None:
+                self._attempt = tokens.begin_run(cluster, view, resume.is_alone)
+                self._node.running[self._attempt] = view
+        if self._outcome is Outcome.COMMITTED:
+            self._replay()
+            return
+        self.reply.attempt, self.reply.node = self._attempt, self._node.address
+        self._go_on()
+
     def _go_on(self) -> None:
         request, reply = self._request, self.reply
         reply.state = v1.STATE_RUNNING
-        if request.from_node:
-            self._continue()
         if (view := self._node.running.get(self._attempt)) is not None:
             view.isolation = max(view.isolation, level_of(request))
             reply.isolation = view.isolation.number
@@ -200,13 +221,10 @@ class _Served:
                 self._confirm() if request.confirm else self._abort()
         elif request.confirm:
             self._confirm()
-
-    def _continue(self) -> None:
-        with self._part("continue", self._attempt):
-            self._check_is_open()
-            if why := self._cluster.migrate(self._attempt, self._request.from_node, self._node.address):
-                raise Refusal("ABORTED", self._why_ended(), why, state=v1.STATE_ABORTED)
-        self.reply.node = self._node.address
+        elif request.HasField("seal"):
+            reply.next_token = tokens.seal(self._cluster, self._view(), self._node.address)
+            reply.state = v1.STATE_NONE
+            self._cluster.end(self._attempt)
 
     def _why_ended(self) -> str:
         if self._attempt in self._node.fenced:
@@ -233,13 +251,11 @@ class _Served:
     @contextlib.contextmanager
     def _work(self, kind: str) -> Iterator[Work]:
         """Read or write in the attempt. Without an attempt, the writes commit at once."""
-        cluster, branch = self._cluster, self._request.branch
+        cluster = self._cluster
         with self._part(kind, self._attempt):
             view = self._view() if self._attempt else View(cluster.now_ms())
-            # Nothing is kept for a request that names no branch.
-            reads = view.branches.setdefault(branch, BranchReads()) if branch else BranchReads()
             try:
-                yield Work(cluster, self._node.address, view, reads)
+                yield Work(cluster, view, self._request.fresh)
             except NoFittingVersion:
                 cluster.end(self._attempt)
                 raise Refusal(
@@ -268,7 +284,7 @@ class _Served:
             case "add":
                 with self._work("get") as work:
                     change = work.added(step.add)
-                self._put([change])
+                self._put([change], int(step.add.amount))
                 result.total = change.value.decode()
             case "fence":
                 view = self._view()
@@ -281,22 +297,22 @@ class _Served:
                     if self._node.outbox.acknowledged_by(step.ack) is None:
                         self._node.outbox.check_unacknowledged(step.ack.receipt)
                         raise Refusal("PRECONDITION_FAILED", "message_lost", _MESSAGE_LOST)
-                    self._node.outbox.acks.setdefault(self._attempt, []).append(step.ack)
+                    self._view().acks.append(step.ack)
             case "emit":
                 result.message_id, change = self._node.outbox.message_for(step.emit)
                 self._put([change])
         self.key = ""
 
-    def _put(self, changes: Sequence[v1.Change]) -> None:
+    def _put(self, changes: Sequence[v1.Change], amount: int | None = None) -> None:
         with self._work("put") as work:
-            work.put(changes)
+            work.put(changes, amount)
 
     def _store_record(self) -> None:
         """Write what a replay needs, in the attempt that is about to commit."""
         request, once = self._request, self._request.once
         total = self.reply.results[0].total if self.reply.results else ""
-        asked = self._cluster.to_remember.get(self._attempt)
-        asked = asked or (scoped(once.scope, once.id), once.remember_ms)
+        view = self._node.running.get(self._attempt)
+        asked = (view and view.to_remember) or (scoped(once.scope, once.id), once.remember_ms)
         try:
             if changes := records.changes_for(self._name, request, total, asked):
                 self._put(changes)
@@ -323,9 +339,7 @@ class _Served:
             if self._outcome is None and cluster.has_attempt(self._name):
                 raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs")
             if cluster.decide(self._name, Outcome.ABORTED) is Outcome.ABORTED:
-                raise Refusal(
-                    "ABORTED", "settled_aborted", "the transaction was aborted", state=v1.STATE_ABORTED
-                )
+                raise _settled_aborted()
         if self._has_lost:
             self._replay()
         else:
@@ -334,17 +348,17 @@ class _Served:
     def _decide(self) -> None:
         """Commit the running attempt, or raise. After a conflict, the id stays open."""
         cluster, view = self._cluster, self._node.running[self._attempt]
-        outbox = self._node.outbox
-        acks = [outbox.acknowledged_by(ack) for ack in outbox.acks.pop(self._attempt, ())]
         try:
+            branches = tokens.opened(cluster, self._request.commit.tokens)
+            view = self._node.running[self._attempt] = tokens.joined([view, *branches], view.isolation)
+            acks = [self._node.outbox.acknowledged_by(ack) for ack in view.acks]
             if None in acks:
                 raise Conflict(_MESSAGE_LOST, "")
             for name, token in view.fences:
                 self._node.locks.check(name, token, self._attempt)
             guards = view.reads.guards(view.writes, view.isolation)
             check_amount("the commit relies on {} keys", guards, limits.GUARDS_MAX, "too_many_guards")
-            nodes = list(self._request.commit.nodes)
-            why = cluster.commit(self._attempt, self._node.address, nodes, view.isolation)
+            cluster.commit(self._attempt, self._node.address)
         except Conflict as conflict:
             raise self._conflict(*conflict.args) from None
         except Refusal as refusal:
@@ -352,9 +366,7 @@ class _Served:
             raise
         finally:
             cluster.end(self._attempt)
-        cluster.decide(self._name, Outcome.ABORTED if why else Outcome.COMMITTED)
-        if why:
-            raise Refusal("ABORTED", "", why, state=v1.STATE_ABORTED)
+        cluster.decide(self._name, Outcome.COMMITTED)
         for acknowledged, message_id in filter(None, acks):
             acknowledged.add(message_id)
         if (key := records.key_of(self._name)) not in cluster.written_keys[self._name]:
@@ -366,11 +378,13 @@ class _Served:
         return Refusal("CONFLICT", "conflict", why, key, v1.STATE_ABORTED)
 
     def _abort(self) -> None:
-        cluster, was_running = self._cluster, self._attempt in self._node.running
+        cluster, view = self._cluster, self._node.running.get(self._attempt)
         cluster.end(self._attempt)
-        if was_running:
+        if view is not None:
             cluster.given_up.add(self._attempt)
-        if not was_running and not cluster.has_attempt(self._name):
+        # The abort of a later function is that of all functions.
+        is_final = not cluster.has_attempt(self._name) if view is None else view.moment is not None
+        if is_final and not self._request.keep_open:
             cluster.decide(self._name, Outcome.ABORTED)
         if self._outcome is Outcome.COMMITTED:
             self._tell_commit()

@@ -91,8 +91,6 @@ class Outbox:
         #: By topic: the messages whose emit or cancellation has not been seen to commit.
         self._emitted: dict[str, list[_Message]] = collections.defaultdict(list)
         self._cancelled: dict[str, set[str]] = collections.defaultdict(set)
-        #: The acknowledgements that wait for the commit of an attempt.
-        self.acks: dict[str, list[v1.Ack]] = {}
         #: The receipts that their own consumers have acknowledged and let go.
         self._settled: set[str] = set()
 

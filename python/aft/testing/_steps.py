@@ -11,7 +11,7 @@ from aft._wire import v1_pb2 as v1
 from aft.errors import quoted
 from aft.testing import _limits as limits
 from aft.testing._checks import Refusal, check_amount
-from aft.testing._cluster import BranchReads, ClockEntry, Cluster, Range, Stored, View, Write
+from aft.testing._cluster import Cluster, Range, Stored, View, Write
 
 PAGE_KEYS = 1000
 """The keys of a page, unless the request names a limit."""
@@ -22,19 +22,22 @@ _NUMBER = re.compile(rb"-?[0-9]{1,%d}" % limits.DIGITS_MAX)
 class Work:
     """Reads and writes in one view. A read raises `NoFittingVersion` if the attempt has to end."""
 
-    def __init__(self, cluster: Cluster, node: str, view: View, branch: BranchReads) -> None:
+    def __init__(self, cluster: Cluster, view: View, is_fresh: bool = False) -> None:
         self._cluster = cluster
-        self._node = node
         self._view = view
-        self._branch = branch
+        self._moment = view.moment if view.reads_at_moment and not is_fresh else None
 
     def get(self, keys: Sequence[str]) -> list[v1.Entry]:
         """Read keys."""
+        for key in keys:
+            self._view.added.setdefault(key, None)
+        return self._read(keys, self._moment)
+
+    def _read(self, keys: Sequence[str], moment: int | None) -> list[v1.Entry]:
         view = self._view
-        self._cluster.versions.read([key for key in keys if key not in view.writes], view.reads)
-        self._clock_entry().steps += 1
+        stored = [key for key in keys if key not in view.writes]
+        self._cluster.versions.read(stored, view.reads, moment=moment)
         view.read_back.update(key for key in keys if key in view.writes)
-        self._branch.note_read(view, keys)
         return [self._entry(key) for key in keys]
 
     def _entry(self, key: str) -> v1.Entry:
@@ -45,12 +48,13 @@ class Work:
 
     def check(self, check: v1.Check) -> None:
         """Fail if a key has a value. The client sends no other check."""
-        if self.get([check.key])[0].HasField("value"):
+        self._view.added.setdefault(check.key, None)
+        if self._read([check.key], None)[0].HasField("value"):
             raise Refusal("PRECONDITION_FAILED", "excluded_version", "the key has a value", check.key)
 
     def added(self, add: v1.Add) -> v1.Change:
         """Read a counter, and give the change that adds to it."""
-        entry, of_key = self.get([add.key])[0], f"the value of {quoted(add.key)}"
+        entry, of_key = self._read([add.key], None)[0], f"the value of {quoted(add.key)}"
         if entry.HasField("value") and not _NUMBER.fullmatch(entry.value):
             why = f"{of_key} is no decimal number: {quoted(entry.value)}"
             raise Refusal("INVALID", "not_a_number", why, add.key)
@@ -62,22 +66,21 @@ class Work:
             key=add.key, value=total, ttl_ms=add.ttl_ms, expires_ms=add.expires_ms, keep_ttl=add.keep_ttl
         )
 
-    def put(self, changes: Sequence[v1.Change]) -> None:
-        """Write and delete keys, all or none."""
+    def put(self, changes: Sequence[v1.Change], amount: int | None = None) -> None:
+        """Write and delete keys, all or none. ``amount`` is that of a change from `added`."""
         view, writes = self._view, {change.key: self._stored(change) for change in changes}
         self._check_room(writes)
-        entry = self._clock_entry()
-        entry.steps += 1
-        entry.puts += 1
         for key, stored in writes.items():
-            write = Write(view.hops, self._node, entry.puts, stored)
-            self._branch.note_write(view, key, write)
-            view.writes[key] = write
+            so_far = view.added.get(key, 0)
+            view.added[key] = None if amount is None or so_far is None else so_far + amount
+            writers = view.writes[key].writers if key in view.writes else ()
+            others = tuple(writer for writer in writers if writer[0] != view.run)
+            view.writes[key] = Write(stored, (*others, (view.run, view.added[key])))
 
     def _stored(self, change: v1.Change) -> Stored:
         if change.deletes:
             return Stored(None)
-        if change.keep_ttl and (before := self.get([change.key])[0]).HasField("value"):
+        if change.keep_ttl and (before := self._read([change.key], None)[0]).HasField("value"):
             return Stored(change.value, before.expires_ms)
         ends_ms = self._cluster.now_ms() + change.ttl_ms if change.ttl_ms else change.expires_ms
         return Stored(change.value, ends_ms)
@@ -113,22 +116,18 @@ class Work:
             if key in view.writes:
                 view.read_back.add(key)
             else:
-                self._cluster.versions.read([key], view.reads)
+                self._cluster.versions.read([key], view.reads, moment=self._moment)
             if (entry := self._entry(key)).HasField("value"):
                 listed.append(key)
+                view.added.setdefault(key, None)
                 page.entries.add(key=key, value=entry.value if scan.values else None)
-        self._clock_entry().steps += 1
         seen = (
             dataclasses.replace(rest, down_to=page.next)
             if scan.reverse
             else dataclasses.replace(rest, up_to=page.next)
         )
         view.reads.ranges.add(dataclasses.replace(seen, own_writes=frozenset(view.writes)))
-        self._branch.note_listed(view, seen)
         return page
-
-    def _clock_entry(self) -> ClockEntry:
-        return self._view.clock.setdefault(self._node, ClockEntry())
 
 
 def _size(key: str, stored: Stored) -> int:

@@ -1,0 +1,14 @@
+"""Runs one function of a chain for each token on the standard input, and prints the next token."""
+
+import sys
+
+import aft
+
+client = aft.Client(sys.argv[1])
+for line in sys.stdin:
+    try:
+        with client.step(aft.Token.parse(line.strip())) as txn:
+            txn.increment("functions")
+        print(txn.token, flush=True)
+    except aft.RetryableError:
+        print("retry", flush=True)
