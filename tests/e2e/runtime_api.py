@@ -21,16 +21,18 @@ TIMEOUT_S = 60
 
 
 class Instance:
-    """Runs `handler.handler` of a directory. All its processes are frozen while it has no event."""
+    """Runs a handler of a directory. All its processes are frozen while it has no event."""
 
-    def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, directory: Path, environment: Mapping[str, str], handler: str = "handler.handler"
+    ) -> None:
         self._events: queue.Queue[Any] = queue.Queue()
         #: The paths and bodies that the runtime client has posted, and `None` when it asks for an event.
         self._posted: queue.Queue[tuple[str, Any] | None] = queue.Queue()
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
         threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True).start()
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "awslambdaric", "handler.handler"],
+            [sys.executable, "-m", "awslambdaric", handler],
             cwd=directory,
             env={
                 **{name: text for name, text in os.environ.items() if "proxy" not in name.lower()},
@@ -46,11 +48,16 @@ class Instance:
         self._events.put(event)
 
     def response(self) -> Any:
+        is_error, body = self.outcome()
+        assert not is_error, body
+        return body
+
+    def outcome(self) -> tuple[bool, Any]:
+        """Wait for the handler. Returns whether it has raised, and its response or its error."""
         posted = self._posted.get(timeout=TIMEOUT_S)
         assert posted
-        assert posted[0].endswith("/response"), posted
         self._freeze_when_idle()
-        return posted[1]
+        return not posted[0].endswith("/response"), posted[1]
 
     def close(self) -> None:
         os.killpg(self._process.pid, signal.SIGKILL)
