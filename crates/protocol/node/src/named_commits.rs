@@ -12,7 +12,7 @@ pub(crate) async fn find(
 ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
     let mut found = by_keys(store, versions).await?;
     for (found, (key, version)) in found.iter_mut().zip(versions) {
-        found.take_if(|commit| commit.version != *version);
+        found.take_if(|commit| commit.version != *version || !commit.is_whole());
         // A store that knows only latest versions still has the commit as the outcome of its id, unless that is old.
         if found.is_none()
             && let Some(Outcome::Committed(commit)) =

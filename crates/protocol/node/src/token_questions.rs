@@ -20,9 +20,27 @@ impl Node {
         self.parts.transactions.age_of(now, beginning)
     }
 
-    /// The commit that wrote a version of a key, if the version index has it.
+    /// The whole record of the commit that wrote a version of a key, if this node has it.
     pub fn known_commit(&self, key: &Key, version: &Version) -> Option<Arc<Commit>> {
-        self.parts.transactions.replication.index().at(key, version).cloned()
+        let replication = &self.parts.transactions.replication;
+        let indexed = replication.index().at(key, version).filter(|commit| commit.is_whole());
+        indexed.or_else(|| replication.large_records.get(version)).cloned()
+    }
+
+    /// The commits that an attempt has read only as excerpts, each with one of its keys.
+    pub fn excerpts_of(&self, txn: &AttemptId) -> Vec<(Key, Version)> {
+        let attempt = self.parts.transactions.attempts.get(txn);
+        let excerpts = attempt.into_iter().flat_map(|attempt| attempt.reads.excerpts_after(None));
+        excerpts
+            .filter_map(|one| Some((one.keys.first()?.key.clone(), one.version.clone())))
+            .collect()
+    }
+
+    /// Puts whole records in the place of an attempt's excerpts.
+    pub fn complete_excerpts(&mut self, txn: &AttemptId, whole: &[Arc<Commit>]) {
+        if let Some(attempt) = self.parts.transactions.attempts.get_mut(txn) {
+            whole.iter().for_each(|commit| attempt.reads.complete(commit));
+        }
     }
 
     /// Gives an attempt the values that earlier functions have staged. The attempt's own writes stay.

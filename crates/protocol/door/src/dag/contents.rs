@@ -11,7 +11,7 @@ use aft_core::{
 use aft_node::{Origin, PackedReads, SessionToken};
 use uuid::Uuid;
 
-/// The whole records of the commits in some tokens.
+/// The commits in some tokens: whole records, or excerpts with all keys that were read.
 pub(super) type Commits = BTreeMap<Version, Arc<Commit>>;
 
 impl AttemptName {
@@ -82,14 +82,15 @@ impl ReadCommit {
         Self { timestamp_ns: version.timestamp.0, writer, ..Self::default() }
     }
 
-    /// The message for some `pins` of one commit. It only names a commit of more than `keys_max` keys.
+    /// The message for some `pins` of one commit. It only names an excerpt, and a commit of more than `keys_max` keys.
     fn with_keys(pins: &[(&Key, &Arc<Commit>)], keys_max: usize) -> Option<Self> {
         let (_, commit) = pins.first()?;
         let mut message = Self::of(&commit.version);
         let mut keys: Vec<_> = pins.iter().filter_map(|(key, one)| one.written(key)).collect();
         message.read = texts(keys.iter().map(|written| &written.key));
-        if commit.keys.len() > keys_max.max(keys.len()) {
-            message.record_bytes = commit.memory_bytes() as u64;
+        let is_excerpt = pins.iter().any(|(_, one)| !one.is_whole());
+        if is_excerpt || commit.keys.len() > keys_max.max(keys.len()) {
+            message.record_bytes = commit.record_bytes().max(1) as u64;
         } else {
             let is_read = |key: &Key| pins.binary_search_by(|(read, _)| (*read).cmp(key)).is_ok();
             let others: Vec<_> = commit.keys.iter().filter(|one| !is_read(&one.key)).collect();
@@ -113,12 +114,24 @@ impl ReadCommit {
 
     /// The commit with the keys that the message has. A read needs neither its node nor the marks of first versions.
     pub(super) fn commit(&self) -> Option<Commit> {
+        Some(Commit::new(self.version()?, self.written()?, "".into()))
+    }
+
+    /// The excerpt of a commit that these messages name.
+    pub(super) fn excerpt(messages: &[&Self]) -> Option<Commit> {
+        let first = messages.first()?;
+        let written: Option<Vec<_>> = messages.iter().map(|one| one.written()).collect();
+        let record_bytes = usize::try_from(first.record_bytes).ok()?;
+        Some(Commit::excerpt(first.version()?, written?.concat(), "".into(), record_bytes, None))
+    }
+
+    fn written(&self) -> Option<Vec<WrittenKey>> {
         let mut written = Vec::new();
         for (at, key) in self.read.iter().chain(&self.others).enumerate() {
             let expires = self.expires_ns.get(at).copied().map_or(Timestamp::NEVER, Timestamp);
             written.push(WrittenKey { key: Key::parse(key).ok()?, fresh: false, expires });
         }
-        Some(Commit::new(self.version()?, written, "".into()))
+        Some(written)
     }
 }
 

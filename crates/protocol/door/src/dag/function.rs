@@ -9,6 +9,7 @@ use dashu_int::IBig;
 use parking_lot::Mutex;
 
 use super::opening::{Header, Opened, Tokens, of_two_transactions};
+use super::read_commits;
 use super::secrets::random;
 use super::staging;
 use super::writes::{self, Writes};
@@ -138,10 +139,14 @@ impl Function {
         txn: &AttemptId,
         tokens: &Tokens,
     ) -> Result<(), Failure> {
-        let mut opened = tokens.open(task).await?;
+        let mut opened = tokens.open(task, true).await?;
         if opened.header.first.stored != self.header.first.stored {
             return Err(of_two_transactions());
         }
+        let asked = txn.clone();
+        let excerpts = task.consult(move |_, node| node.excerpts_of(&asked)).await;
+        let (asked, whole) = (txn.clone(), read_commits::from_store(task, excerpts).await?);
+        task.consult(move |_, node| node.complete_excerpts(&asked, &whole)).await;
         // All values must be here, since any of them may replace one that the attempt has.
         for writes in &mut opened.writes {
             let staged = writes.values_mut().filter(|written| written.staged.is_some());

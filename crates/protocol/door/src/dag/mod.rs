@@ -4,7 +4,7 @@
 //! can run it again. ALGORITHM.md has the argument in "Transactions in tokens".
 //!
 //! - `envelope` is the text of a token, and `secrets` encrypts its contents.
-//! - `contents` turns the reads into messages and back. `writes` joins the writes of branches.
+//! - `contents` turns the reads into messages and back. `read_commits` finds the commits that they name. `writes` joins the writes of branches.
 //! - `opening` reads the tokens of a request, and `sealing` makes the next one. `staging` keeps in the store what does not fit.
 //! - `function` is what the door remembers of an attempt that has begun with tokens.
 
@@ -12,6 +12,7 @@ mod contents;
 mod envelope;
 mod function;
 mod opening;
+mod read_commits;
 mod sealing;
 mod secrets;
 mod staging;

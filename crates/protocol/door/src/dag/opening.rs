@@ -1,8 +1,5 @@
 //! Opens the tokens of a request, and finds all that their contents only name.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +8,7 @@ use prost::Message;
 use super::contents::{Commits, keys};
 use super::envelope::Envelope;
 use super::function::keep_versions_for_retry;
+use super::read_commits::commits_in;
 use super::secrets::unseal;
 use super::writes::Writes;
 use super::{foreign, staging};
@@ -22,8 +20,8 @@ use crate::records::{Contents, Sealed};
 use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_core::{AttemptId, Key, Timestamp, Version};
-use aft_node::{Beginning, Demands, Errand, PackedReads, Refusal, Report, SessionToken};
+use aft_core::{AttemptId, Key, Timestamp};
+use aft_node::{Beginning, Demands, PackedReads, Refusal, SessionToken};
 
 /// The most tokens that one function joins.
 const TOKENS_MAX: usize = 16_384;
@@ -79,7 +77,8 @@ impl Tokens {
         self.0.iter().map(|(_, sealed)| sealed.len()).sum()
     }
 
-    pub(crate) async fn open(&self, task: &Task) -> Result<Opened, Failure> {
+    /// `meets_reads`: the tokens are for an attempt that may have read something else.
+    pub(crate) async fn open(&self, task: &Task, meets_reads: bool) -> Result<Opened, Failure> {
         let mut opened: Option<Opened> = None;
         let mut all = Vec::new();
         for (envelope, sealed) in &self.0 {
@@ -94,7 +93,7 @@ impl Tokens {
         }
         let mut opened = opened.ok_or_else(mismatch)?;
         let all = contents_of(task, all).await?;
-        let commits = commits_in(task, &all).await;
+        let commits = commits_in(task, &all, meets_reads).await;
         if let Err(failure) = &commits {
             let age = task.now().wall_ns.saturating_sub(opened.header.beginning.at.0);
             keep_versions_for_retry(task, Duration::from_nanos(age), failure).await;
@@ -214,43 +213,4 @@ async fn contents_of(task: &Task, all: Vec<Sealed>) -> Result<Vec<Contents>, Fai
         sealed.contents.map_or_else(staged, Ok)
     };
     all.into_iter().map(contents_of).collect()
-}
-
-/// The record of each commit that a token has read. One that is only named comes from the version index, or else from the store.
-async fn commits_in(task: &Task, all: &[Contents]) -> Result<Commits, Failure> {
-    let (mut commits, mut named) = (Commits::new(), BTreeMap::<Version, Key>::new());
-    for message in all.iter().flat_map(|contents| &contents.commits) {
-        let version = message.version().ok_or_else(foreign)?;
-        if message.is_named() {
-            let key = message.read.first().and_then(|key| Key::parse(key).ok());
-            named.insert(version, key.ok_or_else(foreign)?);
-        } else if let Entry::Vacant(entry) = commits.entry(version) {
-            entry.insert(Arc::new(message.commit().ok_or_else(foreign)?));
-        }
-    }
-    named.retain(|version, _| !commits.contains_key(version));
-    if named.is_empty() {
-        return Ok(commits);
-    }
-    let asked = named.clone();
-    let known = task.consult(move |_, node| {
-        asked
-            .iter()
-            .filter_map(|(version, key)| node.known_commit(key, version))
-            .collect::<Vec<_>>()
-    });
-    commits.extend(known.await.into_iter().map(|commit| (commit.version.clone(), commit)));
-    let unknown = named.into_iter().filter(|(version, _)| !commits.contains_key(version));
-    let unknown: Vec<_> = unknown.map(|(version, key)| (key, version)).collect();
-    if unknown.is_empty() {
-        return Ok(commits);
-    }
-    let Report::Commits(found) = task.errand(Errand::Commits(unknown.clone()), false).await?.report
-    else {
-        return Err(mismatch());
-    };
-    for ((key, version), commit) in unknown.into_iter().zip(found) {
-        commits.insert(version, commit.ok_or_else(|| refused(&Refusal::Collected(key)))?);
-    }
-    Ok(commits)
 }

@@ -167,7 +167,10 @@ impl Draft {
             lost: packed.lost.iter().map(ToString::to_string).collect(),
             ..Contents::of(&packed.reads)
         };
-        contents.set_commits(&packed.reads, task.shared.node.told_keys_max);
+        // The node of the next function probably knows the commit, unless that node follows no log.
+        let node = &task.shared.node;
+        let factor = if node.is_ephemeral { 8 } else { 1 };
+        contents.set_commits(&packed.reads, node.told_keys_max * factor);
         let since_beginning = |time: Timestamp| time.0.wrapping_sub(beginning.at.0).cast_signed();
         let has_owner = first.stored.as_str() != envelope.attempt;
         let sealed = Sealed {

@@ -13,7 +13,7 @@ use aft_node::Refusal;
 /// Opens the tokens of a request, and adds what they demand to its plan.
 pub(super) async fn open(task: &Task, plan: &mut Plan) -> Result<Option<Opened>, Failure> {
     let Some(resume) = &plan.resume else { return Ok(None) };
-    let opened = resume.tokens.open(task).await?;
+    let opened = resume.tokens.open(task, false).await?;
     plan.isolation = plan.isolation.max(opened.demands.isolation);
     let own = std::mem::replace(&mut plan.after, opened.session.clone());
     plan.after.extend(own.into_iter().filter(|token| !opened.session.contains(token)));

@@ -14,6 +14,7 @@ use crate::replication::Replication;
 use crate::transactions::Transactions;
 use crate::{StoreRequest, Turn};
 use aft_core::{Choice, Commit, Key, KeyRange, ReadSet, Survey, Version};
+use aft_storage::OlderVersion;
 use aft_storage::excerpts::{Answer, Question, SurveyRequest};
 
 /// Each read is checked against the excerpts of its read set. Beyond this number, further commits are fetched whole.
@@ -243,6 +244,13 @@ impl Get {
         };
         reads.complete_with(whole);
         self.older.values_mut().for_each(|search| search.complete(whole));
+        for found in self.at_moment.values_mut() {
+            if let OlderVersion::Committed(commit) = found
+                && let Some(whole) = whole(&commit.version)
+            {
+                *commit = whole;
+            }
+        }
     }
 
     /// Completes a choice whose record this get has fetched. So no record is asked for twice, wherever its excerpt came from.
