@@ -1,4 +1,6 @@
 //! The stores: the options of each, and how the daemon opens it.
+// The futures that open DynamoDB are deeply nested.
+#![recursion_limit = "256"]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
