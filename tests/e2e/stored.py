@@ -105,6 +105,12 @@ def check_queue_and_locks(client: aft.Client) -> None:
             assert lock.token > int(token)
 
 
+def check_pools(client: aft.Client) -> None:
+    """Check the contents that `release_programs/fill_0_5_0.py` writes."""
+    assert {one.payload for one in client.peek("mails", "senders")} == {b"failed", b"waiting"}
+    assert [status.backlog for status in client.groups("mails")] == [2]
+
+
 def pack(directory: Path, target: Path) -> None:
     """Keep a directory as a fixture, without the names of its owners."""
 
