@@ -13,6 +13,7 @@ mod client_loops;
 mod client_once;
 mod client_retries;
 mod client_scenarios;
+mod client_tokens;
 mod clocks;
 mod cluster;
 mod gateway;
