@@ -655,6 +655,7 @@ impl World<'_> {
 fn answered_within(event: &Event) -> Duration {
     match event {
         Event::Commit { .. } | Event::Outcome { .. } | Event::Abort { .. } => OUTCOME_WITHIN,
+        Event::Token { asked: aft_node::TokenRequest::Abort(_), .. } => OUTCOME_WITHIN,
         _ => REQUEST_WITHIN,
     }
 }

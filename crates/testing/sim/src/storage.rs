@@ -12,8 +12,8 @@ use super::history::{Deleted, DurableCommit};
 use super::world::{EPOCH_NS, SimEvent, World, decode, encode};
 use super::{Flaw, clients};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, TransactionId, Version};
-use aft_node::{ClientReply, Event, OpId, RequestId, StoreRequest, StoreResult};
-use aft_storage::{CommitBatch, Garbage, StorageError, Superseded, sizes};
+use aft_node::{ClientReply, Errand, Event, OpId, Report, RequestId, StoreRequest, StoreResult};
+use aft_storage::{CommitBatch, Garbage, OlderVersion, StorageError, Superseded, sizes};
 
 /// With [`Flaw::Brief`], outcomes older than this number of nanoseconds are forgotten.
 const BRIEF_NS: u64 = 2_000_000_000;
@@ -112,6 +112,15 @@ impl World<'_> {
         self.schedule(delay, SimEvent::Arrive { site, incarnation: Some(incarnation), event });
     }
 
+    /// The commit that has written a version, unless that is collected.
+    fn commit_of(&self, key: &Key, version: &Version) -> Option<Arc<Commit>> {
+        let bound = Timestamp(version.timestamp.0.saturating_add(1));
+        match self.store.older_versions_now(&[(key.clone(), bound)]).pop()? {
+            OlderVersion::Committed(commit) if commit.version == *version => Some(commit),
+            _ => None,
+        }
+    }
+
     pub(super) fn store_does(
         &mut self,
         site: usize,
@@ -186,6 +195,10 @@ impl World<'_> {
             }
             StoreRequest::LatestVersions(keys) => {
                 StoreResult::LatestVersions(self.latest_versions(&keys))
+            }
+            StoreRequest::Errand(Errand::Commits(versions)) => {
+                let commits = versions.iter().map(|(key, version)| self.commit_of(key, version));
+                StoreResult::Errand(Ok(Report::Commits(commits.collect())))
             }
             StoreRequest::ReadLatest(..)
             | StoreRequest::ReadPage(_)
