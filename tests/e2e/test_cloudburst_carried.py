@@ -204,7 +204,7 @@ def test_a_commit_between_two_functions_fractures_no_read(
 @pytest.mark.parametrize(
     ("keys", "size"), [(1, 100_000), (100, 1), (400, 0)], ids=["bytes", "keys", "reads"]
 )
-def test_a_call_that_outgrows_its_triggers_holds_an_attempt(
+def test_a_call_that_outgrows_its_token_needs_no_other_node(
     cloudburst: Cloudburst, prefix: str, keys: int, size: int
 ) -> None:
     dag, names = over_two_nodes(cloudburst)[0], [f"{prefix}{n:060}" for n in range(keys)]
@@ -214,7 +214,7 @@ def test_a_call_that_outgrows_its_triggers_holds_an_attempt(
         "b": [["get", key] for key in (prefix, *names)],
     }
     assert cloudburst.run(dag.call(steps))["read"] == {prefix: 1, **dict.fromkeys(names, value)}
-    assert requests(cloudburst, "continue") > before
+    assert requests(cloudburst, "continue") == before
     assert cloudburst.result(prefix) == 1
 
 

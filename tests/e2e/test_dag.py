@@ -343,8 +343,7 @@ def test_a_dag_of_the_python_client(cluster: Cluster) -> None:
         tries.append(order)
         with a.client.step(id=order) as source:
             source.put("stock", b"1")
-        if len(tries) == 1:
-            a.restart()
+        a.restart()
         with b.client.step(source.token) as left, c.client.step(source.token) as right:
             left.put("left", left.get("stock") or b"")
             right.put("right", b"1")
@@ -353,7 +352,7 @@ def test_a_dag_of_the_python_client(cluster: Cluster) -> None:
         return last.token
 
     result = b.client.run_dag(dag, id="order-17")
-    assert (result.replayed, result.attempts, len(tries)) == (False, 2, 2)
+    assert (result.replayed, result.attempts, len(tries)) == (False, 1, 1)
     assert result.value
     for node in cluster:
         with node.client.transaction(after=result.value) as reader:

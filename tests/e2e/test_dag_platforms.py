@@ -104,7 +104,7 @@ def outlast(cluster: Cluster, place: Path, prefix: str, monkeypatch: pytest.Monk
             timeout=PATIENCE_S,
             deadline=PATIENCE_S,
         )
-        assert result.attempts > 1
+        assert result.attempts == 1, "only the lost function runs again"
         assert result.value is not None
         assert set(result.value) == {cluster[1].name}
         check_diamond(client, prefix, result)

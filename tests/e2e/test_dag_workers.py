@@ -76,8 +76,7 @@ def test_each_function_takes_effect_once(
     check_diamond(cluster[0].client, prefix, result)
     if strike is end_worker:
         assert workers[node].process.wait(PATIENCE_S) == 0
-    else:
-        assert result.attempts > 1
+    assert result.attempts == 1, "only the lost function runs again"
 
 
 def test_a_stopped_worker_is_given_up_and_avoided(
@@ -90,7 +89,7 @@ def test_a_stopped_worker_is_given_up_and_avoided(
         return [dag.call(add, prefix).result() for _ in workers]
 
     result = dag.run(plan, on=platform, client=cluster[0].client, timeout=3)
-    assert result.attempts > 1
+    assert cluster[0].name not in result.value
     workers[cluster[0]].process.send_signal(signal.SIGCONT)
     assert read(cluster[0].client, [prefix], result) == {prefix: b"3"}
 
@@ -113,7 +112,7 @@ def test_a_branch_that_is_joined_nowhere_is_named(cluster: Cluster, prefix: str)
     assert cluster[0].client.get(prefix) is None
 
 
-def test_of_deliveries_to_all_nodes_at_once_one_runs(cluster: Cluster, prefix: str) -> None:
+def test_of_deliveries_to_all_nodes_at_once_one_counts(cluster: Cluster, prefix: str) -> None:
     handlers = [dag.Handler(dag_functions, client=node.client) for node in cluster]
     runs = []
 
@@ -125,8 +124,9 @@ def test_of_deliveries_to_all_nodes_at_once_one_runs(cluster: Cluster, prefix: s
 
     with dag.Invoker(invoke) as platform:
         for _ in range(4):
-            dag.run(lambda: dag.call(add, prefix), on=platform, client=cluster[0].client)
-    assert max(runs) == 1
+            result = dag.run(lambda: dag.call(add, prefix), on=platform, client=cluster[0].client)
+    assert max(runs) == len(handlers)
+    assert read(cluster[0].client, [prefix], result) == {prefix: b"4"}
 
 
 def test_a_dag_that_loses_to_a_rival_returns_the_value_of_the_rival(
