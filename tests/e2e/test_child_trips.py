@@ -197,7 +197,7 @@ def test_a_chain_takes_no_more_trips_than_one_function(distant, isolation):
         first.put_many(KEYS)
 
         def work(txn, key):
-            txn.put(key, txn.get(key) + b"")
+            txn.put(key, txn.get(key)[:100])
             txn.put(f"{key}/note", b"n" * 1000)
 
         def alone():
@@ -213,4 +213,6 @@ def test_a_chain_takes_no_more_trips_than_one_function(distant, isolation):
             with last.join(txn.token) as txn:
                 work(txn, "b")
 
-        assert trips(chain) <= trips(alone)
+        # Two sidecars check in twice as often.
+        allowed = trips(alone)
+        until(lambda: trips(chain, 1) <= allowed, 60)
