@@ -82,6 +82,7 @@ fn owned(words: &[&str]) -> Vec<String> {
 /// The keys and the arguments of a script call.
 fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let (outcomes, log, sequence, late, heads) = ("outcomes", "log", "sequence", "late", "heads");
+    let summaries = "summaries";
     let (f, g, v, w) = (field(a), field(b), value(c), value(d));
     let time = format!("{:020}", u64::from(a) * 3);
     let read = if d < 128 { "" } else { &w };
@@ -133,7 +134,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::ForgetKeys if c < 128 => (&[heads, sequence], &[&f, &v, &g, &w]),
         Script::ForgetKeys => (&[heads, "keys", "floors"], &[&f, &v, &g, &w]),
         Script::Pick => (
-            &[outcomes, log, heads, "keys", "indexed", "key", sequence, "ready:"],
+            &[outcomes, log, heads, "keys", "indexed", "key", sequence, "ready:", summaries],
             &[
                 "2",
                 &f,
@@ -152,11 +153,11 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
             ],
         ),
         Script::List if a % 2 == 0 => (
-            &[outcomes, log, heads, "keys", "indexed", "key"],
+            &[outcomes, log, heads, "keys", "indexed", "key", summaries],
             &["2", "-", &format!("[{f}"), "3", "ZRANGEBYLEX", "2", "12"],
         ),
         Script::List => (
-            &[outcomes, log, heads, "keys", "indexed", "key"],
+            &[outcomes, log, heads, "keys", "indexed", "key", summaries],
             &["2", &format!("({f}"), "-", "3", "ZREVRANGEBYLEX", "0", "0"],
         ),
         Script::Page => (&[outcomes, log], &[&(a % 3).to_string(), "3", "30", "writer-1"]),
@@ -168,8 +169,18 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::RemoveVersions => (&["keys", late, &version], &[&time, &f, &g]),
         Script::Discard => (&[outcomes, &version, &key(a)], &[&f, &v]),
         Script::Latest => (
-            &[outcomes, log, heads, "keys", "indexed", "key"],
+            &[outcomes, log, heads, "keys", "indexed", "key", summaries][..6 + usize::from(c % 2)],
             &[&(a % 3).to_string(), "12", &f, &g],
+        ),
+        Script::Summarize => (
+            &[outcomes, log, heads, "keys", "indexed", "key", summaries],
+            &["2", &v, if d < 128 { "1 9" } else { "" }, &f, &time],
+        ),
+        Script::ReadSummaries => (&[summaries], &[&f, &v, &g, &w]),
+        Script::DropSummaries => (&[outcomes, summaries], &[&v, &w]),
+        Script::Survey => (
+            &[heads, "keys", summaries],
+            &[&(c % 4).to_string(), "1", "1", &v, "-", &format!("[{f}"), &g],
         ),
     };
     (owned(keys), owned(args))
