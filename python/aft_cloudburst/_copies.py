@@ -21,6 +21,8 @@ _NOTE_FILE, _NOTE_BYTES = ".aft.changes", 8
 _KEPT_S = 0.05
 #: Copies are made only after this time without a change. Under constant writes, none would be used.
 _QUIET_S = 0.01
+#: A sidecar that keeps no such file is asked for it this seldom.
+_ASKS_EACH_S = 5.0
 _KEYS_MAX, _UNCOPIED_MAX = 32, 1024
 #: Of a larger value, only the version is kept.
 _VALUE_BYTES_MAX = 64 << 10
@@ -45,6 +47,7 @@ class Copies:
         self._after: Sequence[str] = ()
         self._quiet_since = 0.0
         self._until = 0.0
+        self._asks_at = 0.0
 
     def read(
         self, keys: Sequence[str], known: Dict[str, int], after: Sequence[str], read: Mapping[str, int]
@@ -103,7 +106,10 @@ class Copies:
         # The note comes first: a change during the get must end the copies.
         self._open()
         self._note = self._read_note()
-        if not self._note or len(keys) > 2 * _KEYS_MAX:
+        if len(keys) > 2 * _KEYS_MAX:
+            return
+        if not self._note:
+            self._ask_for_note(now)
             return
         response = self._get(keys)
         if response is None:
@@ -123,12 +129,19 @@ class Copies:
             self._versions = {}
         self.token, self._until = response.next_token, now + _KEPT_S
 
+    def _ask_for_note(self, now: float) -> None:
+        """The sidecar makes its file with the first token for an executor."""
+        if now >= self._asks_at:
+            self._asks_at = now + _ASKS_EACH_S
+            self._get([])
+
     def _get(self, keys: List[str]) -> Any:
         """Return the response, or ``None``. A function meets a failure again if it concerns its keys."""
         request = request_after(self._after)
         request.begin.SetInParent()
         versions = [self._entries[key].timestamp_ns if key in self._entries else 0 for key in keys]
-        add_get(request, keys, versions)
+        if keys:
+            add_get(request, keys, versions)
         add_seal(request)
         with contextlib.suppress(TemporaryError, Refused):
             response = self._sidecar.ask(request)

@@ -125,7 +125,7 @@ def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:
 
 
 def add_seal(request: Any) -> None:
-    """Let a request end its attempt in a token. All executors take tokens, whatever other clients do."""
+    """Let a request end its attempt in a token. All executors take tokens, also beside older clients."""
     request.hand_on.SetInParent()
     request.seal.chars_max, request.seal.insists = _TOKEN_CHARS_MAX, True
 

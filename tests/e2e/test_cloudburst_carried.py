@@ -172,9 +172,9 @@ def test_a_call_outlives_the_sidecar_of_its_first_function(
     until(lambda: cloudburst.result(cloudburst.single([]))["ip"] == source.name, PATIENCE_S)
 
 
-@pytest.mark.parametrize("is_collected", [False, True], ids=["overwritten", "collected"])
+@pytest.mark.parametrize("is_slow", [False, True], ids=["overwritten", "slow"])
 def test_a_commit_between_two_functions_fractures_no_read(
-    cloudburst: Cloudburst, prefix: str, tmp_path: Path, is_collected: bool
+    cloudburst: Cloudburst, prefix: str, tmp_path: Path, is_slow: bool
 ) -> None:
     (dag, _, sink), left, right = over_two_nodes(cloudburst), prefix + "l", prefix + "r"
     cloudburst.run_directly(dag.call({"a": [["put", left, 1], ["put", right, 1]]}))
@@ -192,8 +192,9 @@ def test_a_commit_between_two_functions_fractures_no_read(
     try:
         future = cloudburst.submit(dag.call(steps))
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
-        enough = graces() + 3 * is_collected
-        until(lambda: graces() >= enough, PATIENCE_S)
+        enough = graces() + 3 * is_slow
+        # The version is collected, unless the executor begins an attempt for its slow function in time.
+        until(lambda: graces() >= enough or sink.daemon.counter("aft_transactions_running"), PATIENCE_S)
     finally:
         (tmp_path / "open").touch()
     result = cloudburst.result(future)

@@ -17,7 +17,7 @@ onBoth("only the run of a function counts whose token goes on", async (client) =
   await assert.rejects(client.join(token, nothing), { name: "AlreadyCommittedError" });
 });
 
-onBoth("a function that throws leaves the transaction open only if it is told to", async (client) => {
+onBoth("a function that throws leaves the transaction open only with abortOnError: false", async (client) => {
   const declined = new Error("declined");
   const failing = (transaction: Transaction) => charge(transaction).then(() => Promise.reject(declined));
   const { token: open } = await client.step(charge);

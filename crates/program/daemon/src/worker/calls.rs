@@ -123,7 +123,8 @@ impl Worker {
     ) {
         let connection = client_number(&ReplyTo::Connection(handle));
         let caller = Caller { connection, ..Caller::default() };
-        if request.view.is_some() {
+        // Only Cloudburst's executors send these, and they keep copies.
+        if request.view.is_some() || request.seal.is_some_and(|seal| seal.insists) {
             self.change_note.begin(self.node.versions_learned());
         }
         self.take(now, at, caller, request, Route::Socket(handle));
