@@ -111,12 +111,15 @@ impl Claimant {
         }
         // The id may have an outcome: that of an earlier sending of this commit, or that of another attempt.
         let id = batch.commit.version.writer.transaction_id();
-        let unconfirmed = |error: StorageError| StorageError::Unconfirmed(error.to_string());
-        if let Some(outcome) = store.outcome_of(&id).await.map_err(unconfirmed)? {
-            return Ok(outcome);
+        let is_final = matches!(why, StorageError::Conflict(_) | StorageError::Stale(_));
+        match store.outcome_of(&id).await {
+            Ok(Some(outcome)) => return Ok(outcome),
+            // Only a final answer speaks for earlier sendings, too. Other refusals are certain without the outcome.
+            Err(error) if is_final => return Err(StorageError::Unconfirmed(error.to_string())),
+            Ok(None) | Err(_) => {}
         }
         // After other refusals, the node may send this version again. A release that lands late would then take its claims.
-        if matches!(why, StorageError::Conflict(_) | StorageError::Stale(_)) {
+        if is_final {
             self.release(store, &batch.commit).await;
         }
         Err(why)
