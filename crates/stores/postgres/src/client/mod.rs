@@ -20,6 +20,7 @@ mod address;
 mod certificates;
 mod collector;
 mod decisions;
+mod drivers;
 mod fault;
 mod hints;
 mod horizon;

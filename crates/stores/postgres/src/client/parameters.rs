@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use percent_encoding::percent_decode_str;
 
 use super::address::UrlError;
+use super::drivers::{self, Meaning};
 
 /// The parameters that the store obeys, each with its variable, if it has one.
 const OBEYED: &[(&str, &str)] = &[
@@ -69,6 +70,10 @@ impl Parameters {
         match text.split_once("://").filter(|(scheme, _)| is_ours(scheme)) {
             Some((_, rest)) => found.read_url(rest)?,
             None => found.read_pairs(text)?,
+        }
+        if let Some(mode) = found.0.remove(drivers::SSL) {
+            let mode = drivers::stricter(mode, found.0.remove("sslmode"));
+            found.0.insert("sslmode", mode);
         }
         Ok(found)
     }
@@ -143,14 +148,32 @@ impl Parameters {
         match OBEYED.iter().find(|(known, _)| *known == name) {
             Some((name, _)) => drop(self.0.insert(name, value)),
             None if WITHOUT_EFFECT.contains(&name) => {}
-            // The spelling of JDBC.
-            None if name == "ssl" && value == b"true" => self.set("sslmode", "require".into())?,
             None if !name.is_empty() && name.chars().all(is_name) => {
-                return Err(UrlError::Parameter(name.to_owned()));
+                match drivers::meaning(name, &String::from_utf8_lossy(&value))? {
+                    Meaning::Same(name) => drop(self.0.insert(name, value)),
+                    Meaning::Sets(name, value) => drop(self.0.insert(name, value.into())),
+                    Meaning::Tls(mode) => {
+                        let mode = drivers::stricter(mode.into(), self.0.remove(drivers::SSL));
+                        self.0.insert(drivers::SSL, mode);
+                    }
+                    Meaning::Nothing => {}
+                }
             }
             None => return Err(UrlError::Bad),
         }
         Ok(())
+    }
+
+    /// Sets the hosts that SQLAlchemy names with one parameter `host` for each, as `HOST` or `HOST:PORT`.
+    fn set_hosts(&mut self, servers: &[String]) -> Result<(), UrlError> {
+        let servers: Vec<_> =
+            servers.iter().map(|server| split_port(server).unwrap_or((server, ""))).collect();
+        if servers.iter().all(|(_, port)| port.is_empty()) {
+            return Ok(());
+        }
+        let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
+        self.set("host", hosts.join(",").into())?;
+        self.set("port", ports.join(",").into())
     }
 
     /// Reads what follows the scheme. A part that the URL leaves out stays free for its variable.
@@ -168,14 +191,20 @@ impl Parameters {
                 self.set(name, percent_decode_str(part).collect())?;
             }
         }
+        let mut servers = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').ok_or(UrlError::Bad)?;
             let name = percent_decode_str(name).decode_utf8_lossy();
+            if name == "host" {
+                servers.push(percent_decode_str(value).decode_utf8_lossy().into_owned());
+            }
             let set = self.set(&name, percent_decode_str(value).collect());
             // Before a further @, the name may be a part of a password.
             set.map_err(|error| if query.contains('@') { UrlError::Bad } else { error })?;
         }
-        Ok(())
+        // The directory of a socket may have a colon in its name.
+        servers.retain(|server| !server.starts_with('/'));
+        self.set_hosts(&servers)
     }
 
     fn read_pairs(&mut self, mut text: &str) -> Result<(), UrlError> {

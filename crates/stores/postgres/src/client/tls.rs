@@ -35,11 +35,13 @@ enum Mode {
     VerifyFull,
 }
 
-const MODES: [(&str, Mode); 6] = [
+const MODES: [(&str, Mode); 7] = [
     ("disable", Mode::Disable),
     ("allow", Mode::Allow),
     ("prefer", Mode::Prefer),
     ("require", Mode::Require),
+    // The word of node-postgres.
+    ("no-verify", Mode::Require),
     ("verify-ca", Mode::VerifyCa),
     ("verify-full", Mode::VerifyFull),
 ];
