@@ -6,16 +6,32 @@
 //! A mark goes when no older commit can still be in no log. Each sweep completes such commits for its own share only. So the
 //! object `swept` says how far each share has come.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::Engine;
 use crate::client::together;
 use crate::names;
-use crate::service::{ListedObject, Tag};
+use crate::service::{ListedObject, LogListing, Tag};
 use aft_core::{Commit, Key, Timestamp};
 use aft_storage::{Share, StorageError};
+
+/// A page of a listing costs as much as this number of reads. Few keys have a mark, so a listing saves most reads.
+const GETS_FOR_A_LISTING: usize = 12;
+
+/// Keys that have left the store, each with the timestamp of its deletion.
+pub(crate) struct DeletionMarks(BTreeMap<Key, Timestamp>);
+
+impl DeletionMarks {
+    /// The keys of a commit that were deleted after it.
+    pub fn after(&self, commit: &Commit) -> Vec<Key> {
+        let is_after =
+            |key: &&Key| self.0.get(*key).is_some_and(|at| *at > commit.version.timestamp);
+        commit.keys.iter().map(|written| &written.key).filter(is_after).cloned().collect()
+    }
+}
 
 /// The content of the object `swept`. Each commit before one of these times is in a log, or was collected.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,23 +77,47 @@ impl Engine {
         self.objects.write_all(&marks.collect::<Vec<_>>()).await
     }
 
-    /// The keys of a commit that were deleted after it, and have left the store.
-    pub async fn marked_after(&self, commit: &Commit) -> Result<Vec<Key>, StorageError> {
-        let keys = || commit.keys.iter().map(|written| &written.key);
-        let mut marks = self.objects.get_all(keys().map(names::deletion_mark).collect()).await?;
-        let mut marked = Vec::new();
-        for key in keys() {
-            let Some(mark) = marks.remove(&names::deletion_mark(key)) else { continue };
+    /// Reads the marks of the keys that these commits have written.
+    pub async fn deletion_marks(
+        &self,
+        commits: &[Arc<Commit>],
+    ) -> Result<DeletionMarks, StorageError> {
+        let mut keys = BTreeMap::new();
+        for written in commits.iter().flat_map(|commit| commit.keys.iter()) {
+            keys.insert(names::deletion_mark(&written.key), written.key.clone());
+        }
+        if let Some(listed) = self.list_marks(keys.len() / GETS_FOR_A_LISTING).await? {
+            keys.retain(|name, _| listed.contains(name));
+        }
+        let mut marks = BTreeMap::new();
+        for (name, mark) in self.objects.get_all(keys.keys().cloned().collect()).await? {
+            let Some(key) = keys.remove(&name) else { continue };
             let decode = |stored: Bytes| {
                 let at = std::str::from_utf8(&stored).ok().and_then(|text| text.parse().ok());
                 let why = || format!("the mark of the deleted key {key} is no timestamp");
                 at.map(Timestamp).ok_or_else(|| StorageError::Damaged(why()))
             };
-            if self.objects.decode(mark, decode).await?.0 > commit.version.timestamp {
-                marked.push(key.clone());
+            let (at, _) = self.objects.decode(mark, decode).await?;
+            marks.insert(key, at);
+        }
+        Ok(DeletionMarks(marks))
+    }
+
+    /// The names of all marks. `None` if they need more than `pages_max` pages, or if a listing would read the whole store.
+    async fn list_marks(&self, pages_max: usize) -> Result<Option<BTreeSet<String>>, StorageError> {
+        if self.objects.profile().log_listing != LogListing::Together {
+            return Ok(None);
+        }
+        let (mut listed, mut after) = (BTreeSet::new(), None);
+        for _ in 0..pages_max {
+            let page = self.objects.list(names::DELETION_MARKS, after, Share::ALL).await?;
+            listed.extend(page.objects.into_iter().map(|mark| mark.name));
+            after = page.next;
+            if after.is_none() {
+                return Ok(Some(listed));
             }
         }
-        Ok(marked)
+        Ok(None)
     }
 
     /// Deletes those of these marks that no commit needs any more.

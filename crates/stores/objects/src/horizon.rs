@@ -50,15 +50,28 @@ impl Engine {
 
     /// Deletes the values that a commit would bring back if it has landed late.
     pub async fn drop_revived_values(&self, commit: &Arc<Commit>) -> Result<(), StorageError> {
-        if !self.may_be_below_horizon(commit) {
+        self.drop_revived_values_of(vec![commit.clone()]).await
+    }
+
+    /// The same for many commits, whose requests go out together.
+    pub async fn drop_revived_values_of(
+        &self,
+        mut commits: Vec<Arc<Commit>>,
+    ) -> Result<(), StorageError> {
+        commits.retain(|commit| self.may_be_below_horizon(commit));
+        if commits.is_empty() {
             return Ok(());
         }
-        let keys = self.marked_after(commit).await?;
-        if keys.is_empty() {
+        let marks = self.deletion_marks(&commits).await?;
+        let revived = commits.into_iter().filter_map(|commit| {
+            let keys = marks.after(&commit);
+            (!keys.is_empty()).then_some(Superseded { commit, keys, deletes_record: false })
+        });
+        let revived: Vec<_> = revived.collect();
+        if revived.is_empty() {
             return Ok(());
         }
-        let superseded = Superseded { commit: commit.clone(), keys, deletes_record: false };
-        self.collect_all(vec![superseded]).await.map(drop)
+        self.collect_all(revived).await.map(drop)
     }
 
     /// Makes ABORTED the outcome of an id, unless the id has one. Refuses if the id may have had an outcome that is forgotten.

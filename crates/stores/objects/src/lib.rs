@@ -478,7 +478,12 @@ impl Storage for ObjectStore {
     }
 
     async fn close(&self) {
-        let closed = within(&*self.engine.runtime, CLOSE_TIME, self.maintain()).await;
+        let task = |engine: Arc<Engine>| async move {
+            engine.clone().maintain().await?;
+            engine.registry.close(&engine.objects, &engine.log).await
+        };
+        let closed = self.run(Lane::Upkeep, None, task);
+        let closed = within(&*self.engine.runtime, CLOSE_TIME, closed).await;
         if let Some(Err(error)) = closed {
             // A commit that is missing in the log is appended by the next sidecar that reads its outcome.
             tracing::info!(

@@ -22,7 +22,7 @@ impl Engine {
         let Some(commit) = found.commit() else { return Ok(true) };
         // A sweep writes the mark before it removes the deletion. So in this order, one of the two is found.
         let mut keys = self.ended_after(commit).await?;
-        keys.extend(self.marked_after(commit).await?);
+        keys.extend(self.deletion_marks(std::slice::from_ref(commit)).await?.after(commit));
         keys.extend(self.superseded_by_collected(commit).await?);
         keys.retain(|key| !matches!(found.value(key), ValueLocation::Missing));
         if keys.is_empty() {

@@ -12,6 +12,7 @@ use super::segment::{Entry, ListedSegment, Segment};
 use crate::client::{PARALLEL_MAX, together};
 use crate::names::{self, LOGS};
 use crate::outcome_record::{EntryRef, OutcomeRecord};
+use crate::outcomes::Found;
 use crate::service::LogListing;
 use crate::{Engine, LISTING_MAX};
 use aft_core::Commit;
@@ -49,6 +50,13 @@ struct ListedLog {
     low_water_mark: u64,
     /// The registration under which the log can be skipped from now on, if this reader reads it to its end.
     idle_at: Option<String>,
+}
+
+/// A commit whose outcome the reader must read.
+struct Asked {
+    commit: Arc<Commit>,
+    /// The commit's entry, if its writer is known to have settled it by now.
+    settled: Option<EntryRef>,
 }
 
 /// What became of a commit in the log.
@@ -245,12 +253,18 @@ impl Engine {
         let is_asked = |segment: &Segment, entry: &Entry| {
             entry.is_apart || (!segment.is_settled && entry.number >= low)
         };
+        let marks = segments.iter().filter_map(|(_, segment)| segment.as_ref());
+        let low_now = marks.map(|segment| segment.low_water_mark).fold(low, u64::max);
         let (mut asked, mut found) = (Vec::new(), Vec::new());
         for (part, segment) in segments {
             let Some(mut segment) = segment else { continue };
             segment.entries.retain(|entry| !mark.is_seen(entry.number));
             let open = segment.entries.iter().filter(|entry| is_asked(&segment, entry));
-            asked.extend(open.map(|entry| entry.commit.clone()));
+            asked.extend(open.map(|Entry { commit, number, .. }| {
+                let is_settled = segment.is_settled || *number < low_now;
+                let settled = is_settled.then(|| EntryRef { log: log.to_owned(), number: *number });
+                Asked { commit: commit.clone(), settled }
+            }));
             found.push((part, segment));
         }
         let mut fates = self.fates(asked).await?.into_iter();
@@ -286,33 +300,44 @@ impl Engine {
     /// skipped the new entry now, it would never look at it again.
     ///
     /// If an outcome is damaged, the entry counts. Reads of its keys then fail, and never return an older version.
-    async fn fates(&self, commits: Vec<Arc<Commit>>) -> Result<Vec<Fate>, StorageError> {
-        let id = |commit: &Arc<Commit>| commit.version.writer.transaction_id();
-        let mut outcomes = self.find_outcomes(commits.iter().map(id).collect()).await?;
-        let fates = commits.into_iter().map(|commit| {
-            let Some(found) = outcomes.get_mut(&id(&commit)) else { return Ok(Fate::Open) };
-            let found = match found {
-                Ok((found, _)) => found,
-                Err(why) => {
-                    self.objects.skip_damaged::<()>(Err(why.clone()))?;
-                    let is_lost = commit.keys.is_empty();
-                    return Ok(if is_lost { Fate::Lost } else { Fate::Committed(commit) });
-                }
+    async fn fates(&self, asked: Vec<Asked>) -> Result<Vec<Fate>, StorageError> {
+        let id = |commit: &Commit| commit.version.writer.transaction_id();
+        let outcomes =
+            self.find_outcomes(asked.iter().map(|one| id(&one.commit)).collect()).await?;
+        let (mut fates, mut unchecked) = (Vec::new(), Vec::new());
+        for Asked { commit, settled } in asked {
+            let found = outcomes.get(&id(&commit));
+            // A writer drops the values that a late commit would bring back before it settles the commit's entry.
+            let is_checked = match (found, &settled) {
+                (Some(Ok((found, _))), Some(entry)) => found.is_that(&commit, entry),
+                _ => false,
             };
-            let is_that = found.commits(&commit.version);
-            Ok(match found.commit() {
-                Some(_) if is_that && !commit.keys.is_empty() => Fate::Committed(commit),
-                Some(whole) if is_that && !whole.keys.is_empty() => Fate::Committed(whole.clone()),
-                _ => Fate::Void,
-            })
-        });
-        let fates: Vec<_> = fates.collect::<Result<_, StorageError>>()?;
-        for fate in &fates {
-            if let Fate::Committed(commit) = fate {
-                self.drop_revived_values(commit).await?;
+            let fate = self.fate(commit, found)?;
+            if let (Fate::Committed(commit), false) = (&fate, is_checked) {
+                unchecked.push(commit.clone());
             }
+            fates.push(fate);
         }
+        self.drop_revived_values_of(unchecked).await?;
         Ok(fates)
+    }
+
+    fn fate(&self, commit: Arc<Commit>, outcome: Option<&Found>) -> Result<Fate, StorageError> {
+        let found = match outcome {
+            None => return Ok(Fate::Open),
+            Some(Ok((found, _))) => found,
+            Some(Err(why)) => {
+                self.objects.skip_damaged::<()>(Err(why.clone()))?;
+                let is_lost = commit.keys.is_empty();
+                return Ok(if is_lost { Fate::Lost } else { Fate::Committed(commit) });
+            }
+        };
+        let is_that = found.commits(&commit.version);
+        Ok(match found.commit() {
+            Some(_) if is_that && !commit.keys.is_empty() => Fate::Committed(commit),
+            Some(whole) if is_that && !whole.keys.is_empty() => Fate::Committed(whole.clone()),
+            _ => Fate::Void,
+        })
     }
 
     /// Whether the outcome of the commit names this log entry. Returns `None` if the id has no outcome yet, or the

@@ -108,8 +108,17 @@ impl Registry {
     /// Registers the log again if a segment was written since, so that the last registration of a busy time follows its
     /// last segment.
     pub async fn renew(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
+        if self.is_sent_within(objects, TERM / 2) {
+            return Ok(());
+        }
+        self.close(objects, log).await
+    }
+
+    /// Like [`renew`](Self::renew), but at once. Without the last low-water mark, each later start would read the outcomes of the
+    /// last commits.
+    pub async fn close(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
         let is_older = self.sent.lock().is_some_and(|sent| sent.since_boot <= log.written_at());
-        if self.is_needless(objects) || !is_older || self.is_sent_within(objects, TERM / 2) {
+        if self.is_needless(objects) || !is_older {
             return Ok(());
         }
         let _turn = self.turn.lock().await;
