@@ -126,6 +126,22 @@ impl ObjectClient {
         Err(given_up(StorageError::Refused, last.unwrap_or_else(unsent), may_be_done))
     }
 
+    /// Waits until a request may be sent. Other requests of the same work may move the deadline meanwhile.
+    async fn enter(&self, lane: Lane, deadline: impl Fn() -> Duration) -> Option<Permit<'_>> {
+        loop {
+            let until = deadline();
+            let permit = self.lanes.enter(lane, until).await;
+            if permit.is_some() || deadline() == until {
+                return permit;
+            }
+        }
+    }
+
+    /// Sends a write once. Returns whether the service has confirmed it.
+    pub async fn try_once(&self, request: Request, limit: Duration) -> bool {
+        self.service.request(&request, limit).await == Ok(Answer::Done)
+    }
+
     /// Pauses before a try. The upper limit doubles with each try. A random part keeps clients that were throttled
     /// together from returning together. Returns `false` at once if the deadline would pass during the pause.
     async fn pause(&self, attempt: u32, deadline: Duration) -> bool {

@@ -87,6 +87,8 @@ mod outcomes;
 mod probe;
 mod resolve;
 pub mod service;
+#[cfg(test)]
+mod start_tests;
 mod sweep;
 mod sweep_progress;
 #[cfg(test)]

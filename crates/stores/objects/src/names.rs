@@ -15,7 +15,7 @@
 //! | `horizon` | the record of the horizon, as text |
 //! | `format` | the number of this format, as text |
 //! | `sweep` | the time and the position of the sweep, as JSON |
-//! | `probe/<incarnation>` | written at each start, to check that the service honours conditions |
+//! | `probe/<incarnation>`, `probe/<incarnation>.<race>` | written at each start, to check that the service honours conditions |
 //!
 //! User keys are part of no name, so they may contain any character. `<hh>` is a hash of the transaction id in two
 //! hexadecimal digits. Services distribute their load by the first characters of names, and most transaction ids begin

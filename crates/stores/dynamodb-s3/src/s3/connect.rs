@@ -224,6 +224,7 @@ impl ConnectOptions {
         let header = match error {
             ProbeError::CreatesAgain => "If-None-Match",
             ProbeError::ReplacesChanged => "If-Match",
+            ProbeError::NotAtomic => "If-None-Match and If-Match in writes that arrive at once",
             ProbeError::Failed(error) => return self.not_read(error),
         };
         OpenError::Unusable(format!(
