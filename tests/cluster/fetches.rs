@@ -107,3 +107,52 @@ fn overwritten_values_leave_the_cache_and_stay_readable() {
     cluster.holds_store = true;
     assert_eq!(cluster.get(0, &later, &["b"]), Ok(vec![some(&value(100))]));
 }
+
+/// Lets a get of these keys reach its deadline while the store is still sending the values.
+fn outlast_a_get(cluster: &mut Cluster, keys: &[&str]) {
+    cluster.holds_store = true;
+    let txn = cluster.begin(0);
+    let request_id = cluster.send_get(0, &txn, keys);
+    assert!(matches!(cluster.values(request_id), Err(Refusal::Deadline(_))));
+}
+
+/// The number of keys in each held request for values. The requests stay held.
+fn held_fetches(cluster: &mut Cluster) -> Vec<usize> {
+    let held = cluster.take_held();
+    let sizes = held.iter().filter_map(|(.., request)| match request {
+        StoreRequest::Versions(wanted, _) => Some(wanted.len()),
+        _ => None,
+    });
+    let sizes = sizes.collect();
+    cluster.put_back(held);
+    sizes
+}
+
+#[test]
+fn later_gets_wait_for_a_fetch_that_has_outlasted_its_get() {
+    let mut cluster = cluster(NodeConfig::default());
+    outlast_a_get(&mut cluster, &["a"]);
+    outlast_a_get(&mut cluster, &["a"]);
+    let txn = cluster.begin(0);
+    let same = cluster.send_get(0, &txn, &["a"]);
+    let more = cluster.send_get(0, &txn, &["a", "b", "c"]);
+    assert_eq!(held_fetches(&mut cluster), [1]);
+    cluster.release();
+    assert_eq!(cluster.values(same), Ok(vec![some(VALUE)]));
+    assert_eq!(held_fetches(&mut cluster), [2], "only the rest is fetched");
+    cluster.release();
+    assert_eq!(cluster.values(more), Ok(vec![some(VALUE); 3]));
+    assert!(cluster.node(0).retained_entries().iter().all(|(table, _)| !table.contains("fetches")));
+}
+
+#[test]
+fn a_get_asks_the_store_itself_when_the_fetch_that_it_waits_for_fails() {
+    let mut cluster = cluster(NodeConfig::default());
+    outlast_a_get(&mut cluster, &["a"]);
+    let txn = cluster.begin(0);
+    let request_id = cluster.send_get(0, &txn, &["a"]);
+    cluster.fail_held();
+    assert_eq!(held_fetches(&mut cluster), [1]);
+    cluster.release();
+    assert_eq!(cluster.values(request_id), Ok(vec![some(VALUE)]));
+}

@@ -42,7 +42,7 @@ impl Parts {
     pub(super) fn are_idle(&self) -> bool {
         let Self { transactions, reads, .. } = self;
         transactions.attempts.running.len() == 0
-            && transactions.store_ops.len() + reads.store_ops.len() == 0
+            && transactions.store_ops.len() + reads.awaited_requests() == 0
             && transactions.peer_calls.len() == 0
             && self.held.is_empty()
     }
@@ -281,7 +281,7 @@ impl Parts {
                 transactions.replication.doubts.send_again(turn, op);
             }
             Timer::Deadline(op) if reads.store_ops.has(op) => {
-                reads.give_up(turn, &mut transactions.replication, op);
+                reads.deadline_passed(turn, &mut transactions.replication, op);
             }
             Timer::Deadline(op) if self.errands.store_ops.has(op) => self.errands.give_up(turn, op),
             Timer::Deadline(op) => transactions.give_up(turn, op),

@@ -74,6 +74,10 @@ impl ReadBudget {
         }
     }
 
+    pub(super) fn is_waiting(&self, id: FetchId) -> bool {
+        self.waiting.contains_key(&id)
+    }
+
     /// Frees the reservation of a fetch that has ended with `bytes` of values.
     pub(super) fn close(&mut self, id: FetchId, bytes: usize) {
         self.total -= self.reserved.remove(&id).unwrap_or_default();

@@ -33,8 +33,19 @@ pub(crate) struct Fetch {
     allowance: usize,
     /// Whether the limit of a page applies. It does not if the first value alone exceeds it.
     is_page: bool,
+    /// Whether the open request is unsent, and waits for an [abandoned](super::abandoned) fetch.
+    pub(super) is_follower: bool,
     /// What happens with the values.
     pub(super) then: ReadContinuation,
+}
+
+impl Fetch {
+    /// Takes the values of the first of the `asked` versions, and leaves the other versions.
+    pub(super) fn add(&mut self, asked: &mut Vec<(Key, Version)>, values: Vec<Option<Bytes>>) {
+        asked.drain(..values.len().min(asked.len()));
+        self.held += sizes::total(&values);
+        self.found.extend(values);
+    }
 }
 
 impl Reads {
@@ -48,11 +59,13 @@ impl Reads {
     ) {
         let (id, allowance) = (self.budget.open(), self.budget.first_allowance());
         let is_page = then.is_for_scan();
-        let fetch = Fetch { id, asked_at, found: Vec::new(), held: 0, allowance, is_page, then };
+        let found = Vec::new();
+        let fetch =
+            Fetch { id, asked_at, found, held: 0, allowance, is_page, is_follower: false, then };
         self.ask_for_values(turn, Box::new(fetch), wanted);
     }
 
-    fn ask_for_values(
+    pub(super) fn ask_for_values(
         &mut self,
         turn: &mut Turn<'_>,
         mut fetch: Box<Fetch>,
@@ -61,9 +74,14 @@ impl Reads {
         fetch.allowance = fetch.allowance.min(self.room_of(&fetch));
         let (id, held, needed) = (fetch.id, fetch.held, fetch.held + fetch.allowance);
         let within = Some(self.config.time_left(turn.now, fetch.asked_at));
+        let abandoned = self.abandoned_for(&wanted).filter(|_| fetch.then.takes_cached_values());
+        fetch.is_follower = abandoned.is_some();
         let request = StoreRequest::Versions(wanted, fetch.allowance);
         let continuation = ReadContinuation::Fetch(fetch);
-        if self.budget.reserve(id, needed) {
+        if let Some(abandoned) = abandoned {
+            let op = self.store_ops.open_unsent(turn, request, continuation, within);
+            self.follow(abandoned, op);
+        } else if self.budget.reserve(id, needed) {
             self.store_ops.send(turn, request, continuation, within);
         } else {
             let op = self.store_ops.open_unsent(turn, request, continuation, within);
@@ -93,9 +111,11 @@ impl Reads {
     ) {
         let mut had_all_room = fetch.allowance >= self.room_of(&fetch);
         let has_progress = !values.is_empty();
-        asked.drain(..values.len().min(asked.len()));
-        fetch.held += sizes::total(&values);
-        fetch.found.extend(values);
+        if values.len() < asked.len() && fetch.then.takes_cached_values() {
+            // The get may reach its deadline before the last part. The next get then needs only the rest.
+            txns.replication.cache_fetched(&asked, &values);
+        }
+        fetch.add(&mut asked, values);
         if fetch.is_page && had_all_room && fetch.held == 0 {
             // A page has at least one value, however large that is.
             (fetch.is_page, had_all_room) = (false, false);
@@ -120,7 +140,12 @@ impl Reads {
 
     /// Frees the memory of a fetch for those that wait.
     pub(super) fn end_fetch(&mut self, turn: &mut Turn<'_>, fetch: &Fetch) {
-        self.budget.close(fetch.id, fetch.held);
+        self.free_budget(turn, fetch.id, fetch.held);
+    }
+
+    /// The same for a fetch that has ended with `bytes` of values.
+    pub(super) fn free_budget(&mut self, turn: &mut Turn<'_>, id: FetchId, bytes: usize) {
+        self.budget.close(id, bytes);
         self.admit_fetches(turn);
     }
 

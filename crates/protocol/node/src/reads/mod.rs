@@ -1,5 +1,6 @@
 //! Reads: chooses a version for each requested key, and fetches the values that are not in memory.
 
+mod abandoned;
 mod budget;
 mod buffered_read;
 mod choice;
@@ -16,15 +17,17 @@ mod scan;
 mod scan_range;
 mod store_results;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
 use super::NodeConfig;
 use super::details::ReadWait;
+use super::event::OpId;
 use super::replication::Absent;
 use super::store_ops::StoreOps;
-use aft_core::{AttemptId, Consistency, Map};
+use aft_core::{AttemptId, Consistency, Key, Map, Version};
 
 use budget::ReadBudget;
 use buffered_read::PendingGet;
@@ -43,6 +46,8 @@ pub(crate) struct Reads {
     foreign_hashes: foreign_hashes::ForeignHashes,
     pub(crate) store_ops: StoreOps<ReadContinuation>,
     budget: ReadBudget,
+    /// The requests of [abandoned] fetches, each by the first version that it asks for.
+    abandoned: BTreeMap<(Key, Version), OpId>,
     /// Gets that wait for values from other nodes.
     pending_gets: Map<u64, PendingGet>,
     /// Number of transactions that were aborted because a version that they had to read was gone.
@@ -61,6 +66,7 @@ impl Reads {
             foreign_hashes: Default::default(),
             store_ops: StoreOps::new(hasher),
             budget: ReadBudget::new(config.fetch_bytes_max),
+            abandoned: BTreeMap::new(),
             pending_gets: Map::with_hasher(hasher.clone()),
             aborted: 0,
             counts: ReadCounts::default(),
@@ -82,6 +88,11 @@ impl Reads {
         in_store
             .map(|attempt| (attempt, ReadWait::Store))
             .chain(elsewhere.map(|attempt| (attempt, ReadWait::OtherNode)))
+    }
+
+    /// Number of open store requests for which a read waits.
+    pub(crate) fn awaited_requests(&self) -> usize {
+        self.store_ops.len() - self.abandoned.len()
     }
 
     /// Number of fetches that hold a part of the budget, or wait for one.

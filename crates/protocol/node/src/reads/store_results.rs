@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Reads;
+use super::abandoned::Abandoned;
 use super::excerpts::Doubts;
 use super::fetch::Fetch;
 use super::forgotten_keys::Inquiry;
@@ -33,6 +34,8 @@ pub(crate) enum ReadContinuation {
     Plain { get: Get },
     /// Fetch values in several requests. One of the next two continuations, or `Forgotten`, follows the last request.
     Fetch(Box<Fetch>),
+    /// Cache the values of a fetch whose get has ended.
+    Abandoned(Abandoned),
     /// Fetch the values that a get would choose, before it chooses.
     Candidates { get: Get, wanted: Vec<(Key, Arc<Commit>)> },
     /// Fetch the values that a get has chosen.
@@ -59,8 +62,13 @@ impl ReadContinuation {
             Self::Values { reading, .. } | Self::Doubt { reading, .. } => reading.txn.as_ref(),
             Self::Forgotten(inquiry) => inquiry.get.as_ref()?.txn.as_ref(),
             Self::Fetch(fetch) => fetch.then.attempt(),
-            Self::Merge { .. } => None,
+            Self::Merge { .. } | Self::Abandoned(_) => None,
         }
+    }
+
+    /// Whether a fetch needs only the values. An inquiry needs to know whether the store still has them.
+    pub(super) fn takes_cached_values(&self) -> bool {
+        matches!(self, Self::Candidates { .. } | Self::Values { .. })
     }
 
     /// Whether the values are for a page, which may end early.
@@ -86,6 +94,7 @@ impl ReadContinuation {
             Self::Forgotten(inquiry) => inquiry.get.as_ref().map(|get| get.request_id),
             Self::Fetch(fetch) => fetch.then.request_id(),
             Self::Merge { request_id } => Some(*request_id),
+            Self::Abandoned(_) => None,
         }
     }
 }
@@ -99,6 +108,9 @@ impl Reads {
         id: OpId,
         result: StoreResult,
     ) {
+        if self.is_abandoned(id) {
+            return self.abandoned_ended(turn, txns, id, result);
+        }
         if let Some(error) = result.error().cloned() {
             let is_final = matches!(error, StorageError::Lost(_));
             self.store_ops.failed(turn, id, Some(error));
@@ -189,15 +201,17 @@ impl Reads {
         }
     }
 
-    /// Handles the deadline of the client request behind a store request.
+    /// Ends a store request, and fails the client request behind it.
     pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>, replication: &mut Replication, id: OpId) {
         let Some(op) = self.store_ops.close(turn, id) else { return };
         if let StoreRequest::LatestVersions(keys) | StoreRequest::ReadLatest(keys, _) = &op.request
         {
             replication.latest_versions.end(keys);
         }
-        if let ReadContinuation::Fetch(fetch) = &op.continuation {
-            self.end_fetch(turn, fetch);
+        match &op.continuation {
+            ReadContinuation::Fetch(fetch) => self.end_fetch(turn, fetch),
+            ReadContinuation::Abandoned(fetch) => self.end_abandoned(turn, id, fetch, 0),
+            _ => {}
         }
         if let Some(request_id) = op.continuation.request_id() {
             self.get_failed(turn, request_id, op.last_error);
