@@ -96,6 +96,7 @@ def relay(
     url: str,
     before_request: Callable[[bytes], None] = lambda _: None,
     before_reply: Callable[[bytes], None] = lambda _: None,
+    piece_bytes: int = 1 << 20,
 ) -> Iterator[str]:
     """Carry connections to a server, and call a function before each request or reply goes on."""
     port = int(url.rpartition(":")[2].partition("/")[0])
@@ -104,7 +105,7 @@ def relay(
         with contextlib.suppress(OSError), near, socket.create_connection(("127.0.0.1", port)) as far:
             for end in (near, far):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 20):
+            while data := (source := select.select([near, far], [], [])[0][0]).recv(piece_bytes):
                 (before_request if source is near else before_reply)(data)
                 (far if source is near else near).sendall(data)
 

@@ -51,6 +51,7 @@ pub mod original;
 pub mod outcome_object;
 pub mod position;
 mod profile;
+pub mod progress;
 pub mod range_set;
 pub mod ready;
 pub mod remains;
@@ -362,6 +363,12 @@ pub trait Storage: Send + Sync + 'static {
     /// Names the history in which [`failovers`](Self::failovers) has last found the server. All processes get the same number for
     /// one history, so a token can tell that it is from before a failover. 0 if the store loses no commits in this way.
     fn history(&self) -> u64 {
+        0
+    }
+
+    /// How often the server has refused a new connection since the store was opened, for a reason that does not pass by itself,
+    /// such as an expired password.
+    fn refused_logins(&self) -> u64 {
         0
     }
 

@@ -15,11 +15,12 @@ use fastrand::Rng;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
-use crate::lanes::{Lanes, Work};
+use crate::lanes::{Lane, Lanes, Permit, Work};
 use crate::service::{
     Answer, Failure, ListedObject, Listing, Object, ObjectService, Page, Profile, Request, Tag,
 };
 use aft_storage::format_watch::FormatWatch;
+use aft_storage::progress::TRANSFER_BYTES_MIN;
 use aft_storage::runtime::Runtime;
 use aft_storage::{ClockReading, Share, StorageError, StoreMetric};
 
@@ -91,19 +92,25 @@ impl ObjectClient {
         if let Some(newer) = self.format.newer().filter(|_| request.is_write()) {
             return Err(newer.into());
         }
-        let (lane, deadline) = Work::of_request(&*self.runtime);
+        let (lane, own_deadline) = Work::of_request(&*self.runtime);
+        let deadline = || Work::deadline().unwrap_or(own_deadline);
         let (mut may_be_done, mut last) = (false, None);
         for attempt in 0.. {
             if attempt > 0 {
                 self.counts.repeated.fetch_add(1, Ordering::Relaxed);
-                if !self.pause(attempt, deadline).await {
+                if !self.pause(attempt, deadline()).await {
                     break;
                 }
             }
-            let Some(_permit) = self.lanes.enter(lane, deadline).await else { break };
+            let Some(_permit) = self.enter(lane, deadline).await else { break };
             let limit = FIRST_TRY * (1 << attempt.min(4));
             let why = match self.service.request(&request, limit).await {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    if request.bytes() + answer.bytes() >= TRANSFER_BYTES_MIN {
+                        Work::note_transfer(&*self.runtime);
+                    }
+                    return Ok(answer);
+                }
                 Err(Failure::Refused(why)) => {
                     return Err(given_up(StorageError::Refused, why, may_be_done));
                 }
@@ -253,7 +260,7 @@ impl ObjectClient {
             idle_rounds += 1;
             self.lanes.note_throttled();
             let why = self.report(&self.counts.throttled, "it read nothing of a batch".to_owned());
-            if !self.pause(idle_rounds, deadline).await {
+            if !self.pause(idle_rounds, Work::deadline().unwrap_or(deadline)).await {
                 return Err(StorageError::Refused(why));
             }
         }
@@ -438,7 +445,6 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::lanes::Lane;
 
     /// A service whose tries end in this order. Afterwards it does all requests.
     #[derive(Debug)]

@@ -26,8 +26,7 @@ impl Engine {
     ) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
         if self.is_late(&batch.commit) {
-            let found = self.outcome(&batch.commit.version.writer.transaction_id()).await?;
-            return found.ok_or_else(|| late::too_late(&batch.commit));
+            return self.outcome_of_late(&batch.commit).await;
         }
         if batch.commit.keys.is_empty() {
             return self.commit_read_only(batch.commit).await;
@@ -38,6 +37,10 @@ impl Engine {
         self.log.touch(writer);
         // Without its outcome, the commit does not exist, whether these objects land or not.
         self.objects.write_all(&pack.out_of_line).await.map_err(not_sent)?;
+        // A slow transfer has no time limit, and a sweep deletes old values without a commit.
+        if !pack.out_of_line.is_empty() && self.is_late(&commit) {
+            return self.outcome_of_late(&commit).await;
+        }
         let number = self.log.append(&commit);
         let place = self.log.entry_ref(number);
         let outcome = pack.encode_at(&place);
@@ -66,6 +69,12 @@ impl Engine {
                 Err(error)
             }
         }
+    }
+
+    /// The answer for a commit that must not be sent any more.
+    async fn outcome_of_late(&self, commit: &Commit) -> Result<Outcome, StorageError> {
+        let found = self.outcome(&commit.version.writer.transaction_id()).await?;
+        found.ok_or_else(|| late::too_late(commit))
     }
 
     /// Returns when readers find the entry with this number in this process's log.

@@ -4,6 +4,7 @@
 //! The lane of background work (deletions and sweeps) starts at its minimum. It grows while the service answers quickly
 //! and all its permits are in use. It shrinks when the service answers slowly or throttles requests.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -29,7 +30,7 @@ const SLOW: Duration = Duration::from_millis(500);
 const REQUEST_TIME: Duration = Duration::from_secs(5);
 
 task_local! {
-    static WORK: Work;
+    static WORK: Cell<Work>;
 }
 
 /// A kind of work.
@@ -52,14 +53,30 @@ pub(crate) struct Work {
 impl Work {
     /// Runs a task whose requests belong to this work.
     pub async fn run<F: Future>(self, task: F) -> F::Output {
-        WORK.scope(self, task).await
+        WORK.scope(Cell::new(self), task).await
     }
 
     /// Lane and deadline of a request that the running task begins now.
     pub fn of_request(runtime: &dyn Runtime) -> (Lane, Duration) {
         let upkeep = Self { lane: Lane::Upkeep, deadline: None };
-        let Self { lane, deadline } = WORK.try_with(|work| *work).unwrap_or(upkeep);
+        let Self { lane, deadline } = WORK.try_with(Cell::get).unwrap_or(upkeep);
         (lane, deadline.unwrap_or_else(|| runtime.since_boot() + REQUEST_TIME))
+    }
+
+    /// The deadline of the running task's work, which [a transfer](Self::note_transfer) may have moved.
+    pub fn deadline() -> Option<Duration> {
+        WORK.try_with(|work| work.get().deadline).ok().flatten()
+    }
+
+    /// Notes that a large request of the running task has succeeded. Its transfer may have used up the time of the work, and
+    /// would be in vain without time for the next request.
+    pub fn note_transfer(runtime: &dyn Runtime) {
+        let next_ends = runtime.since_boot() + REQUEST_TIME;
+        // Outside of any work, each request has a time of its own.
+        let _ = WORK.try_with(|work| {
+            let deadline = work.get().deadline.map(|deadline| deadline.max(next_ends));
+            work.set(Work { deadline, ..work.get() });
+        });
     }
 }
 

@@ -130,7 +130,7 @@ use aft_storage::{
 
 /// Longest time that any process takes to list all logs. All processes that share a store rely on it.
 pub const LISTING_MAX: Duration = Duration::from_secs(30);
-/// Time for a read. The node gives the read up after this time.
+/// Time for a read without large objects. A get has the same time.
 const READ_TIME: Duration = Duration::from_secs(4);
 /// Time for a commit, without the time for the transfer of its values.
 const COMMIT_TIME: Duration = Duration::from_secs(8);

@@ -25,7 +25,7 @@ pub trait ObjectService: Debug + Send + Sync + 'static {
     /// What the service can do, and how it differs from others.
     fn profile(&self) -> &Profile;
 
-    /// Sends a request once. Answers within `limit`, and within the time that the transfer of the bytes takes.
+    /// Sends a request once. Answers within `limit`, unless the request makes [progress](aft_storage::progress).
     async fn request(&self, request: &Request, limit: Duration) -> Result<Answer, Failure>;
 
     /// A reading of the service's own clock, if it tells its time.
@@ -128,6 +128,16 @@ impl Request {
     pub fn is_write(&self) -> bool {
         !matches!(self, Self::Get { .. } | Self::List(_))
     }
+
+    /// Size of the content that the request sends, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Create { bytes, .. }
+            | Self::Replace { bytes, .. }
+            | Self::Write { bytes, .. } => bytes.len(),
+            Self::Get { .. } | Self::Delete { .. } | Self::List(_) => 0,
+        }
+    }
 }
 
 /// A request for one page of names.
@@ -175,6 +185,16 @@ pub enum Answer {
     },
     /// A page of a listing.
     Names(Page),
+}
+
+impl Answer {
+    /// Size of the objects that were read, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Objects { found, .. } => found.iter().map(|object| object.bytes.len()).sum(),
+            Self::Done | Self::ConditionFailed(_) | Self::Names(_) => 0,
+        }
+    }
 }
 
 /// A page of a listing.

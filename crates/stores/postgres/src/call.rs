@@ -15,6 +15,7 @@ use aft_storage::Usage;
 use aft_storage::excerpts::OmittedKeys;
 use aft_storage::hints::Reach;
 use aft_storage::horizon::Horizon;
+use aft_storage::progress::Progress;
 use aft_storage::ready::{Pick, Picked};
 
 use crate::log::{LogMark, LogRow};
@@ -29,6 +30,21 @@ pub trait Server: Debug + Send + Sync + 'static {
     /// If the statement was not sent within `send_within`, the call fails with [`Failure::NotDone`]. The time for the
     /// answer has no limit here.
     async fn run(&self, call: Call, send_within: Duration) -> Result<Reply, Failure>;
+
+    /// Like [`run`](Self::run), but notes in `progress` when the bytes of the statement or of its answer move.
+    async fn run_watched(
+        &self,
+        call: Call,
+        send_within: Duration,
+        _progress: Progress,
+    ) -> Result<Reply, Failure> {
+        self.run(call, send_within).await
+    }
+
+    /// See [`Storage::refused_logins`](aft_storage::Storage::refused_logins).
+    fn refused_logins(&self) -> u64 {
+        0
+    }
 
     /// The texts of the hints that later commits send. After [`Failure::Unsuitable`], none can arrive.
     async fn subscribe(&self, _reach: Reach) -> Result<BoxStream<'static, String>, Failure> {

@@ -399,6 +399,10 @@ impl Storage for PostgresStore {
         self.histories.present()
     }
 
+    fn refused_logins(&self) -> u64 {
+        self.server.server.refused_logins()
+    }
+
     async fn maintain(&self) -> Result<(), StorageError> {
         self.note_status(self.ask_status().await?);
         Ok(())

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aft_storage::StorageError;
-use aft_storage::runtime::{Runtime, within};
+use aft_storage::progress::Progress;
+use aft_storage::runtime::Runtime;
 
 use crate::call::{Call, Failure, Reply, Server};
 
@@ -20,7 +21,7 @@ const COUNTING_MAX: Duration = Duration::from_secs(600);
 pub(crate) struct RepeatingServer {
     pub server: Arc<dyn Server>,
     pub runtime: Arc<dyn Runtime>,
-    /// Time limit for sending a call with all repetitions, and again for its answer.
+    /// Time limit for sending a call with all repetitions, and again for its answer. A call that makes progress goes on.
     pub timeout: Duration,
 }
 
@@ -45,8 +46,10 @@ impl RepeatingServer {
         };
         let passed = self.runtime.since_boot().saturating_sub(began);
         let send_within = self.timeout.saturating_sub(passed);
-        let sent = self.server.run(call, send_within);
-        let answer = within(&*self.runtime, send_within + answer_within, sent).await;
+        let progress = Progress::default();
+        let sent = self.server.run_watched(call, send_within, progress.clone());
+        let time = send_within + answer_within;
+        let answer = progress.within(&*self.runtime, time, answer_within, sent).await;
         answer.ok_or_else(|| unanswered(answer_within))
     }
 

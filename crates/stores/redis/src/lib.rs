@@ -417,6 +417,10 @@ impl Storage for RedisStore {
         self.histories.present()
     }
 
+    fn refused_logins(&self) -> u64 {
+        self.options.servers.refused_logins()
+    }
+
     async fn maintain(&self) -> Result<(), StorageError> {
         let has_committed = !self.pending.lock().is_empty();
         self.raise_pending().await?;

@@ -2,7 +2,8 @@
 //!
 //! A background task makes the connection, and makes it again when the connection has failed or the server is silent.
 //! Requests wait meanwhile. All requests of the store are safe to repeat, so a failed request is sent again until its
-//! time limit. The caller then learns whether any of the attempts may have taken effect.
+//! time limit. The caller then learns whether any of the attempts may have taken effect. A request goes on beyond its limit while its
+//! connection makes [progress](aft_storage::progress).
 //!
 //! A network may drop the connection of a frozen process without a sign. So the link of an ephemeral sidecar soon gives up a silent
 //! connection, and repeats the request on a new one. There, the request waits like any other.
@@ -16,6 +17,7 @@ use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::server::LARGE_BYTES;
 use super::{Command, Connection, Fault, FaultKind, RedisOptions, Reply, Result, Target};
 use aft_storage::runtime::{Runtime, within};
 
@@ -120,7 +122,8 @@ impl Link {
         may_be_done: &mut bool,
     ) -> Result<Vec<Reply>> {
         let runtime = &*self.options.runtime;
-        let bytes = commands.iter().map(Command::size).sum::<usize>().max(at_once);
+        let own_bytes = commands.iter().map(Command::size).sum::<usize>();
+        let bytes = own_bytes.max(at_once);
         let limit = self.options.timeout + time_for(bytes);
         let end = runtime.since_boot() + limit;
         let time_left = || end.saturating_sub(runtime.since_boot());
@@ -135,9 +138,15 @@ impl Link {
             let replies_before = live.replies.load(Relaxed);
             let sent = if self.is_ephemeral && last.is_none() {
                 let patience = self.patience(commands, bytes).min(time_left());
-                within(runtime, patience, self.send_until_broken(&live, commands)).await
+                let replies = self.send_until_broken(&live, commands);
+                self.unless_stalled(&live, patience, own_bytes, replies).await
+            } else if own_bytes > LARGE_BYTES {
+                // A stalled upload shows late, and another server may be the master by then.
+                let replies = self.send_until_broken(&live, commands);
+                self.unless_stalled(&live, time_left(), own_bytes, replies).await
             } else {
-                within(runtime, time_left(), live.connection.send(commands)).await
+                let replies = live.connection.send(commands);
+                self.unless_stalled(&live, time_left(), own_bytes, replies).await
             };
             let (fault, is_broken) = match sent {
                 Some(Ok(replies)) => {
@@ -169,6 +178,22 @@ impl Link {
         });
         let why = format!("no answer within {limit:?} ({})", last.why);
         Err(if *may_be_done { Fault::new(FaultKind::Unanswered, why) } else { last })
+    }
+
+    /// Waits for the replies to commands of this size in bytes: for `time`, and then while the connection makes progress.
+    async fn unless_stalled<T>(
+        &self,
+        live: &Live,
+        time: Duration,
+        bytes: usize,
+        replies: impl Future<Output = T>,
+    ) -> Option<T> {
+        let runtime = &*self.options.runtime;
+        let Some(progress) = live.connection.progress() else {
+            return within(runtime, time, replies).await;
+        };
+        let _upload = progress.upload(bytes);
+        progress.within(runtime, time, self.options.timeout + time_for(bytes), replies).await
     }
 
     fn patience(&self, commands: &[Command], bytes: usize) -> Duration {

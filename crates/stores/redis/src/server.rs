@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Larger requests, in bytes, use a separate connection, so that small requests do not wait behind them.
-const LARGE_BYTES: usize = 1 << 20;
+pub(super) const LARGE_BYTES: usize = 1 << 20;
 /// Number of connections for writes that wait for replicas. `WAIT` blocks all later requests on its connection.
 const WAITING_LINKS: usize = 8;
 
@@ -262,6 +262,15 @@ impl Server {
             open.zip(more).for_each(|(value, found)| *value = found);
         }
         Ok(found)
+    }
+
+    /// Like [`strings`](Self::strings), for strings that may be large. Other reads do not wait behind them.
+    pub async fn large_strings(&self, names: &[String]) -> Result<Vec<Option<Bytes>>> {
+        match self.topology {
+            Topology::One => self.list(&self.large_writes, Command::new("MGET"), names).await,
+            // Only the connection for reads follows redirections.
+            Topology::Cluster => self.strings(names).await,
+        }
     }
 
     /// Sends a command with these names. Its reply must be a list with a string or nothing for each name.

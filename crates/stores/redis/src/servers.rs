@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 
 use super::{Command, Fault, FaultKind, OpenError, Reply, Result};
+use aft_storage::progress::Progress;
 
 /// Whether the servers form a cluster, as the servers themselves report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub enum Purpose {
     ReadReplicas,
     /// Writes. The client must not repeat them: the store has to know whether an earlier attempt may have taken effect.
     Write,
-    /// Writes that are so large that they may take minutes.
+    /// Writes, and on a single server also reads, that are so large that they may take minutes.
     WriteLarge,
 }
 
@@ -52,6 +53,11 @@ pub trait Servers: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Connects to the cluster, or for [`Topology::One`] to the first server that answers. The server may belong to a
     /// cluster.
     async fn connect(&self, to: Target) -> Result<Arc<dyn Connection>>;
+
+    /// See [`Storage::refused_logins`](aft_storage::Storage::refused_logins).
+    fn refused_logins(&self) -> u64 {
+        0
+    }
 
     /// The number of the database.
     fn database(&self) -> i64 {
@@ -88,4 +94,9 @@ pub trait Connection: Send + Sync + 'static {
     /// After an error, each command may have taken effect, or may still do so. Unless the error is
     /// [`FaultKind::Transient`](super::FaultKind::Transient), the store connects again.
     async fn send(&self, commands: &[Command]) -> Result<Vec<Reply>>;
+
+    /// Tells whether the bytes of large requests and replies move. `None` if the connection does not show that.
+    fn progress(&self) -> Option<&Progress> {
+        None
+    }
 }

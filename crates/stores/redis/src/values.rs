@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
+use super::server::LARGE_BYTES;
 use super::{Command, NAMES_MAX, RedisStore, Result, Script, Topology};
 use aft_core::{Key, Version};
 use aft_storage::{codec, sizes};
@@ -24,7 +25,8 @@ impl RedisStore {
             let names = self.names_of(some);
             let (count, mut stored) = self.measure(&names, room).await?;
             if stored.len() < count {
-                stored = self.stored_values(names.get(..count).unwrap_or(&names)).await?;
+                let names = names.get(..count).unwrap_or(&names);
+                stored = self.stored_values(names, room > LARGE_BYTES).await?;
             }
             room = room.saturating_sub(sizes::total(&stored));
             found.extend(decode(some, stored)?);
@@ -37,7 +39,7 @@ impl RedisStore {
 
     /// The values of all wanted versions.
     pub(super) async fn values(&self, wanted: &[(Key, Version)]) -> Result<Vec<Option<Bytes>>> {
-        decode(wanted, self.stored_values(&self.names_of(wanted)).await?)
+        decode(wanted, self.stored_values(&self.names_of(wanted), false).await?)
     }
 
     pub(super) fn names_of(&self, wanted: &[(Key, Version)]) -> Vec<String> {
@@ -69,8 +71,17 @@ impl RedisStore {
         }
     }
 
-    async fn stored_values(&self, names: &[String]) -> Result<Vec<Option<Bytes>>> {
-        let slices = names.chunks(NAMES_MAX).map(|names| self.server.strings(names));
+    async fn stored_values(
+        &self,
+        names: &[String],
+        may_be_large: bool,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let slices = names.chunks(NAMES_MAX).map(|names| async move {
+            match may_be_large {
+                true => self.server.large_strings(names).await,
+                false => self.server.strings(names).await,
+            }
+        });
         Ok(try_join_all(slices).await?.concat())
     }
 }

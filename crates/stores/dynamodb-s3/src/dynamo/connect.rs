@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_config::BehaviorVersion;
+use aws_config::{BehaviorVersion, ConfigLoader};
 use aws_sdk_dynamodb::Client;
 pub use aws_sdk_dynamodb::config::Credentials;
 use aws_sdk_dynamodb::config::retry::RetryConfig;
 use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
-use aws_sdk_dynamodb::config::{ProvideCredentials, Region, StalledStreamProtectionConfig};
+use aws_sdk_dynamodb::config::{Region, StalledStreamProtectionConfig};
 use aws_sdk_dynamodb::error::{BuildError, ProvideErrorMetadata, SdkError};
 use aws_sdk_dynamodb::types::{
     AttributeDefinition, BillingMode, KeySchemaElement, KeyType, ScalarAttributeType,
@@ -18,10 +18,12 @@ use tokio::time::{sleep, timeout};
 
 use super::interceptor::ResponseInterceptor;
 use super::item::{PK, SK};
+use super::keys::Keys;
 use super::original;
 use super::response::ErrorClass;
 use crate::OpenError;
 use crate::errors::{at, error_chain};
+use crate::time_limit::within;
 use aft_storage::server_clock::ServerClock;
 
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -47,9 +49,12 @@ pub struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Returns a client. The table exists and is ready.
-    pub(super) async fn connect(&self, clock: &Arc<ServerClock>) -> Result<Client, OpenError> {
-        let client = self.client(clock).await?;
+    /// Returns a client, and its credentials. The table exists and is ready.
+    pub(super) async fn connect(
+        &self,
+        clock: &Arc<ServerClock>,
+    ) -> Result<(Client, Keys), OpenError> {
+        let (client, keys) = self.client(clock).await?;
         let table = match self.describe(&client, &self.table).await? {
             Some(table) => table,
             None if self.create => self.create(&client).await?,
@@ -59,13 +64,13 @@ impl ConnectOptions {
             return Err(self.unsuitable());
         }
         self.wait_for(&client, table).await?;
-        Ok(client)
+        Ok((client, keys))
     }
 
     /// Asks DynamoDB whether the table can be used, and changes nothing. Returns what answers.
     pub async fn probe(&self) -> Result<String, OpenError> {
         let table = &self.table;
-        let client = self.client(&Arc::default()).await?;
+        let (client, _) = self.client(&Arc::default()).await?;
         match self.describe(&client, table).await? {
             Some(found) if is_ours(&found) => {
                 self.check_format(&client).await?;
@@ -115,7 +120,8 @@ impl ConnectOptions {
         ))
     }
 
-    async fn client(&self, clock: &Arc<ServerClock>) -> Result<Client, OpenError> {
+    /// Finds the settings of a client in these options, the environment and the files of the AWS profile.
+    pub(super) fn loader(&self) -> ConfigLoader {
         let timeouts = TimeoutConfig::builder().connect_timeout(CONNECT_MAX).build();
         let mut loader = aws_config::defaults(BehaviorVersion::latest())
             .http_client(super::https_client())
@@ -131,18 +137,19 @@ impl ConnectOptions {
         if let Some(credentials) = &self.credentials {
             loader = loader.credentials_provider(credentials.clone());
         }
-        let config = loader.load().await;
-        if let Some(provider) = config.credentials_provider() {
-            let found = provider.provide_credentials().await;
-            found.map_err(|error| {
-                OpenError::Unusable(format!(
-                    "no credentials for DynamoDB: {}. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE, \
-                     or give the machine a role",
-                    error_chain(&error)
-                ))
-            })?;
-        }
+        loader
+    }
+
+    async fn client(&self, clock: &Arc<ServerClock>) -> Result<(Client, Keys), OpenError> {
+        let config = self.loader().load().await;
+        let keys = Keys::find(self, &config).await.map_err(|why| {
+            OpenError::Unusable(format!(
+                "no credentials for DynamoDB: {why}. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE, \
+                 or give the machine a role"
+            ))
+        })?;
         let mut checked = aws_sdk_dynamodb::config::Builder::from(&config)
+            .identity_cache(keys.clone())
             .interceptor(ResponseInterceptor { clock: clock.clone() });
         match (config.region(), &self.endpoint) {
             (Some(_), _) => {}
@@ -154,7 +161,7 @@ impl ConnectOptions {
                 return Err(OpenError::Unusable(why.into()));
             }
         }
-        Ok(Client::from_conf(checked.build()))
+        Ok((Client::from_conf(checked.build()), keys))
     }
 
     async fn describe(
@@ -268,7 +275,7 @@ impl ConnectOptions {
     ) -> OpenError {
         let code = error.code().unwrap_or("no code");
         let why = format!("{code}: {}", error.message().unwrap_or("no message"));
-        match ErrorClass::of(status, error.code()) {
+        match ErrorClass::of_error(status, error) {
             ErrorClass::AccessDenied => {
                 OpenError::Forbidden(format!("DynamoDB denied permission to {what}: {why}"))
             }
@@ -295,10 +302,10 @@ fn is_ours(table: &TableDescription) -> bool {
     schema == [(PK, &KeyType::Hash), (SK, &KeyType::Range)] && is_string(PK) && is_string(SK)
 }
 
-/// Waits at most [`ANSWER_MAX`] for a response.
+/// Waits [`ANSWER_MAX`] for a response, and longer only while it makes progress.
 pub(super) trait AwaitWithin: Future + Sized {
     async fn await_within(self) -> Option<Self::Output> {
-        timeout(ANSWER_MAX, self).await.ok()
+        within(ANSWER_MAX, 0, self).await.ok()
     }
 }
 

@@ -11,10 +11,13 @@ use aws_smithy_runtime_api::client::http::{
     http_client_fn,
 };
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
+use aws_smithy_types::body::SdkBody;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use http_body_util::BodyExt;
 use rustls::RootCertStore;
 
 use crate::renewed::Renewed;
+use crate::time_limit;
 
 /// A client that uses ring for TLS, obeys `HTTPS_PROXY` and its like, and follows a change of the trusted authorities.
 pub fn https_client() -> SharedHttpClient {
@@ -56,7 +59,7 @@ fn present_authorities() -> Result<TlsContext, String> {
     TlsContext::builder().with_trust_store(store).build().map_err(|error| error.to_string())
 }
 
-/// A connector that tells its client of failures.
+/// A connector that tells its client of failures, and notes the progress of responses.
 #[derive(Debug)]
 struct Watched {
     connector: SharedHttpConnector,
@@ -66,8 +69,15 @@ struct Watched {
 impl HttpConnector for Watched {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let (response, client) = (self.connector.call(request), self.client.clone());
+        let progress = time_limit::progress();
         HttpConnectorFuture::new(async move {
-            response.await.inspect_err(|error| client.note_failure(error))
+            let mut response = response.await.inspect_err(|error| client.note_failure(error))?;
+            let body = response.take_body().map_frame(move |frame| {
+                progress.note_received(frame.data_ref().map_or(0, |bytes| bytes.len()));
+                frame
+            });
+            *response.body_mut() = SdkBody::from_body_1_x(body);
+            Ok(response)
         })
     }
 }

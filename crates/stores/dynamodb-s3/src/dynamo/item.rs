@@ -114,6 +114,17 @@ pub(super) fn encode(name: &str, bytes: &Bytes, written_ns: u64) -> Item {
     item
 }
 
+/// Size of an item as DynamoDB charges for it, in bytes.
+pub(super) fn size(item: &Item) -> usize {
+    let of_value = |value: &AttributeValue| match value {
+        AttributeValue::S(text) => text.len(),
+        AttributeValue::B(blob) => blob.as_ref().len(),
+        AttributeValue::N(digits) => digits.len().div_ceil(2) + 1,
+        _ => 1,
+    };
+    item.iter().map(|(name, value)| name.len() + of_value(value)).sum()
+}
+
 /// The object in an item. If the content does not match its hash, the object holds bytes from which no message can be decoded.
 /// The checksum of the answer has already shown that the answer was not changed on its way.
 pub(super) fn decode(mut item: Item) -> Result<ListedObject, String> {

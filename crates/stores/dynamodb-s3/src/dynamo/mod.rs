@@ -23,6 +23,7 @@ mod format;
 mod https;
 mod interceptor;
 mod item;
+mod keys;
 mod original;
 mod response;
 mod service;
@@ -78,7 +79,7 @@ pub async fn open_to_read(options: DynamoOptions) -> Result<ObjectStore, OpenErr
 async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectStore, OpenError> {
     let DynamoOptions { connection, node, incarnation, original, isolation } = options;
     let clock = Arc::default();
-    let client = connection.connect(&clock).await?;
+    let (client, keys) = connection.connect(&clock).await?;
     let plain = match original {
         Some(table) => {
             connection.check_original(&client, &table).await?;
@@ -86,7 +87,7 @@ async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectSto
         }
         None => None,
     };
-    let table = Arc::new(Table::new(client.clone(), connection.table.clone(), clock));
+    let table = Arc::new(Table::new(client.clone(), keys, connection.table.clone(), clock));
     let store = ObjectStore::new(table, Arc::new(TokioRuntime), incarnation, &node);
     let mut format = connection.check_format(&client).await?;
     if !may_write {

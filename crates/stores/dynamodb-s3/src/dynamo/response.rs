@@ -3,6 +3,7 @@
 //! Proxies, load balancers and other servers send responses, too: an error of their own after DynamoDB has done the
 //! work, an empty body, or a response for another table. So the store trusts only responses that DynamoDB documents.
 
+use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use aws_sdk_dynamodb::types::ConsumedCapacity;
 
 /// Meaning of an error response for the one try that it answers. The error says nothing about earlier tries of the
@@ -33,16 +34,30 @@ impl ErrorClass {
         }
     }
 
+    /// Like [`of`](Self::of), but also reads the message. Only the message tells a wrong signature from one with a wrong time. A
+    /// request that has waited in a frozen process has such a signature, and the next try gets a new one.
+    pub fn of_error(status: u16, error: &impl ProvideErrorMetadata) -> Self {
+        let message = error.message().unwrap_or_default();
+        let has_wrong_time = ["Signature expired", "Signature not yet current"]
+            .iter()
+            .any(|text| message.contains(text));
+        match Self::of(status, error.code()) {
+            Self::AccessDenied if has_wrong_time => Self::Transient,
+            class => class,
+        }
+    }
+
     fn of_code(code: &str) -> Self {
         match code {
             "ConditionalCheckFailedException" => Self::ConditionFailed,
             "ProvisionedThroughputExceededException"
             | "ThrottlingException"
             | "RequestLimitExceeded" => Self::Throttled,
-            // Another request changes the item at the moment, credentials are being renewed, or the table is new.
+            // Another request changes the item at the moment, credentials are being renewed, the request is too old, or the table is new.
             "TransactionConflictException"
             | "ReplicatedWriteConflictException"
             | "ExpiredTokenException"
+            | "RequestExpired"
             | "ResourceNotFoundException" => Self::Transient,
             "AccessDeniedException"
             | "UnrecognizedClientException"
@@ -55,6 +70,14 @@ impl ErrorClass {
             _ => Self::Indeterminate,
         }
     }
+}
+
+/// Whether an error says that the credentials are not valid, so that others may help.
+pub(super) fn refuses_credentials(code: Option<&str>) -> bool {
+    matches!(
+        code,
+        Some("ExpiredTokenException" | "UnrecognizedClientException" | "InvalidSignatureException")
+    )
 }
 
 /// Checks that a response is about `table`. Each request asks for its cost, so a response of DynamoDB names the

@@ -20,9 +20,10 @@ use aws_sdk_dynamodb::types::{
 use bytes::Bytes;
 
 use super::item::{self, Item, ItemKey};
+use super::keys::Keys;
 use super::response::{self, ErrorClass};
 use crate::errors::error_chain;
-use crate::time_limit::within;
+use crate::time_limit::{Uploads, within};
 use aft_storage::outcome_object::PackLimits;
 use aft_storage::server_clock::ServerClock;
 use aft_storage::{ClockReading, StoreMetric, clock};
@@ -32,8 +33,18 @@ use aft_store_objects::service::{
 
 /// DynamoDB takes items of up to 400 KB, with their names.
 const ITEM_BYTES_MAX: usize = 390_000;
+/// A write costs one capacity unit for each started piece of this size, in bytes.
+const WRITE_UNIT_BYTES: usize = 1024;
 /// Separates the two parts of a key in a position of a listing.
 const SEPARATOR: char = '\0';
+
+/// What a request transfers, in bytes.
+#[derive(Debug, Clone, Copy)]
+enum Transfer {
+    Sends(usize),
+    /// The size to expect. Larger answers go on while they make progress.
+    Receives(u64),
+}
 
 const PROFILE: Profile = Profile {
     name: "DynamoDB",
@@ -53,6 +64,8 @@ const PROFILE: Profile = Profile {
 #[derive(Debug)]
 pub(super) struct Table {
     client: Client,
+    keys: Keys,
+    uploads: Uploads,
     name: String,
     clock: Arc<ServerClock>,
     counts: Counts,
@@ -68,16 +81,16 @@ struct Counts {
 }
 
 impl Table {
-    pub fn new(client: Client, name: String, clock: Arc<ServerClock>) -> Self {
-        Self { client, name, clock, counts: Counts::default() }
+    pub fn new(client: Client, keys: Keys, name: String, clock: Arc<ServerClock>) -> Self {
+        Self { client, keys, uploads: Uploads::default(), name, clock, counts: Counts::default() }
     }
 
-    /// Sends a request that transfers this number of bytes, and checks the answer. The inner error says that the condition
+    /// Sends a request, and checks the answer. The inner error says that the condition
     /// of a write does not hold.
     async fn send<T, E>(
         &self,
         limit: Duration,
-        bytes: usize,
+        transfer: Transfer,
         answer: impl Future<Output = Result<T, SdkError<E, HttpResponse>>>,
         check: impl FnOnce(&T) -> Result<(), String>,
     ) -> Result<Result<T, E>, Failure>
@@ -85,7 +98,12 @@ impl Table {
         E: ProvideErrorMetadata + std::error::Error + 'static,
     {
         self.counts.requests.fetch_add(1, Ordering::Relaxed);
-        match within(limit, bytes as u64, answer).await.map_err(Failure::Unknown)? {
+        let signed_with = self.keys.generation();
+        let answer = match transfer {
+            Transfer::Sends(bytes) => self.uploads.within(limit, bytes, answer).await,
+            Transfer::Receives(bytes) => within(limit, bytes, answer).await,
+        };
+        match answer.map_err(Failure::Unknown)? {
             Ok(done) => match check(&done) {
                 Ok(()) => Ok(Ok(done)),
                 Err(why) => {
@@ -94,7 +112,13 @@ impl Table {
             },
             Err(SdkError::ServiceError(answer)) => {
                 let status = answer.raw().status().as_u16();
-                self.judge(status, answer.into_err()).map(Err)
+                let error = answer.into_err();
+                let has_new_keys = response::refuses_credentials(error.code())
+                    && self.keys.replace(signed_with).await;
+                match self.judge(status, error) {
+                    Err(Failure::Refused(why)) if has_new_keys => Err(Failure::Passing(why)),
+                    judged => judged.map(Err),
+                }
             }
             Err(error @ SdkError::ConstructionFailure(_)) => {
                 Err(Failure::Passing(error_chain(&error)))
@@ -108,7 +132,7 @@ impl Table {
     fn judge<E: ProvideErrorMetadata>(&self, status: u16, error: E) -> Result<E, Failure> {
         let code = error.code().unwrap_or("no code");
         let why = format!("{code}: {}", error.message().unwrap_or("no message"));
-        Err(match ErrorClass::of(status, error.code()) {
+        Err(match ErrorClass::of_error(status, &error) {
             ErrorClass::ConditionFailed => return Ok(error),
             ErrorClass::Throttled => Failure::Busy(why),
             ErrorClass::Transient => Failure::Passing(why),
@@ -129,6 +153,12 @@ impl Table {
         counter.fetch_add((units * 10.0).round() as u64, Ordering::Relaxed);
     }
 
+    /// Counts a write whose condition has failed. DynamoDB charges for it, but does not report the cost.
+    fn add_failed_write(&self, item_bytes: usize) {
+        let units = item_bytes.div_ceil(WRITE_UNIT_BYTES).max(1) as u64;
+        self.counts.write_tenths.fetch_add(units * 10, Ordering::Relaxed);
+    }
+
     /// Writes an item under a condition. `tag` is the value of `:tag` in it.
     async fn put(
         &self,
@@ -140,22 +170,27 @@ impl Table {
     ) -> Result<Answer, Failure> {
         // DynamoDB does not note the time of a write. Its own clock is better than this machine's.
         let written_ns = self.clock.now().map_or_else(clock::wall_ns, |clock| clock.wall_ns);
+        let item = item::encode(name, bytes, written_ns);
+        let size = item::size(&item);
         let request = self
             .client
             .put_item()
             .table_name(&self.name)
-            .set_item(Some(item::encode(name, bytes, written_ns)))
+            .set_item(Some(item))
             .set_condition_expression(condition.map(str::to_owned))
             .set_expression_attribute_values(tag.map(value_of))
             .return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld)
             .return_consumed_capacity(ReturnConsumedCapacity::Total);
         let check = |done: &PutItemOutput| response::is_about(&self.name, done.consumed_capacity());
-        match self.send(limit, bytes.len(), request.send(), check).await? {
+        // The bytes travel as Base64.
+        let transfer = Transfer::Sends(bytes.len() / 3 * 4);
+        match self.send(limit, transfer, request.send(), check).await? {
             Ok(done) => {
                 Self::add(&self.counts.write_tenths, &done.consumed_capacity);
                 Ok(Answer::Done)
             }
             Err(PutItemError::ConditionalCheckFailedException(error)) if condition.is_some() => {
+                self.add_failed_write(size.max(error.item.as_ref().map_or(0, item::size)));
                 let found = error.item.and_then(|found| item::object(found).ok());
                 Ok(Answer::ConditionFailed(found.filter(|found| found.name == name)))
             }
@@ -179,13 +214,16 @@ impl Table {
             .return_consumed_capacity(ReturnConsumedCapacity::Total);
         let check =
             |done: &DeleteItemOutput| response::is_about(&self.name, done.consumed_capacity());
-        match self.send(limit, 0, request.send(), check).await? {
+        match self.send(limit, Transfer::Sends(0), request.send(), check).await? {
             Ok(done) => {
                 Self::add(&self.counts.write_tenths, &done.consumed_capacity);
                 Ok(Answer::Done)
             }
             // The item was deleted or replaced in the meantime.
-            Err(_) if tag.is_some() => Ok(Answer::ConditionFailed(None)),
+            Err(_) if tag.is_some() => {
+                self.add_failed_write(0);
+                Ok(Answer::ConditionFailed(None))
+            }
             Err(error) => Err(self.strange(error_chain(&error))),
         }
     }
@@ -208,7 +246,7 @@ impl Table {
             .request_items(&self.name, asked)
             .return_consumed_capacity(ReturnConsumedCapacity::Total);
         let check = |done: &BatchGetItemOutput| self.is_of(&keys, done);
-        let done = self.send(limit, 0, request.send(), check).await?;
+        let done = self.send(limit, Transfer::Receives(0), request.send(), check).await?;
         let done = done.map_err(|error| self.strange(error_chain(&error)))?;
         Self::add(&self.counts.read_tenths, done.consumed_capacity.iter().flatten());
         let found = done.responses.and_then(|mut of| of.remove(&self.name)).unwrap_or_default();
@@ -267,7 +305,7 @@ impl Table {
             response::is_whole(done.count(), done.items().len())?;
             is_in_order(&pk, after.as_deref(), done.items())
         };
-        let done = self.send(limit, 1 << 20, request.send(), check).await?;
+        let done = self.send(limit, Transfer::Receives(1 << 20), request.send(), check).await?;
         let done = done.map_err(|error| self.strange(error_chain(&error)))?;
         Self::add(&self.counts.read_tenths, &done.consumed_capacity);
         let next = done.last_evaluated_key.as_ref().map(ItemKey::read).transpose();
@@ -295,7 +333,7 @@ impl Table {
             let stays = next.is_some() && next == after;
             if stays { Err("its next page begins at the same place".into()) } else { Ok(()) }
         };
-        let done = self.send(limit, 1 << 20, request.send(), check).await?;
+        let done = self.send(limit, Transfer::Receives(1 << 20), request.send(), check).await?;
         let done = done.map_err(|error| self.strange(error_chain(&error)))?;
         Self::add(&self.counts.read_tenths, &done.consumed_capacity);
         let next = done.last_evaluated_key.as_ref().map(ItemKey::read).transpose();

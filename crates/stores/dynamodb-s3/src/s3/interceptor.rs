@@ -16,8 +16,10 @@ use object_store::{ClientConfigKey, ClientOptions, Error};
 use reqwest::header::HeaderValue;
 
 use super::response::{self, AttemptError, ErrorClass, RawResponse, RequestKind};
+use super::upload::{self, LargeBody};
 use crate::errors::error_chain;
 use crate::renewed::Renewed;
+use crate::time_limit;
 use aft_storage::clock;
 use aft_storage::server_clock::ServerClock;
 
@@ -92,10 +94,9 @@ impl HttpConnector for Connector {
         let client = Self::plain(options)
             .map_err(|error| Error::Generic { store: "S3", source: Box::new(error) })?;
         let options = options.clone();
-        let renew =
-            move || Self::plain(&options).map(HttpClient::new).map_err(|why| error_chain(&why));
+        let renew = move || Self::plain(&options).map_err(|why| error_chain(&why));
         Ok(HttpClient::new(ResponseInterceptor {
-            client: Renewed::new(HttpClient::new(client), renew),
+            client: Renewed::new(client, renew),
             clock: self.clock.clone(),
         }))
     }
@@ -105,13 +106,17 @@ impl HttpConnector for Connector {
 /// [`AttemptError`].
 #[derive(Debug)]
 struct ResponseInterceptor {
-    client: Arc<Renewed<HttpClient>>,
+    client: Arc<Renewed<reqwest::Client>>,
     clock: Arc<ServerClock>,
 }
 
 impl ResponseInterceptor {
-    async fn execute(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.client.get().execute(request).await;
+    async fn execute(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let client = self.client.get();
+        let response = match request.extensions_mut().remove::<LargeBody>() {
+            Some(body) => upload::send(&client, request, body).await,
+            None => client.call(request).await,
+        };
         response.inspect_err(|error| self.client.note_failure(error))
     }
 }
@@ -183,6 +188,7 @@ async fn read(body: HttpResponseBody) -> Result<Bytes, AttemptError> {
     let mut bytes = BytesMut::new();
     while let Some(part) = parts.next().await {
         let part = part.map_err(|error| unread(error_chain(&error)))?;
+        time_limit::progress().note_received(part.len());
         if bytes.len() + part.len() > ANSWER_BYTES_MAX {
             return Err(unread(format!("a response of more than {ANSWER_BYTES_MAX} bytes")));
         }

@@ -30,6 +30,7 @@ mod interceptor;
 mod original;
 mod response;
 mod service;
+mod upload;
 
 use std::sync::Arc;
 use std::time::Duration;

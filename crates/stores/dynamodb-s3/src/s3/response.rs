@@ -67,12 +67,13 @@ pub(super) struct RawResponse<'a> {
 
 /// Codes of refusals that pass: too much load, credentials that are being renewed, a clock that is being set, a body
 /// that arrived incomplete, or a new bucket whose address is not known everywhere yet.
-const TRANSIENT_CODES: [&str; 14] = [
+const TRANSIENT_CODES: [&str; 15] = [
     "BadDigest",
     "ExpiredToken",
     "IncompleteBody",
     // Ceph and MinIO send this code when a bucket is full.
     "QuotaExceeded",
+    "RequestExpired",
     "RequestLimitExceeded",
     "RequestTimeTooSkewed",
     "RequestTimeout",

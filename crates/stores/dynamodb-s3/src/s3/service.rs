@@ -6,20 +6,23 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use md5::{Digest, Md5};
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{
-    Error, Extensions, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
-    UpdateVersion,
+    Error, Extensions, GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
+    PutPayload, UpdateVersion,
 };
 
 use super::interceptor::{DELETES_ONLY, Encrypted, Sending};
 use super::response::{AttemptError, ErrorClass, RequestKind};
+use super::upload::LargeBody;
 use crate::errors::error_chain;
-use crate::time_limit::within;
+use crate::time_limit::{self, Uploads, within};
 use aft_storage::outcome_object::PackLimits;
+use aft_storage::progress::TRANSFER_BYTES_MIN;
 use aft_storage::server_clock::ServerClock;
 use aft_storage::{ClockReading, StoreMetric};
 use aft_store_objects::service::{
@@ -42,6 +45,7 @@ pub(super) struct Bucket {
     /// Whether the server's ETag of an object is the MD5 of its bytes, as at Amazon. Set when the first object is read.
     has_md5_tags: OnceLock<bool>,
     clock: Arc<ServerClock>,
+    uploads: Uploads,
     requests: [AtomicU64; 4],
 }
 
@@ -75,7 +79,7 @@ impl Bucket {
             merged_for,
         };
         let (has_md5_tags, requests) = Default::default();
-        Self { store, prefix, profile, has_md5_tags, clock, requests }
+        Self { store, prefix, profile, has_md5_tags, clock, uploads: Uploads::default(), requests }
     }
 
     fn count(&self, price: Price) {
@@ -106,7 +110,7 @@ impl Bucket {
         };
         let (size, e_tag) = (found.meta.size, found.meta.e_tag.clone().unwrap_or_default());
         let is_encrypted = found.extensions.get::<Encrypted>().is_some();
-        let bytes = classified(limit, size, found.bytes()).await?;
+        let bytes = classified(limit, size, content(found)).await?;
         if bytes.len() as u64 != size {
             return Err(Failure::Unknown(format!("{} of {size} bytes of an object", bytes.len())));
         }
@@ -138,8 +142,11 @@ impl Bucket {
         let mut options = PutOptions::from(mode);
         options.extensions = mark(asked);
         options.extensions.insert(sending.clone());
+        if bytes.len() >= TRANSFER_BYTES_MIN {
+            options.extensions.insert(LargeBody(bytes.clone()));
+        }
         let put = self.store.put_opts(&path, PutPayload::from(bytes.clone()), options);
-        let put = match classified(limit, bytes.len() as u64, put).await {
+        let put = match judged(self.uploads.within(limit, bytes.len(), put).await) {
             Ok(put) => put,
             Err(AttemptError { class: ErrorClass::ConditionFailed, .. }) => {
                 return Ok(Answer::ConditionFailed(None));
@@ -286,10 +293,26 @@ pub(super) async fn classified<T>(
     bytes: u64,
     answer: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, AttemptError> {
-    match within(limit, bytes, answer).await {
+    judged(within(limit, bytes, answer).await)
+}
+
+/// What an answer says. The outer error says that none came in time.
+fn judged<T>(answer: Result<Result<T, Error>, String>) -> Result<T, AttemptError> {
+    match answer {
         Ok(answer) => answer.map_err(|error| attempt_error(&error)),
         Err(text) => Err(AttemptError::without_answer(ErrorClass::Indeterminate, text)),
     }
+}
+
+/// Receives the content of an object, and notes the progress.
+async fn content(found: GetResult) -> Result<Bytes, Error> {
+    let mut content = Vec::with_capacity(usize::try_from(found.meta.size).unwrap_or_default());
+    let (mut pieces, progress) = (found.into_stream(), time_limit::progress());
+    while let Some(piece) = pieces.try_next().await? {
+        progress.note_received(piece.len());
+        content.extend_from_slice(&piece);
+    }
+    Ok(content.into())
 }
 
 /// Returns what a failed try says. The client can also fail after an answer passed the check. So after an error of the

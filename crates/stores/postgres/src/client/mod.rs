@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::call::{Call, Failure, Reply, Server};
 use aft_storage::hints::Reach;
+use aft_storage::progress::Progress;
 
 mod address;
 mod certificates;
@@ -84,10 +85,24 @@ impl fmt::Debug for PostgresServer {
 #[async_trait]
 impl Server for PostgresServer {
     async fn run(&self, call: Call, send_within: Duration) -> Result<Reply, Failure> {
+        self.run_watched(call, send_within, Progress::default()).await
+    }
+
+    async fn run_watched(
+        &self,
+        call: Call,
+        send_within: Duration,
+        progress: Progress,
+    ) -> Result<Reply, Failure> {
         let (caller, reply) = oneshot::channel();
+        let request = Request { call, caller, progress };
         // In a task of its own, because a session is only free again when its statement has ended.
-        self.0.runtime.spawn(self.0.clone().serve(Request { call, caller }, send_within));
+        self.0.runtime.spawn(self.0.clone().serve(request, send_within));
         reply.await.unwrap_or_else(|_| Err(Failure::Unknown("the task was stopped".to_owned())))
+    }
+
+    fn refused_logins(&self) -> u64 {
+        self.0.sessions.refused_logins()
     }
 
     async fn subscribe(&self, reach: Reach) -> Result<BoxStream<'static, String>, Failure> {
@@ -97,7 +112,9 @@ impl Server for PostgresServer {
 
 impl Connected {
     async fn serve(self: Arc<Self>, request: Request, send_within: Duration) {
-        let Some(Request { call, caller }) = self.seat.try_to_ride(request) else { return };
+        let Some(Request { call, caller, progress }) = self.seat.try_to_ride(request) else {
+            return;
+        };
         let _counted = self.sessions.count(&call);
         let ready = async {
             let admission = self.sessions.admit(&call).await;
@@ -115,7 +132,8 @@ impl Connected {
             }
         };
         let is_large = call.bytes() > SMALL_BYTES_MAX;
-        let running = Box::pin(self.clone().use_session(session, place, Request { call, caller }));
+        let request = Request { call, caller, progress };
+        let running = Box::pin(self.clone().use_session(session, place, request));
         if !is_large {
             return running.await;
         }
@@ -146,7 +164,10 @@ impl Connected {
     }
 
     /// Runs a call, and one that [rides](riders) with it.
-    async fn run_with_rider(&self, session: &Session, Request { call, caller }: Request) {
+    async fn run_with_rider(&self, session: &Session, request: Request) {
+        let Request { call, caller, progress } = request;
+        let _upload = progress.upload(call.bytes());
+        *session.progress.lock() = progress.clone();
         // Other sidecars have sessions for both calls. And the explicit transactions of two calls must not mix.
         let may_share = self.sessions.is_ephemeral && session.is_read_committed;
         let (ride, rider) =

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::call::{Call, Failure, Reply};
 use aft_core::reserved::{GROUPS, MESSAGES};
+use aft_storage::progress::Progress;
 use aft_storage::ready::STATES;
 
 /// A larger commit needs more time than the session gives to a look-up.
@@ -51,6 +52,7 @@ fn riders_of(call: &Call, has_pooler: bool) -> Option<Fits> {
 pub(super) struct Request {
     pub call: Call,
     pub caller: oneshot::Sender<Result<Reply, Failure>>,
+    pub progress: Progress,
 }
 
 /// The way to the last call that has offered a ride.

@@ -5,9 +5,11 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Context;
 use std::time::Duration;
 
 use futures_util::future::select;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, Socket};
 
@@ -16,6 +18,7 @@ use super::prepared::Prepared;
 use super::sql::ABOUT_SERVER;
 use super::tls::{Encrypted, MakeTls};
 use crate::call::Primary;
+use aft_storage::progress::Progress;
 
 /// The function of the server that waits for standbys. It reports if the wait was canceled.
 const REPLICATION_WAIT: &str = "SyncRepWaitForLSN";
@@ -57,6 +60,8 @@ pub(super) struct Session {
     pub was_idle: bool,
     /// The payloads of the notifications that the session listens to.
     pub notifications: mpsc::Receiver<String>,
+    /// The progress of the running call, which the connection notes.
+    pub progress: Arc<Mutex<Progress>>,
     /// Whether the server has committed a transaction without the confirmation of its standbys, because an operator
     /// canceled the wait.
     is_unreplicated: Arc<AtomicBool>,
@@ -69,7 +74,8 @@ impl Session {
         let is_unreplicated = Arc::new(AtomicBool::new(false));
         let (_closes_connection, dropped) = oneshot::channel();
         let (notify, notifications) = mpsc::channel(NOTIFICATIONS_MAX);
-        let serving = serve(connection, is_unreplicated.clone(), notify);
+        let progress = Arc::<Mutex<Progress>>::default();
+        let serving = serve(connection, is_unreplicated.clone(), notify, progress.clone());
         tokio::spawn(async move {
             let closing = async {
                 let _ = dropped.await;
@@ -88,6 +94,7 @@ impl Session {
             generation: 0,
             was_idle: false,
             notifications,
+            progress,
             is_unreplicated,
             _closes_connection,
         })
@@ -104,8 +111,14 @@ async fn serve(
     mut connection: Connection<Socket, Encrypted>,
     is_unreplicated: Arc<AtomicBool>,
     notify: mpsc::Sender<String>,
+    progress: Arc<Mutex<Progress>>,
 ) {
-    while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+    let mut next_message = |context: &mut Context<'_>| {
+        // The library hides its socket. But only a new statement, or bytes that move, wake this task.
+        progress.lock().note();
+        connection.poll_message(context)
+    };
+    while let Some(Ok(message)) = poll_fn(&mut next_message).await {
         if let AsyncMessage::Notification(notification) = &message {
             let _ = notify.try_send(notification.payload().to_owned());
         }

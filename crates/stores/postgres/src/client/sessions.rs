@@ -29,6 +29,7 @@ use super::search::{First, Search};
 use super::session::{Peer, Route, Session};
 use crate::call::{Call, Failure};
 use crate::repeat::time_to_send;
+use aft_storage::runtime::TokioRuntime;
 
 /// A session that was idle for this time is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -97,6 +98,8 @@ pub(super) struct Sessions {
     clients: AtomicUsize,
     /// When a session could last not be opened. The server may have no room for more.
     refused_at: Mutex<Option<Instant>>,
+    /// How often the server has refused a new session.
+    refused_logins: AtomicU64,
     closes_spare: AtomicBool,
 }
 
@@ -127,6 +130,7 @@ impl Sessions {
             spare_max,
             clients: AtomicUsize::new(0),
             refused_at: Mutex::default(),
+            refused_logins: AtomicU64::new(0),
             closes_spare: AtomicBool::new(false),
         }
     }
@@ -247,6 +251,10 @@ impl Sessions {
         }
     }
 
+    pub fn refused_logins(&self) -> u64 {
+        self.refused_logins.load(Ordering::Relaxed)
+    }
+
     /// Connects to the primary.
     pub async fn connect(&self) -> Result<Session, Failure> {
         let last = self.primary.lock().map(|peer| peer.route);
@@ -255,7 +263,10 @@ impl Sessions {
 
     async fn connect_to(&self, first: First) -> Result<Session, Failure> {
         let generation = self.generation.load(Ordering::Relaxed);
-        let mut session = self.search.primary(first).await?;
+        let mut session = self.search.primary(first).await.inspect_err(|failure| {
+            let is_refusal = matches!(failure, Failure::Refused(_));
+            self.refused_logins.fetch_add(is_refusal.into(), Ordering::Relaxed);
+        })?;
         session.generation = generation;
         let before = self.primary.lock().replace(session.peer);
         if before.is_some_and(|before| before.server != session.peer.server) {
@@ -265,15 +276,17 @@ impl Sessions {
         Ok(session)
     }
 
-    /// Returns when an ephemeral sidecar gives up a call that has no answer.
+    /// Returns when an ephemeral sidecar gives up a call that has no answer, and makes no progress.
     pub async fn until_presumed_dead(&self, session: &Session, call: &Call) {
         if !self.is_ephemeral || !session.was_idle {
             return std::future::pending().await;
         }
-        match call {
-            Call::Status => sleep(STATUS_PATIENCE).await,
-            _ => sleep(PATIENCE + time_to_send(call)).await,
-        }
+        let patience = match call {
+            Call::Status => STATUS_PATIENCE,
+            _ => PATIENCE + time_to_send(call),
+        };
+        let progress = session.progress.lock().clone();
+        progress.until_stalled(&TokioRuntime, patience, patience).await;
     }
 
     /// Returns when the primary answers elsewhere than in this session, which has no answer meanwhile.

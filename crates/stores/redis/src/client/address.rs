@@ -3,26 +3,27 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::select_ok;
 use futures_util::stream::{BoxStream, StreamExt};
-use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
 use redis::cluster_read_routing::RandomReplicaStrategy;
 use redis::io::tcp::TcpSettings;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisResult,
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError,
+    RedisResult,
 };
 use tokio::runtime::Handle;
 
 use super::fault_of;
 use super::sentinels::Sentinels;
-use crate::link::time_for;
+use super::watched::{ClusterNode, Watched};
 use crate::{
-    COMMIT_BYTES_MAX, Command, Connection, OpenError, Purpose, Result, Servers, Target, Topology,
+    Command, Connection, Fault, FaultKind, OpenError, Purpose, Result, Servers, Target, Topology,
 };
 
 /// Number of requests that a connection queues. Further requests wait for a place in the queue.
@@ -56,6 +57,8 @@ pub struct Address {
     servers: Vec<ConnectionInfo>,
     /// `None` unless `servers` are sentinels.
     sentinel: Option<Arc<Sentinels>>,
+    /// How often a server has refused a new connection.
+    refusals: Arc<AtomicU64>,
     /// Runtime that sends large requests, so that they do not block the current runtime. `None` means the current runtime.
     pub background: Option<Handle>,
 }
@@ -80,7 +83,14 @@ impl Address {
             return Err(UrlError::Differ);
         }
         let sentinel = (!sentinel.is_empty()).then(|| Arc::new(Sentinels::of(sentinel)));
-        Ok(Self { servers, sentinel, background: None })
+        Ok(Self { servers, sentinel, refusals: Arc::default(), background: None })
+    }
+
+    /// What an error means that came while connecting. Counts refusals.
+    fn not_connected(&self, error: &RedisError) -> Fault {
+        let fault = fault_of(error);
+        self.refusals.fetch_add((fault.kind == FaultKind::Refused).into(), Relaxed);
+        fault
     }
 
     async fn connection(&self, to: Target) -> RedisResult<Arc<dyn Connection>> {
@@ -93,7 +103,7 @@ impl Address {
     /// Connects to the master that the sentinels report. Without sentinels, connects to the first address that answers.
     ///
     /// The attempts overlap, so that a silent address does not use up the time of the others.
-    async fn connect_one(&self, timeout: Duration) -> RedisResult<MultiplexedConnection> {
+    async fn connect_one(&self, timeout: Duration) -> RedisResult<Watched> {
         // The store limits the time for a reply, so the client must not.
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(timeout))
@@ -106,31 +116,24 @@ impl Address {
             attempts.push(Box::pin(async move {
                 tokio::time::sleep(head_start * place).await;
                 match &self.sentinel {
-                    Some(sentinels) => sentinels.connect_through(server, config).await,
-                    None => {
-                        let client = Client::open(server.clone())?;
-                        client.get_multiplexed_async_connection_with_config(config).await
-                    }
+                    Some(sentinels) => sentinels.connect_through(server, config, timeout).await,
+                    None => Watched::open(server, config, timeout).await,
                 }
             }));
         }
         select_ok(attempts).await.map(|(connection, _)| connection)
     }
 
-    async fn connect_cluster(&self, to: Target) -> RedisResult<ClusterConnection> {
-        let largest = if to.purpose == Purpose::WriteLarge { COMMIT_BYTES_MAX } else { 0 };
+    async fn connect_cluster(&self, to: Target) -> RedisResult<ClusterConnection<ClusterNode>> {
         let mut builder = ClusterClient::builder(self.servers.iter().cloned())
-            .tcp_settings(tcp_settings())
-            // The client waits for all seeds, and then for all nodes. A silent one must leave time for the rest.
-            .connection_timeout(to.timeout / 3)
-            // The client treats a server as dead that is silent for longer.
-            .response_timeout(to.timeout + time_for(largest));
+            // A `ClusterNode` takes its time limit from there.
+            .tcp_settings(tcp_settings().set_user_timeout(to.timeout));
         builder = match to.purpose {
             Purpose::Read => builder,
             Purpose::ReadReplicas => builder.read_routing_strategy(RandomReplicaStrategy),
             Purpose::Write | Purpose::WriteLarge => builder.retries(0),
         };
-        builder.build()?.get_async_connection().await
+        builder.build()?.get_async_generic_connection().await
     }
 }
 
@@ -146,7 +149,11 @@ impl Servers for Address {
             let _entered = background.map(Handle::enter);
             connecting.as_mut().poll(context)
         });
-        connection.await.map_err(|error| fault_of(&error))
+        connection.await.map_err(|error| self.not_connected(&error))
+    }
+
+    fn refused_logins(&self) -> u64 {
+        self.refusals.load(Relaxed)
     }
 
     fn database(&self) -> i64 {
@@ -163,7 +170,7 @@ impl Servers for Address {
             subscriber.subscribe(channel).await?;
             Ok(subscriber.into_on_message())
         };
-        let messages = subscribing.await.map_err(|error| fault_of(&error))?;
+        let messages = subscribing.await.map_err(|error| self.not_connected(&error))?;
         let text =
             |message: redis::Msg| String::from_utf8_lossy(message.get_payload_bytes()).into_owned();
         Ok(messages.map(text).boxed())

@@ -1,33 +1,44 @@
 //! Connections to real servers, with the crate `redis`.
 
 use async_trait::async_trait;
-use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::aio::ConnectionLike;
 use redis::cluster_async::ClusterConnection;
 use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo, SingleNodeRoutingInfo};
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, ServerError, Value};
 
 use crate::{Command, Connection, Fault, FaultKind, Reply, Result, Route};
+use aft_storage::progress::Progress;
 
 mod address;
 mod sentinels;
+mod watched;
 
 pub use address::{Address, UrlError};
+use watched::{CLUSTERS, ClusterNode, Watched};
 
 /// Errors that a cluster client returns only if the server sent them in reply to this request. The client also returns
 /// other errors for pending requests, when it could not load the slot table.
 const ONLY_REPLIES: [&str; 4] = ["MOVED", "ASK", "TRYAGAIN", "READONLY"];
 
 #[async_trait]
-impl Connection for MultiplexedConnection {
+impl Connection for Watched {
+    fn progress(&self) -> Option<&Progress> {
+        Some(&self.progress)
+    }
+
     async fn send(&self, commands: &[Command]) -> Result<Vec<Reply>> {
-        let values = send(&mut self.clone(), commands).await;
+        let values = send(&mut self.connection.clone(), commands).await;
         let values = values.map_err(|e| Fault::new(FaultKind::Unanswered, e.to_string()))?;
         Ok(values.into_iter().map(reply_of).collect())
     }
 }
 
 #[async_trait]
-impl Connection for ClusterConnection {
+impl Connection for ClusterConnection<ClusterNode> {
+    fn progress(&self) -> Option<&Progress> {
+        Some(&CLUSTERS)
+    }
+
     async fn send(&self, commands: &[Command]) -> Result<Vec<Reply>> {
         let mut connection = self.clone();
         let to = match commands {

@@ -11,6 +11,8 @@ use redis::{
     RedisResult, Role,
 };
 
+use super::watched::Watched;
+
 /// Time between two questions. The former master takes commits for about this long after a sentinel has named the new one.
 const ASKED_EACH: Duration = Duration::from_millis(100);
 /// Time after which a sentinel that does not answer is replaced by another one.
@@ -39,17 +41,18 @@ impl Sentinels {
         &self,
         sentinel: &ConnectionInfo,
         config: &AsyncConnectionConfig,
-    ) -> RedisResult<MultiplexedConnection> {
+        limit: Duration,
+    ) -> RedisResult<Watched> {
         let (asked, place) = self.log_in_and_ask(sentinel, config).await?;
         let master = sentinel.clone().set_addr(moved_to(sentinel.addr(), place.clone()));
-        let mut connection = connect(master, config).await?;
-        let role = redis::cmd("ROLE").query_async(&mut connection).await?;
+        let mut master = Watched::open(&master, config, limit).await?;
+        let role = redis::cmd("ROLE").query_async(&mut master.connection).await?;
         if !matches!(role, Role::Primary { .. }) {
             return Err((ErrorKind::Io, "the server that the sentinel names is no master").into());
         }
         *self.asked.lock() = Some(asked);
         self.connected.lock().insert(place);
-        Ok(connection)
+        Ok(master)
     }
 
     /// The address of the master, with the login of the sentinels' addresses.
