@@ -29,6 +29,7 @@ mod conversion;
 mod damage;
 mod deadlines;
 mod interrupted;
+mod refusals;
 
 const TABLE: &str = "aft";
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import os
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import aft
 import pytest
 
 from daemon import run, until
+from ministack import DynamoDb
 
 ROLE = {
     "Code": "Success",
@@ -103,3 +106,49 @@ def test_the_role_of_a_container_needs_no_metadata_service(amazon, launch, place
     launch(*on(store, amazon), environment=environment)
     assert until(lambda: amazon.keys)[0] == ROLE["AccessKeyId"]
     assert set(amazon.asked) == {"/container"}
+
+
+class Guard(BaseHTTPRequestHandler):
+    """Passes requests on to DynamoDB if the one valid key has signed them."""
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        status, answer = 400, json.dumps({"__type": self.server.refusal, "message": "no"}).encode()
+        if f"Credential={self.server.key}/" in self.headers["Authorization"]:
+            table = http.client.HTTPConnection(self.server.table.removeprefix("http://"))
+            table.request("POST", "/", body, dict(self.headers))
+            response = table.getresponse()
+            status, answer = response.status, response.read()
+            table.close()
+        self.send_response_only(status)
+        self.send_header("Content-Length", str(len(answer)))
+        self.end_headers()
+        self.wfile.write(answer)
+
+
+def test_dynamodb_takes_renewed_keys_from_the_credentials_file(amazon, launch, place, request) -> None:
+    table = DynamoDb(place / "server")
+    request.addfinalizer(table.kill)
+    with ThreadingHTTPServer(("127.0.0.1", 0), Guard) as guard:
+
+        def renew(key: str, refusal: str) -> None:
+            (place / "new").write_text(f"[default]\naws_access_key_id={key}\naws_secret_access_key=s\n")
+            (place / "new").replace(place / "credentials")
+            guard.key, guard.refusal = key, refusal
+
+        guard.table = table.url
+        renew("first", "")
+        threading.Thread(target=guard.serve_forever, args=(0.01,), daemon=True).start()
+        url = f"http://127.0.0.1:{guard.server_port}"
+        environment = {
+            "AWS_SHARED_CREDENTIALS_FILE": str(place / "credentials"),
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
+        daemon = launch(*(one.replace(table.url, url) for one in table.options), environment=environment)
+        with aft.Client(daemon.wait_until_ready().ipc) as client:
+            for refusal in ("UnrecognizedClientException", "ExpiredTokenException"):
+                renew(f"after-{refusal}", refusal)
+                client.put("key", refusal.encode())
+                assert client.get("key") == refusal.encode()
+        guard.shutdown()
+    assert amazon.asked == []
