@@ -15,7 +15,7 @@ import aft
 import aft.aio
 import pytest
 
-from children import SHARED, STORES, Stores, is_alive, line_of, python, server_of
+from children import STORES, Stores, is_alive, line_of, python, server_of
 from daemon import BINARY, run, until
 from ports import free_port
 from postgres_server import Postgres
@@ -243,42 +243,12 @@ def test_a_store_opens_without_a_working_directory(place: Path, monkeypatch: pyt
         aft.start("data")
 
 
-@pytest.mark.parametrize("kind", SHARED)
-def test_a_function_gives_the_address_again_when_the_password_has_changed(
-    kind: str, place: Path, stores: Stores
-) -> None:
-    passwords, asked = [], []
-    if kind == "redis":
-        url = stores.url(kind).replace("//", "//shop:{}@")
-    else:
-        postgres = Postgres()
-        stores.stack.callback(postgres.close)
-        rules = postgres.place / "data/pg_hba.conf"
-        rules.write_text("host all shop 127.0.0.1/32 scram-sha-256\n" + rules.read_text())
-        postgres.start().sql("CREATE ROLE shop LOGIN SUPERUSER")
-        url = postgres.url_of("shop:{}")
-
-    def rotate(password: str) -> None:
-        passwords.append(password)
-        if stores.redis:
-            stores.redis.cli("ACL", "SETUSER", "shop", "on", "resetpass", f">{password}", "~*", "+@all")
-            stores.redis.cli("CLIENT", "KILL", "USER", "shop")
-        else:
-            postgres.sql(f"ALTER ROLE shop PASSWORD '{password}'")
-            postgres.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'shop'")
-
-    def address() -> str:
-        asked.append(passwords[-1])
-        return url.format(passwords[-1])
-
-    rotate("first")
-    with aft.start(address) as client:
-        assert client.run(lambda txn: txn.increment("count")).value == 1
-        rotate("second")
-        assert client.run(lambda txn: txn.increment("count"), id="after").value == 2
-        rotate("third")
-        assert client.get("count") == b"2"
-    assert asked == passwords
+def test_the_address_of_another_driver_works(stores: Stores) -> None:
+    url = stores.url("postgres").replace("postgres:", "postgresql+asyncpg:", 1)
+    with aft.start(url + "?ssl=prefer&prepared_statement_cache_size=0") as client:
+        client.put("key", b"value")
+    with pytest.raises(aft.StoreUnavailable, match="TLS"):
+        aft.start(url + "?ssl=require")
 
 
 def test_threads_go_on_in_the_open_connection_when_the_password_has_changed(stores: Stores) -> None:

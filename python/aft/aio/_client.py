@@ -293,6 +293,9 @@ class AsyncClient(AsyncRunner[V]):
             fields.append(settings.session.fields(self._driver.transport.is_local))
         request = joined(fields)
         try:
+            if settings.renews_address:
+                # The child ends at a refused login. The next child can repeat only a write with an id.
+                raise NeedsId
             reply = await self._driver.transact(request, settings.deadline_s)
             if reply.HasField("error"):
                 raise error_of(reply, None)

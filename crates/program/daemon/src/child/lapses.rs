@@ -37,15 +37,19 @@ pub(super) fn replacement(holder: Holder, data_dir: PathBuf) -> Arc<Replacement>
     })
 }
 
-/// Ends the child when its server answers, but refuses a new connection.
+/// Ends the child when its server answers, but refuses a new connection. An open connection may still work then, but
+/// the child would have no further ones for its threads and for hints.
 pub(super) async fn end_when_refused(loaded: Loaded, health: Arc<SidecarHealth>) {
     let mut was_stalled = false;
+    let mut refused_logins = 0;
     let why = loop {
         sleep(CHECK_IN_PAUSE).await;
         // A store repeats a refused login until its time limit. The first request after a pause waits, too, but not for long.
         let is_stalled = is_stalled(&health).await;
         let stays_stalled = std::mem::replace(&mut was_stalled, is_stalled) && is_stalled;
-        if health.store.health.is_log_read() && !stays_stalled {
+        let refused_now = health.store.storage.refused_logins();
+        let was_refused = std::mem::replace(&mut refused_logins, refused_now) < refused_now;
+        if health.store.health.is_log_read() && !stays_stalled && !was_refused {
             continue;
         }
         let loaded = loaded.clone();
