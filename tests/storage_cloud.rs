@@ -56,6 +56,16 @@ pub(crate) trait CloudStore: Sized + 'static {
             }
         }
     }
+
+    /// Like [`serve`](Self::serve), but behind a proxy. The proxy reaches only a server on this machine.
+    async fn serve_over_proxy() -> (Option<Server>, Proxy, Self) {
+        let url = std::env::var(Self::EXTERNAL).unwrap_or_default();
+        let named = url.strip_prefix("http://127.0.0.1:").and_then(|port| port.parse().ok());
+        let server = named.is_none().then(Server::start);
+        let proxy = Proxy::start(named.or(server.as_ref().map(|own| own.port)).unwrap()).await;
+        let store = Self::new(proxy.url.clone());
+        (server, proxy, store)
+    }
 }
 
 /// Makes a test of each test in this file, for one [`CloudStore`].
@@ -113,9 +123,7 @@ pub(crate) async fn several_sidecars_conform<S: CloudStore>() {
 }
 
 pub(crate) async fn lost_answers_change_nothing<S: CloudStore>() {
-    let server = Server::start();
-    let proxy = Proxy::start(server.port).await;
-    let place = S::new(proxy.url.clone());
+    let (_server, proxy, place) = S::serve_over_proxy().await;
     let stores = vec![place.open().await, place.open().await];
     let writes = AtomicU64::new(0);
     proxy.rule(move |request| {
@@ -129,9 +137,8 @@ pub(crate) async fn lost_answers_change_nothing<S: CloudStore>() {
 }
 
 pub(crate) async fn throttling_is_waited_out_and_reported<S: CloudStore>() {
-    let server = Server::start();
-    let proxy = Proxy::start(server.port).await;
-    let store = S::new(proxy.url.clone()).open().await;
+    let (_server, proxy, place) = S::serve_over_proxy().await;
+    let store = place.open().await;
     let requests = AtomicU64::new(0);
     proxy.rule(move |request| match requests.fetch_add(1, Ordering::SeqCst) % 2 {
         0 => S::throttled(request),

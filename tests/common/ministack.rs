@@ -1,7 +1,7 @@
 //! A server for DynamoDB and S3 (ministack) in a directory of its own. It ends when its guard is dropped.
 //!
-//! `AFT_TEST_DYNAMODB=URL` and `AFT_TEST_S3=URL` name servers to use instead. Tests that stop the server, or
-//! that use a proxy, still start their own.
+//! `AFT_TEST_DYNAMODB=URL` and `AFT_TEST_S3=URL` name servers to use instead. Tests that stop the server, and
+//! most tests with a proxy, still start their own.
 
 // A test measures its timeout by the real clock.
 #![allow(clippy::disallowed_methods)]

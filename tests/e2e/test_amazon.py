@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -22,8 +23,9 @@ from wire import Raw
 
 @pytest.fixture(autouse=True)
 def _credentials(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in CREDENTIALS.items():
-        monkeypatch.setenv(name, value)
+    # A server that the environment names has its credentials there, too.
+    for name in CREDENTIALS.keys() - os.environ.keys():
+        monkeypatch.setenv(name, CREDENTIALS[name])
 
 
 @pytest.fixture(params=[DynamoDb, S3])
