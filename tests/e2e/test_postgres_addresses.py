@@ -105,7 +105,7 @@ def test_variables_and_the_password_file(hosted: Hosted) -> None:
     assert not hosted.refusal(no_password)
     assert not hosted.refusal(no_password, PGPASSFILE=str(file.rename(hosted.place / "other")))
     assert not hosted.refusal(hosted.url(host="no..name:1,localhost"))
-    assert "pgbouncer" in hosted.refusal(hosted.url("pgbouncer=true"))
+    assert "sharding" in hosted.refusal(hosted.url("sharding=true"))
     assert "PGSERVICE" in hosted.refusal(hosted.url(), PGSERVICE="none")
 
 
