@@ -21,12 +21,14 @@ pub(crate) fn progress() -> Progress {
 
 /// Waits for an answer of about this number of bytes. `limit` is the longest wait without the time for the transfer.
 /// Returns an error text if no answer came in time.
-pub(crate) async fn within<T>(
+pub(crate) fn within<F: Future>(
     limit: Duration,
     bytes: u64,
-    answer: impl Future<Output = T>,
-) -> Result<T, String> {
-    watched(&Progress::default(), limit, bytes, answer).await
+    answer: F,
+) -> impl Future<Output = Result<F::Output, String>> {
+    // The futures of the client libraries are large, and each function that awaits one would hold a copy.
+    let answer = Box::pin(answer);
+    async move { watched(&Progress::default(), limit, bytes, answer).await }
 }
 
 /// The large requests to one service, which share a link.
@@ -41,6 +43,7 @@ impl Uploads {
         bytes: usize,
         answer: impl Future<Output = T>,
     ) -> Result<T, String> {
+        let answer = Box::pin(answer);
         // A small request is cheap to repeat, so it does not wait for the large ones.
         let progress =
             if bytes < TRANSFER_BYTES_MIN { Progress::default() } else { self.0.sibling() };

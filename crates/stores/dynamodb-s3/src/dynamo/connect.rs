@@ -141,7 +141,7 @@ impl ConnectOptions {
     }
 
     async fn client(&self, clock: &Arc<ServerClock>) -> Result<(Client, Keys), OpenError> {
-        let config = self.loader().load().await;
+        let config = Box::pin(self.loader().load()).await;
         let keys = Keys::find(self, &config).await.map_err(|why| {
             OpenError::Unusable(format!(
                 "no credentials for DynamoDB: {why}. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE, \

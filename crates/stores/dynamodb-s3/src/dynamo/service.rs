@@ -114,7 +114,7 @@ impl Table {
                 let status = answer.raw().status().as_u16();
                 let error = answer.into_err();
                 let has_new_keys = response::refuses_credentials(error.code())
-                    && self.keys.replace(signed_with).await;
+                    && Box::pin(self.keys.replace(signed_with)).await;
                 match self.judge(status, error) {
                     Err(Failure::Refused(why)) if has_new_keys => Err(Failure::Passing(why)),
                     judged => judged.map(Err),
