@@ -161,7 +161,7 @@ mod tests {
         fn spawn(&self, _: Task) {}
     }
 
-    /// After how many seconds a request is given up whose bytes move for so many seconds.
+    /// After how many seconds a request is given up whose bytes move for this number of seconds.
     fn given_up_after(progress: &Progress, moves_for: u32) -> u64 {
         let moves_until = SECOND * moves_for;
         let link = Link { now: Mutex::default(), progress: progress.clone(), moves_until };

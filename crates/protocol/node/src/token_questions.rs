@@ -62,7 +62,7 @@ impl Node {
         matches!(attempt.phase, Phase::Running { .. }).then(|| attempt.own_writes())
     }
 
-    /// Lets an attempt read the newest versions of some keys, whatever its moment. `None` stands for all keys.
+    /// Lets an attempt read the newest versions of some keys, in spite of its moment. `None` stands for all keys.
     pub fn read_newest(&mut self, txn: &AttemptId, keys: Option<Vec<Key>>) {
         let attempt = self.parts.transactions.attempts.get_mut(txn);
         let Some(inherited) = attempt.and_then(|attempt| attempt.inherited.as_mut()) else {

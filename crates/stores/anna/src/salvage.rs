@@ -248,8 +248,9 @@ impl<K: KeyValue> AnnaStore<K> {
             return Ok(false);
         }
         let head = latest_versions::get(&*self.kv, key).await?.map(|head| head.version);
+        let commit = pack.as_ref().filter(|one| one.is_of(version)).and_then(|one| one.commit());
         let has_trace =
-            head.as_ref() == Some(version) || pack.is_some_and(|one| one.is_of(version));
+            head.as_ref() == Some(version) || commit.is_some_and(|one| one.written(key).is_some());
         let is_lost = has_trace
             && head.as_ref() <= Some(version)
             && self.published_after(key, Some(version)).await?.is_none();

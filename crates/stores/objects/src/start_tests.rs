@@ -53,7 +53,7 @@ fn old_commit(number: u64, keys: usize) -> CommitBatch {
     CommitBatch { commit, values, fast_ballot: true, guards: None }
 }
 
-/// A store with so many commits of so many keys, and its writer.
+/// A store with these numbers of commits, and of keys in each, and its writer.
 async fn filled(profile: Profile, commits: u64, keys: usize) -> (Arc<MemoryService>, ObjectStore) {
     let service = Arc::new(MemoryService::new(profile, 1000));
     let writer = open(service.clone(), 1);

@@ -8,7 +8,7 @@ use crate::{Flaw, Options};
 
 /// One in this many seeds also has the run of a feature.
 const FEATURE_EACH: u64 = 11;
-/// One in this many seeds also has the run of chains, whatever its other feature is.
+/// One in this many seeds also has the run of chains, beside that of any other feature.
 const CHAINS_EACH: u64 = 13;
 
 /// What the clients of a run use.

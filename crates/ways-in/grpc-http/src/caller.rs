@@ -154,7 +154,7 @@ impl Caller {
         };
         let has_steps = request.steps.first().is_some_and(|step| !is_of_queue(step));
         if has_steps || request.begin.is_some() {
-            // A function sees what its tokens say, whatever the session of the process that runs it.
+            // A function sees what its tokens say, and not the session of the process that runs it.
             if request.resume.is_none() {
                 request.after.extend(self.after.iter().cloned());
             }
