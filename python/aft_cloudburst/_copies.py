@@ -130,7 +130,7 @@ class Copies:
         self.token, self._until = response.next_token, now + _KEPT_S
 
     def _ask_for_note(self, now: float) -> None:
-        """The sidecar makes its file with the first token for an executor."""
+        """Ask for a token: the sidecar makes its file with the first one for an executor."""
         if now >= self._asks_at:
             self._asks_at = now + _ASKS_EACH_S
             self._get([])

@@ -80,7 +80,7 @@ class Watcher:
                 self.is_away = False
 
     def _keep_alive(self) -> None:
-        """Serve a function that ran at the last look, too. A short one needs no attempt for its token."""
+        """Serve a function that ran at the last look, too. A short one needs no attempt."""
         seen, self._seen = self._seen, self._store.running()
         for transaction in self._seen if self._seen is seen else ():
             transaction.keep_alive()

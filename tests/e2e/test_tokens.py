@@ -52,8 +52,7 @@ def test_only_the_run_whose_token_goes_on_counts(clients):
     first = step(one, None, lambda txn: txn.put("order", b"lamp"), id="17", isolation="serializable")
     step(two, first, lambda txn: (charge(txn), txn.put("lost", b"1"), txn.emit("mail", b"lost")))
     with pytest.raises(KeyError), two.step(first, abort_on_error=False) as txn:
-        charge(txn)
-        txn["missing"]
+        txn[f"missing {charge(txn)}"]
     taken = step(two, first, lambda txn: (charge(txn), txn.emit("mail", b"sent")))
     assert three.get("order", fresh=True) is None
     commit(three, taken)

@@ -9,6 +9,6 @@ for line in sys.stdin:
     try:
         with client.step(aft.Token.parse(line.strip())) as txn:
             txn.increment("functions")
-        print(txn.token, flush=True)
+        print(txn.token, flush=True)  # noqa: T201
     except aft.RetryableError:
-        print("retry", flush=True)
+        print("retry", flush=True)  # noqa: T201
