@@ -90,7 +90,7 @@ class Token:
             commits = tuple(field for field in rest if not field.startswith(_SEALED))
             token = cls(*names, commits, id, level.isolation, trace, sealed)
             token._check()
-        except (ValueError, LookupError, DecodeError, InvalidRequest):
+        except (ValueError, LookupError, AttributeError, DecodeError, InvalidRequest):
             raise InvalidRequest(
                 f"{quoted(given)} is not a token: hand on what `txn.token` gave, unchanged"
             ) from None

@@ -154,8 +154,9 @@ def test_a_token_shows_nothing_and_cannot_be_changed(start):
 
 
 def test_a_token_ends_with_the_lifetime_of_its_transaction(start):
-    client = aft.Client(start("--storage", "memory", "--txn-lifetime", "2s", "--txn-timeout", "1s").ipc)
-    token = step(client, None, lambda txn: txn.put("order", b"lamp"))
+    client = aft.Client(start("--storage", "memory", "--txn-lifetime", "5s", "--txn-timeout", "4s").ipc)
+    done, token = (step(client, None, lambda txn: txn.increment("orders")) for _ in range(2))
+    commit(client, done)
 
     def refusal():
         try:
@@ -165,6 +166,11 @@ def test_a_token_ends_with_the_lifetime_of_its_transaction(start):
         return None
 
     assert until(refusal, PATIENCE_S).reason == "lifetime"
+    # An abort would say that nothing took effect.
+    for late_duplicate in (step, commit):
+        with pytest.raises(aft.AlreadyCommitted):
+            late_duplicate(client, done)
+    assert client.get("orders") == b"1"
 
 
 @pytest.mark.parametrize("kind", SHARED)

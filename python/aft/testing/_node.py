@@ -192,11 +192,12 @@ class _Served:
     def _resume(self) -> None:
         cluster, resume = self._cluster, self._request.resume
         with self._part("continue", ""):
-            view = tokens.joined(tokens.opened(cluster, resume.tokens), level_of(self._request))
-            self._attempt, self.reply.id = view.first, view.id
+            first = tokens.first_view(cluster, resume.tokens)
+            self._attempt, self.reply.id = first.first, first.id
             if self._outcome is Outcome.ABORTED:
                 raise _settled_aborted()
             if self._outcome is None:
+                view = tokens.joined(tokens.opened(cluster, resume.tokens), level_of(self._request))
                 self._attempt = tokens.begin_run(cluster, view, resume.is_alone)
                 self._node.running[self._attempt] = view
         if self._outcome is Outcome.COMMITTED:

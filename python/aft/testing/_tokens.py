@@ -31,7 +31,17 @@ def seal(cluster: Cluster, view: View, node: str) -> str:
 
 def opened(cluster: Cluster, texts: Sequence[str]) -> list[View]:
     """Give a copy of the view of each token."""
-    return [_copy(_view_in(cluster, text)) for text in texts]
+    views = [_copy(_view_in(cluster, text)) for text in texts]
+    if any(cluster.now_ms() - view.began_ms >= limits.TXN_LIFETIME * 1000 for view in views):
+        why = f"the transaction ran for more than {limits.TXN_LIFETIME}s (txn-lifetime)"
+        raise Refusal("ABORTED", "lifetime", why, state=v1.STATE_ABORTED)
+    return views
+
+
+def first_view(cluster: Cluster, texts: Sequence[str]) -> View:
+    """Give the view of the first token, also if it is too old: its transaction may have committed."""
+    first, *_ = (_view_in(cluster, text) for text in texts or [""])
+    return first
 
 
 def _view_in(cluster: Cluster, text: str) -> View:
@@ -42,9 +52,6 @@ def _view_in(cluster: Cluster, text: str) -> View:
     view = cluster.sealed.get(b"".join(token.sealed))
     if view is None or (view.first, view.isolation.isolation) != (token.attempt, token.isolation):
         raise Refusal("INVALID", "foreign_token", "the token was changed, or comes from another store")
-    if cluster.now_ms() - view.began_ms >= limits.TXN_LIFETIME * 1000:
-        why = f"the transaction ran for more than {limits.TXN_LIFETIME}s (txn-lifetime)"
-        raise Refusal("ABORTED", "lifetime", why, state=v1.STATE_ABORTED)
     return view
 
 

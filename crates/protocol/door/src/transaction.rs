@@ -69,16 +69,21 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         Some(_) => Box::pin(resumed::open(&task, &mut plan)).await,
         None => Ok(None),
     };
-    let opened = match opened {
-        Ok(opened) => opened.map(Box::new),
-        Err(mut failure) => {
-            task.caller.hide_foreign_key(&mut failure);
-            return failure.into();
-        }
+    let (opened, refusal) = match opened {
+        Ok(opened) => (opened.map(Box::new), None),
+        Err(failure) => (None, Some(failure)),
     };
     let (reply, function) = (TransactResponse::default(), plan.past.function.clone());
     let mut request = Request { task, plan: &plan, reply, left: None, contest, opened, function };
-    let mut result = request.serve().await;
+    let mut result = match refusal {
+        Some(failure) => Err(failure),
+        None => request.serve().await,
+    };
+    if let Err(failure) = &result
+        && request.may_be_late_duplicate(failure)
+    {
+        result = Box::pin(request.replay_if_committed(failure.clone())).await;
+    }
     if let (Err(failure), Some(function)) = (&result, &request.function) {
         Box::pin(function.prepare_retry(&request.task, failure)).await;
     }

@@ -276,6 +276,11 @@ impl Function {
         verdict(task.ask(|request_id| Event::Token { request_id, asked }).await?)
     }
 
+    /// The first attempt of the try.
+    pub(crate) fn first_attempt(&self) -> &Attempt {
+        &self.header.first
+    }
+
     /// Whether the abort of this function's attempt concerns other functions, too.
     pub(crate) fn has_relatives(&self) -> bool {
         !self.is_renamed

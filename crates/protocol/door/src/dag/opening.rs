@@ -77,6 +77,13 @@ impl Tokens {
         self.0.iter().map(|(_, sealed)| sealed.len()).sum()
     }
 
+    /// The first attempt of the try, also if the tokens are too old to be opened.
+    pub(crate) async fn first_attempt(&self, task: &Task) -> Option<Attempt> {
+        let (envelope, sealed) = self.0.first()?;
+        let sealed = Sealed::decode(unseal(task, &envelope.head(), sealed).await.ok()?).ok()?;
+        first_attempt(&task.caller, envelope, &sealed).ok()
+    }
+
     /// `meets_reads`: the tokens are for an attempt that may have read something else.
     pub(crate) async fn open(&self, task: &Task, meets_reads: bool) -> Result<Opened, Failure> {
         let mut opened: Option<Opened> = None;

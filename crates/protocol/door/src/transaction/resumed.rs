@@ -5,8 +5,9 @@ use crate::attempt::{Attempt, Found, READER, Verdict};
 use crate::caller::read_only;
 use crate::dag::{self, Function, Opened};
 use crate::failure::{mismatch, refused};
-use crate::plan::{End, Plan};
+use crate::plan::{End, Plan, Target};
 use crate::task::Task;
+use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State};
 use aft_node::Refusal;
 
@@ -52,6 +53,33 @@ impl Request<'_> {
             self.reply.attempt.clear();
         }
         result
+    }
+
+    /// Whether a later function has failed for a reason that says nothing about the outcome of its transaction.
+    pub(super) fn may_be_late_duplicate(&self, failure: &Failure) -> bool {
+        let is_of_first_id = match &self.function {
+            Some(function) => function.has_relatives(),
+            None => matches!(self.plan.target, Target::Resumed),
+        };
+        is_of_first_id
+            && failure.error_code() == ErrorCode::Aborted
+            && failure.reason != Refusal::SettledAborted.label()
+    }
+
+    /// An abort says that nothing took effect. But another run may have committed with these tokens, before they grew too old.
+    pub(super) async fn replay_if_committed(&mut self, failure: Failure) -> Result<(), Failure> {
+        let first = match (&self.function, &self.plan.resume) {
+            (Some(function), _) => function.first_attempt().clone(),
+            (None, Some(resume)) => match resume.tokens.first_attempt(&self.task).await {
+                Some(first) => first,
+                None => return Err(failure),
+            },
+            (None, None) => return Err(failure),
+        };
+        match self.task.outcome_of(&first.name, true).await {
+            Ok(Found::Committed(token)) => self.replay(&first.name, token).await,
+            _ => Err(failure),
+        }
     }
 
     /// The rules for a running attempt, which a plan can check only when the tokens are open.
