@@ -55,7 +55,7 @@ def test_an_exception_arrives_with_its_traceback() -> None:
 def test_an_error_of_the_sidecar_is_retried() -> None:
     fake = FakeAft()
     fake.fail_next("put", Fault.STORE_DOWN)
-    assert (run(diamond, fake.client()).attempts, fake.values) == (2, DIAMOND)
+    assert (run(diamond, fake.client()).attempts, fake.values) == (1, DIAMOND)
 
 
 def test_a_worker_that_finds_the_commit_hands_on_its_session() -> None:
@@ -70,7 +70,7 @@ def test_a_worker_that_finds_the_commit_hands_on_its_session() -> None:
     assert (result.replayed, result.token) == (True, session)
 
 
-def test_a_second_delivery_does_not_run_the_function(world: World) -> None:
+def test_of_two_deliveries_one_counts(world: World) -> None:
     handler, repeats = dag.Handler(add, client=world.client), [True]
 
     def invoke(event: object) -> object:
@@ -79,10 +79,10 @@ def test_a_second_delivery_does_not_run_the_function(world: World) -> None:
         return handler(event)
 
     result = run(lambda: dag.call(add, "a"), world.client, invoke)
-    assert (result.value, result.attempts, world.client.get("a")) == (1, 2, b"1")
+    assert (result.value, result.attempts, world.client.get("a")) == (1, 1, b"1")
 
 
-def test_a_lost_response_retries_all_functions(world: World) -> None:
+def test_a_lost_response_repeats_only_its_function(world: World) -> None:
     handler, losses = dag.Handler(add, client=world.client), [True]
 
     def invoke(event: dict[str, Any]) -> object:
@@ -91,7 +91,8 @@ def test_a_lost_response_retries_all_functions(world: World) -> None:
             raise ConnectionResetError
         return response
 
-    assert run(diamond, world.client, invoke).attempts == 2
+    assert run(diamond, world.client, invoke).attempts == 1
+    assert not losses
     assert world.client.get_many(DIAMOND) == DIAMOND
 
 

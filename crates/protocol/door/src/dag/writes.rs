@@ -164,7 +164,8 @@ mod tests {
         assert!(joined(&[added.clone(), branch("50", &[(2, "")])]).1);
         assert!(joined(&[added.clone(), branch("0", &[(2, "")])]).1);
         assert!(joined(&[added, branch("51", &[(2, ""), (3, "1")])]).1);
-        let after_one_put = [(3, "1"), (4, "2")].map(|add| branch("51", &[(2, ""), add]));
-        assert!(!joined(&after_one_put).1);
+        let after_one_put =
+            [branch("51", &[(2, ""), (3, "1")]), branch("52", &[(2, ""), (4, "2")])];
+        assert_eq!(joined(&after_one_put), ("53".into(), false));
     }
 }

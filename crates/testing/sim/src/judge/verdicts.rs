@@ -109,9 +109,10 @@ impl Judge<'_> {
         let times = of_id.map(|landed| (self.protects_from(landed), landed.at));
         let times = times.or(stored.map(|without| (without.protects_from, without.at)));
         let Some(((protects_from, durable_at), id)) = times.zip(id) else { return };
-        if !self.history.may_be_forgotten(id, protects_from, told.at)
-            && !self.history.may_be_forgotten(id, told.at, durable_at)
-        {
+        // Only a commit that has landed can be forgotten.
+        let is_forgotten =
+            durable_at <= told.at && self.history.may_be_forgotten(id, protects_from, told.at);
+        if !is_forgotten && !self.history.may_be_forgotten(id, told.at, durable_at) {
             self.broken(AGREE, format!("{name} was reported as ABORTED, but its id has committed"));
         }
     }
