@@ -51,6 +51,8 @@ pub(crate) struct Registry {
     written: AtomicU64,
     /// Time at which the last confirmed registration of this process's own log was sent.
     sent: Mutex<Option<Sent>>,
+    /// The low-water mark in that registration.
+    sent_mark: Mutex<Option<u64>>,
     /// Lock for the registration of this process's own log.
     turn: tokio::sync::Mutex<()>,
     /// For each log, its registration, and the time from which that counts as unchanged. `None` before the first listing.
@@ -88,8 +90,8 @@ pub(crate) struct Registration {
 
 impl Registry {
     pub fn new(incarnation: u64, runtime: Arc<dyn Runtime>) -> Self {
-        let (written, sent, turn, seen) = Default::default();
-        Self { runtime, incarnation, written, sent, turn, seen }
+        let (written, sent, sent_mark, turn, seen) = Default::default();
+        Self { runtime, incarnation, written, sent, sent_mark, turn, seen }
     }
 
     /// Makes sure that this process may confirm commits in its log.
@@ -108,17 +110,18 @@ impl Registry {
     /// Registers the log again if a segment was written since, so that the last registration of a busy time follows its
     /// last segment.
     pub async fn renew(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
-        if self.is_sent_within(objects, TERM / 2) {
+        let is_older = self.sent.lock().is_some_and(|sent| sent.since_boot <= log.written_at());
+        if self.is_needless(objects) || !is_older || self.is_sent_within(objects, TERM / 2) {
             return Ok(());
         }
-        self.close(objects, log).await
+        let _turn = self.turn.lock().await;
+        self.register(objects, log).await
     }
 
-    /// Like [`renew`](Self::renew), but at once. Without the last low-water mark, each later start would read the outcomes of the
-    /// last commits.
+    /// Registers the last low-water mark. Without it, each later start would read the outcomes of the last commits.
     pub async fn close(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
-        let is_older = self.sent.lock().is_some_and(|sent| sent.since_boot <= log.written_at());
-        if self.is_needless(objects) || !is_older {
+        let is_behind = self.sent_mark.lock().is_some_and(|mark| mark < log.low_water_mark());
+        if !is_behind {
             return Ok(());
         }
         let _turn = self.turn.lock().await;
@@ -140,8 +143,9 @@ impl Registry {
     }
 
     async fn register(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
-        let sent = self.now(objects);
-        self.write(objects, &log.name, log.low_water_mark()).await?;
+        let (sent, mark) = (self.now(objects), log.low_water_mark());
+        self.write(objects, &log.name, mark).await?;
+        *self.sent_mark.lock() = Some(mark);
         *self.sent.lock() = Some(sent);
         Ok(())
     }
