@@ -62,6 +62,8 @@ pub(crate) enum Beginning {
 pub(crate) enum Mode {
     /// Each call is a request, so the caller can hand the attempt id to another program at any time.
     Stepwise,
+    /// As `Stepwise`, for a function that has begun with sealed tokens.
+    Resumed,
     /// The beginning and the writes wait for the next request.
     Batched,
 }
@@ -294,7 +296,9 @@ impl Transaction {
         let mut progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
         progress.read_ahead.clear();
-        self.send(&mut progress, None, Some(End::HandOn(v1::Mark {}))).await.map(drop)
+        // No other node can take such an attempt over: it goes on only in a token.
+        let end = (self.0.mode != Mode::Resumed).then_some(End::HandOn(v1::Mark {}));
+        self.send(&mut progress, None, end).await.map(drop)
     }
 
     /// Commits the transaction. Returns the session token of the commit, or `None` if the transaction wrote nothing.
@@ -540,7 +544,7 @@ impl Transaction {
             },
         };
         progress.last_request = Instant::now();
-        let reserved = *mode == Mode::Stepwise && step.as_ref().is_some_and(may_reach_reserved);
+        let reserved = *mode != Mode::Batched && step.as_ref().is_some_and(may_reach_reserved);
         TransactRequest { steps: steps(progress.buffer.steps().chain(step)), reserved, ..request }
     }
 

@@ -48,7 +48,8 @@ impl Client {
         let (mut progress, place) =
             (Progress::new(v1::Once::default(), isolation), OnceLock::new());
         progress.begun(&place, &reply);
-        Ok(Transaction::new(self, &once, Mode::Stepwise, place, progress))
+        let mode = if first.waits_on.is_some() { Mode::Stepwise } else { Mode::Resumed };
+        Ok(Transaction::new(self, &once, mode, place, progress))
     }
 
     fn resumption(&self, tokens: &[Token], is_last: bool) -> TransactRequest {
