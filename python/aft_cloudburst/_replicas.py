@@ -116,9 +116,9 @@ class Replicas:
             for replica in replicas[:1]:
                 self._silent_at[replica] = time.monotonic()
                 # A socket with 1,000 waiting requests would block.
-                socket = self._client.pusher_cache._cache.pop(replica, None)
-                if socket is not None:
-                    socket.close(linger=0)
+                pusher = self._client.pusher_cache._cache.pop(replica, None)
+                if pusher is not None:
+                    pusher.close(linger=0)
 
 
 class _SchedulersReplicas(Replicas):

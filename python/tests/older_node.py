@@ -117,6 +117,10 @@ class Node:
     def _commit(self, frame: bytes) -> tuple[str, bytes]:
         request = wire.CommitRequest.FromString(frame)
         attempt, name = request.tid, name_of_attempt(request.tid)
+        if others := [address for address in request.addresses if address != self.address]:
+            self.end(attempt)
+            why = f"node {others[0]} says: no such transaction runs on this node"
+            return request.responseAddress, self._tag(attempt, wire.ABORTED, anna.RETRY, why)
         if attempt in self.running:
             if name not in self.outcomes:
                 self.running[attempt].isolation = Level(request.isolation)

@@ -90,7 +90,7 @@ pub fn kind_of(words: &[Vec<u8>]) -> String {
     let kind = match (keys, arguments) {
         _ if text(5).ends_with(":sequence") => "commit",
         (2, 4) => "page",
-        (6, 7) if text(13).ends_with("RANGEBYLEX") => "list",
+        (7, 7) if text(14).ends_with("RANGEBYLEX") => "list",
         (2, 3) if text(4).ends_with(":log") => "forget",
         _ if text(3).ends_with(":heads") => "raise",
         _ if text(3).ends_with("-told") => "touch",

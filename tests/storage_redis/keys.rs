@@ -65,7 +65,9 @@ async fn sweep(store: &RedisStore, share: Share) {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_listed_that_were_committed_before_the_first_listing() {
     let server = RedisServer::start(&[]);
-    let store = open(options(&server.url())).await;
+    let mut store = Arc::into_inner(open(options(&server.url())).await).expect("the only owner");
+    // The summary of a large commit would store the latest versions.
+    store.omit_write_sets_above(usize::MAX);
     let mut versions = Vec::new();
     let timestamps = [0, 1, 127, 128, 999_999_999, 1_000_000_000, 1_790_000_000_123_456_789];
     let timestamps = timestamps.into_iter().chain([Timestamp::LAST.0]).chain(1000..1250);
