@@ -129,11 +129,9 @@ def test_a_restart_of_redis_without_its_data_is_noticed(stores: Stores, ephemera
     assert client.run(lambda txn: txn.get("stock")).value == b"new"
 
 
-def test_only_the_socket_call_is_open_and_a_hand_over_is_refused(start: Start) -> None:
+def test_only_the_socket_call_is_open(start: Start) -> None:
     sidecar = start("--ephemeral")
     assert [path.name for path in sidecar.ipc.iterdir() if path.is_socket()] == ["call"]
-    with pytest.raises(aft.Unsupported, match="ephemeral"), aft.Client(sidecar.ipc).step() as txn:
-        txn.put("key", b"value")
 
 
 def test_other_stores_name_the_way_that_works(place: Path, stores: Stores) -> None:

@@ -233,7 +233,10 @@ impl Worker {
 
 fn kind_of(event: &Event) -> Option<(RequestId, RequestKind)> {
     Some(match event {
-        Event::Start { request_id, .. } => (*request_id, RequestKind::Start),
+        Event::Start { request_id, .. }
+        | Event::Token { request_id, asked: aft_node::TokenRequest::Begin { .. } } => {
+            (*request_id, RequestKind::Start)
+        }
         Event::Get { request_id, .. } => (*request_id, RequestKind::Get),
         Event::Scan { request_id, .. } => (*request_id, RequestKind::Scan),
         Event::Put { request_id, .. } => (*request_id, RequestKind::Put),

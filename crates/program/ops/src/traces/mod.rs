@@ -21,6 +21,7 @@ use aft_api::TraceParent;
 use aft_core::{AttemptId, Map};
 use aft_node::{
     AttemptEnd, ClientReply, Effect, Event, OpId, RequestId, StoreRequest, StoreResult,
+    TokenRequest,
 };
 use aft_storage::clock::wall_ns;
 use exporter::Queue;
@@ -105,6 +106,9 @@ impl Tracer {
             Event::Outcome { request_id, .. } => ("aft.commit", request_id, None, 0),
             Event::Abort { request_id, txn } => ("aft.abort", request_id, Some(txn), 0),
             Event::Continue { request_id, txn, .. } => ("aft.continue", request_id, Some(txn), 0),
+            Event::Token { request_id, asked: TokenRequest::Begin { .. } } => {
+                ("aft.continue", request_id, None, 0)
+            }
             _ => return,
         };
         if let Some(attempt) = attempt {
