@@ -177,11 +177,14 @@ def test_a_chain_passes_a_client_of_the_last_release(launch: Callable[..., Daemo
     site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
     with site.client() as client, start_program(tree, "one_step.py", site.daemon.ipc) as old:
 
+        def ask(token: aft.Token) -> str:
+            print(token, file=old.stdin, flush=True)
+            return old.stdout.readline().strip()
+
         def dag(name: str) -> aft.Uncommitted[None]:
             with client.step(id=name) as txn:
                 txn.increment("functions")
-            print(txn.token, file=old.stdin, flush=True)
-            if (answer := old.stdout.readline().strip()) == "retry":
+            if (answer := ask(txn.token)) == "retry":
                 raise aft.TransactionAborted("the older function asks for a retry")
             return aft.Uncommitted(None, aft.Token.parse(answer))
 

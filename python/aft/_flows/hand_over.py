@@ -70,6 +70,8 @@ def _sealing(chars_max: int) -> bytes:
 
 def resume(settings: Settings, sidecar: Sidecar, request: Request, id: str) -> Flow[Reply]:  # noqa: A002
     """Begin the attempt of a later function."""
+    # The sidecar may have been upgraded since it has told its features.
+    request.wants_limits = "tokens" not in sidecar.features
     try:
         reply: Reply = yield request, settings.deadline_s
     except SidecarUnavailable as error:

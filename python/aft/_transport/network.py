@@ -99,7 +99,6 @@ class NetworkTransport(Transport):
         reply = self._send(service, HELLO, until)
         if reply is None or not reply.HasField("limits"):
             return reply
-        self.features = frozenset(reply.limits.features)
         self.limits = Bounds(reply.limits)
         self.keep_id(reply.next_id)
         return None
@@ -116,6 +115,9 @@ class NetworkTransport(Transport):
             return refusal(refused.code, "", refused.detail)
         if reply is None:
             self._is_older, self.limits, self.features = True, None, frozenset()
+        elif reply.HasField("limits"):
+            # Another release may serve the address by now.
+            self.features = frozenset(reply.limits.features)
         return reply
 
     def ask(self, request: SingleStep[T], within_s: float) -> T:

@@ -3,6 +3,7 @@
 use aft_sim::{Feature, Flaw, Options, StoreKind};
 
 use super::{assert_flaw_is_caught, assert_happens, on};
+use crate::simulation::{RARE_CANARY_SEEDS, assert_caught_within};
 
 const AWAY: [&str; 3] = [
     "absences: node: is away while the store forgets",
@@ -38,7 +39,8 @@ fn a_node_that_misses_a_deletion_is_caught() {
 
 #[test]
 fn a_store_that_takes_a_commit_from_below_its_horizon_is_caught() {
-    assert_flaw_is_caught(Flaw::TakesLateCommits, "answers agree");
+    let options = Options { nodes: 3, flaw: Some(Flaw::TakesLateCommits), ..Options::default() };
+    assert_caught_within(RARE_CANARY_SEEDS, "answers agree", &options);
 }
 
 #[test]

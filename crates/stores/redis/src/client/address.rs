@@ -19,9 +19,9 @@ use redis::{
 };
 use tokio::runtime::Handle;
 
-use super::fault_of;
 use super::sentinels::Sentinels;
 use super::watched::{ClusterNode, Watched};
+use super::{Cluster, fault_of};
 use crate::{
     Command, Connection, Fault, FaultKind, OpenError, Purpose, Result, Servers, Target, Topology,
 };
@@ -96,7 +96,7 @@ impl Address {
     async fn connection(&self, to: Target) -> RedisResult<Arc<dyn Connection>> {
         Ok(match to.topology {
             Topology::One => Arc::new(self.connect_one(to.timeout).await?),
-            Topology::Cluster => Arc::new(self.connect_cluster(to).await?),
+            Topology::Cluster => Arc::new(Cluster::new(self.connect_cluster(to).await?)),
         })
     }
 

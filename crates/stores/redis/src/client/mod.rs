@@ -1,6 +1,9 @@
 //! Connections to real servers, with the crate `redis`.
 
+use std::time::{Duration, Instant};
+
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use redis::aio::ConnectionLike;
 use redis::cluster_async::ClusterConnection;
 use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo, SingleNodeRoutingInfo};
@@ -19,6 +22,8 @@ use watched::{CLUSTERS, ClusterNode, Watched};
 /// Errors that a cluster client returns only if the server sent them in reply to this request. The client also returns
 /// other errors for pending requests, when it could not load the slot table.
 const ONLY_REPLIES: [&str; 4] = ["MOVED", "ASK", "TRYAGAIN", "READONLY"];
+/// A connection to a cluster is replaced when one of its masters has not answered for this time.
+const LACKS_MASTER_MAX: Duration = Duration::from_secs(2);
 
 #[async_trait]
 impl Connection for Watched {
@@ -33,14 +38,35 @@ impl Connection for Watched {
     }
 }
 
+/// The connections to the servers of a cluster.
+struct Cluster {
+    connection: ClusterConnection<ClusterNode>,
+    /// Since when all requests to each master have failed.
+    lacks_master_since: Mutex<Option<Instant>>,
+}
+
+impl Cluster {
+    fn new(connection: ClusterConnection<ClusterNode>) -> Self {
+        Self { connection, lacks_master_since: Mutex::default() }
+    }
+
+    /// The client sends the reads for a dead master to its replica. If that is the new master, no redirection makes the client
+    /// load the slot table again. So only a new connection ends the failures of requests to each master.
+    fn has_outdated_slots(&self, has_failed: bool) -> bool {
+        let mut since = self.lacks_master_since.lock();
+        *since = has_failed.then(|| since.unwrap_or_else(Instant::now));
+        since.is_some_and(|at| at.elapsed() >= LACKS_MASTER_MAX)
+    }
+}
+
 #[async_trait]
-impl Connection for ClusterConnection<ClusterNode> {
+impl Connection for Cluster {
     fn progress(&self) -> Option<&Progress> {
         Some(&CLUSTERS)
     }
 
     async fn send(&self, commands: &[Command]) -> Result<Vec<Reply>> {
-        let mut connection = self.clone();
+        let mut connection = self.connection.clone();
         let to = match commands {
             [Command { route: Route::EachMaster, .. }] => {
                 Some(RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None)))
@@ -57,6 +83,8 @@ impl Connection for ClusterConnection<ClusterNode> {
             Some(to) => connection.route_command(cmd_of(&commands[0]), to).await.map(|v| vec![v]),
             None => send(&mut connection, commands).await,
         };
+        let is_outdated = matches!(commands, [Command { route: Route::EachMaster, .. }])
+            && self.has_outdated_slots(values.is_err());
         let error = match values {
             Ok(values) => return Ok(values.into_iter().map(reply_of).collect()),
             Err(error) => error,
@@ -67,7 +95,9 @@ impl Connection for ClusterConnection<ClusterNode> {
             }
             Some(text) => Err(Fault::new(FaultKind::Transient, text)),
             // If one master does not answer, the connection still leads to the others.
-            None if is_routed => Err(Fault::new(FaultKind::Transient, error.to_string())),
+            None if is_routed && !is_outdated => {
+                Err(Fault::new(FaultKind::Transient, error.to_string()))
+            }
             None => Err(Fault::new(FaultKind::Unanswered, error.to_string())),
         }
     }

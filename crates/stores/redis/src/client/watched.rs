@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::link::{TaskGuard, time_for};
-use aft_storage::progress::Progress;
+use aft_storage::progress::{Progress, TRANSFER_BYTES_MIN};
 use aft_storage::runtime::TokioRuntime;
 
 /// The progress of all connections to the servers of clusters. The cluster client opens them, and passes no state on.
@@ -55,7 +55,13 @@ impl Watched {
         let progress = Progress::default();
         let opening = async {
             let socket = connect(server.addr()).await?;
-            let socket = Metered { socket, progress: progress.clone(), cluster, is_full: false };
+            let socket = Metered {
+                socket,
+                progress: progress.clone(),
+                cluster,
+                is_full: false,
+                received: 0,
+            };
             let socket = encrypted(socket, server.addr()).await?;
             MultiplexedConnection::new_with_config(server.redis_settings(), socket, config.clone())
                 .await
@@ -185,6 +191,8 @@ struct Metered {
     cluster: Option<&'static Progress>,
     /// Whether the socket has taken no bytes at the last write.
     is_full: bool,
+    /// The bytes that have arrived since the last write.
+    received: usize,
 }
 
 impl Metered {
@@ -201,7 +209,13 @@ impl AsyncRead for Metered {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.socket).poll_read(context, buffer);
-        self.watchers().for_each(|progress| progress.note_received(buffer.filled().len() - before));
+        let bytes = buffer.filled().len() - before;
+        self.received += bytes;
+        self.progress.note_received(bytes);
+        // Ordinary replies of the other servers must not keep a request to a dead one waiting.
+        if let Some(cluster) = self.cluster.filter(|_| self.received >= TRANSFER_BYTES_MIN) {
+            cluster.note_received(bytes);
+        }
         read
     }
 }
@@ -213,6 +227,7 @@ impl AsyncWrite for Metered {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write(context, bytes);
+        self.received = 0;
         // A socket with room takes bytes even if the server is dead. Only the server makes room in a full one.
         let was_full = std::mem::replace(&mut self.is_full, written.is_pending());
         if was_full && !self.is_full {
