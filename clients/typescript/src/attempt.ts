@@ -177,7 +177,9 @@ export class Attempt {
       const { traceparent: given = "" } = this.call.options;
       const traceparent = /^[\da-f]{2}-[\da-f]{32}-[\da-f]{16}-[\da-f]{2}$/.test(given) ? given : "";
       const commits = sessionInToken(this.call.commits, charsMax);
-      const seal = this.#branch ? undefined : { charsMax: charsMax - charsOf(commits) - (traceparent ? TRACE_CHARS : 0) };
+      const seal = this.#branch
+        ? undefined
+        : { charsMax: charsMax - charsOf(commits) - (traceparent ? TRACE_CHARS : 0) };
       const { attempt: named = "", node, nextToken } = await this.#send(undefined, { handOn: {}, seal });
       if (nextToken) return writeToken(commits, { ...readToken(nextToken), traceparent });
       const [attempt = ""] = named.split("@");

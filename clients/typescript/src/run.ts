@@ -167,7 +167,8 @@ async function runPart<T>(
     const reply = await (isRetryable(attempt.failure?.error) ? attempt.abort() : attempt.confirm(!!(id ?? tokens)));
     if (reply?.replayed && !reply.error) throw replayError(reply, attempt, call);
     // A parallel function may have failed for the same reason, and has then ended the attempt.
-    const isGivenUp = reply?.error?.code === "ABORTED" && ["client", "settled_aborted"].includes(reply.error.reason ?? "");
+    const isGivenUp =
+      reply?.error?.code === "ABORTED" && ["client", "settled_aborted"].includes(reply.error.reason ?? "");
     if (!reply?.error || isGivenUp || reply.error.code === "FORBIDDEN") throw error;
     throw unconfirmed(reply, attempt.once.id, error);
   }

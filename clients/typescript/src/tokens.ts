@@ -25,7 +25,8 @@ const SEALED = Buffer.from("\n\x010z", "latin1");
 /** What a traceparent adds to a token, with the empty fields before it. */
 export const TRACE_CHARS = 104;
 
-export const charsOf = (commits: Buffer[]): number => commits.reduce((sum, { length }) => sum + 1 + Math.floor(((length + 2) * 4) / 3), 0);
+export const charsOf = (commits: Buffer[]): number =>
+  commits.reduce((sum, { length }) => sum + 1 + Math.floor(((length + 2) * 4) / 3), 0);
 
 /** The latest commits, as many as fill a third of a token. They only go into the session of the last function's result. */
 export function sessionInToken(commits: Buffer[], charsMax: number): Buffer[] {
@@ -57,7 +58,10 @@ export function readToken(text: string): Token {
   if (version < 1 || version > 4 || at !== bytes.length || fields.length <= version || isolation < 0) {
     throw invalid("token", "this text is not a token: hand a token on unchanged");
   }
-  const [rest, isSealed] = [fields.slice(version + 1), (field: Buffer) => SEALED.equals(field.subarray(0, SEALED.length))];
+  const [rest, isSealed] = [
+    fields.slice(version + 1),
+    (field: Buffer) => SEALED.equals(field.subarray(0, SEALED.length)),
+  ];
   const [sealed, commits] = [rest.filter(isSealed), rest.filter((field) => !isSealed(field))];
   return { attempt, node, id, isolation, traceparent, sealed, commits };
 }
