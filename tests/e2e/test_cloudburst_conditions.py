@@ -9,6 +9,7 @@ from cloudburst_cluster import (
     dump,
     error_of,
     gate,
+    messages,
     running,
     runs,
 )
@@ -25,7 +26,9 @@ def cloudburst(request):
 
 
 def conditional(cloudburst, links, letters):
-    member = {"type": 1, "invalid_results": [dump("no").SerializeToString()]}
+    # The stand-in pickles a text, and Cloudburst gives it a type of its own.
+    forms = dump("no"), messages().Value(body=b"no", type=2)
+    member = {"type": 1, "invalid_results": [one.SerializeToString() for one in forms]}
     return cloudburst.dag(links, special=dict.fromkeys(letters, member))
 
 

@@ -176,10 +176,12 @@ def test_chains_commit_while_their_nodes_are_upgraded(mixed: Mixed) -> None:
 def test_a_chain_passes_a_client_of_the_last_release(launch: Callable[..., Daemon], place: Path) -> None:
     site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
     with site.client() as client, start_program(tree, "one_step.py", site.daemon.ipc) as old:
+        # A function that has read from a stream is not run again.
+        questions, answers = old.stdin.fileno(), old.stdout.fileno()
 
         def ask(token: aft.Token) -> str:
-            print(token, file=old.stdin, flush=True)
-            return old.stdout.readline().strip()
+            os.write(questions, f"{token}\n".encode())
+            return b"".join(iter(lambda: os.read(answers, 1).strip(), b"")).decode()
 
         def dag(name: str) -> aft.Uncommitted[None]:
             with client.step(id=name) as txn:

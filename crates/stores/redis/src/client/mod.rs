@@ -1,6 +1,6 @@
 //! Connections to real servers, with the crate `redis`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -10,6 +10,7 @@ use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo, SingleNodeRou
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, ServerError, Value};
 
 use crate::{Command, Connection, Fault, FaultKind, Reply, Result, Route};
+use aft_storage::clock;
 use aft_storage::progress::Progress;
 
 mod address;
@@ -42,7 +43,7 @@ impl Connection for Watched {
 struct Cluster {
     connection: ClusterConnection<ClusterNode>,
     /// Since when all requests to each master have failed.
-    lacks_master_since: Mutex<Option<Instant>>,
+    lacks_master_since: Mutex<Option<Duration>>,
 }
 
 impl Cluster {
@@ -53,9 +54,9 @@ impl Cluster {
     /// The client sends the reads for a dead master to its replica. If that is the new master, no redirection makes the client
     /// load the slot table again. So only a new connection ends the failures of requests to each master.
     fn has_outdated_slots(&self, has_failed: bool) -> bool {
-        let mut since = self.lacks_master_since.lock();
-        *since = has_failed.then(|| since.unwrap_or_else(Instant::now));
-        since.is_some_and(|at| at.elapsed() >= LACKS_MASTER_MAX)
+        let (now, mut since) = (clock::since_boot(), self.lacks_master_since.lock());
+        *since = has_failed.then(|| since.unwrap_or(now));
+        since.is_some_and(|at| now >= at + LACKS_MASTER_MAX)
     }
 }
 
