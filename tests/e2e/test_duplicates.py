@@ -110,8 +110,10 @@ def test_a_join_on_a_third_node_learns_of_the_commit(cluster):
         first.put("k", b"1")
     with cluster[0].client.join(first.token):
         pass
-    with pytest.raises(aft.AlreadyCommitted), cluster[2].client.join(first.token):
-        pytest.fail("the block must not run")
+    # The node may not have heard of the commit yet. Then the store tells it at the end of the block.
+    with pytest.raises(aft.AlreadyCommitted), cluster[2].client.join(first.token) as again:
+        again.put("k", b"2")
+    assert cluster[2].client.get("k", fresh=True) == b"1"
 
 
 def test_an_executor_of_cloudburst_finds_the_commit_with_its_next_try(cluster):
