@@ -86,13 +86,13 @@ def test_a_transfer_on_the_embedded_store_takes_two_replies_and_one_sync(traced)
     assert 1 <= syncs <= 1 + BACKGROUND
 
 
-def test_the_second_node_of_a_chain_sends_three_messages_to_the_first(traced, start, stores, place):
+def test_the_second_node_of_a_chain_sends_nothing_to_the_first(traced, start, stores, place):
     of_first, of_second = options_for_two_nodes(stores, place)
     second = traced(*of_second)
     with aft.Client(start(*of_first, name="first").ipc) as first:
         messages, _ = second.costs(lambda: chain(first, second.client))
-    # The view, the values and the end; three replies; one commit.
-    assert 4 < messages <= 3 + 3 + 1 + BACKGROUND
+    # Three replies and one commit.
+    assert 3 < messages <= 3 + 1 + BACKGROUND
 
 
 def test_the_usual_requests_of_a_run_need_no_flow(start, monkeypatch):
