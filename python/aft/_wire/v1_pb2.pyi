@@ -4,6 +4,11 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
+ACTION_DROP: Action
+ACTION_PAUSE: Action
+ACTION_PURGE: Action
+ACTION_RESUME: Action
+ACTION_UNSPECIFIED: Action
 DESCRIPTOR: _descriptor.FileDescriptor
 ISOLATION_READ_ATOMIC: Isolation
 ISOLATION_SERIALIZABLE: Isolation
@@ -137,38 +142,46 @@ class CommitResponse(_message.Message):
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
 class Consume(_message.Message):
-    __slots__ = ["closes", "consumer", "delay_ms", "ends_with_connection", "failed", "group", "handled", "held_max", "holding", "job_timeout_ms", "lease_ms", "limit", "returned", "topic", "wait_ms"]
+    __slots__ = ["closes", "consumer", "counts_overdue", "delay_ms", "ends_with_connection", "error", "failed", "group", "handled", "held_max", "holding", "host", "job_timeout_ms", "lease_ms", "limit", "renews_while_running", "returned", "topic", "wait_ms"]
     CLOSES_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_OVERDUE_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     ENDS_WITH_CONNECTION_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     HANDLED_FIELD_NUMBER: _ClassVar[int]
     HELD_MAX_FIELD_NUMBER: _ClassVar[int]
     HOLDING_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
     JOB_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    RENEWS_WHILE_RUNNING_FIELD_NUMBER: _ClassVar[int]
     RETURNED_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     closes: bool
     consumer: str
+    counts_overdue: bool
     delay_ms: int
     ends_with_connection: bool
+    error: str
     failed: _containers.RepeatedScalarFieldContainer[str]
     group: str
     handled: _containers.RepeatedScalarFieldContainer[str]
     held_max: int
     holding: _containers.RepeatedScalarFieldContainer[str]
+    host: str
     job_timeout_ms: int
     lease_ms: int
     limit: int
+    renews_while_running: bool
     returned: _containers.RepeatedScalarFieldContainer[str]
     topic: str
     wait_ms: int
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ..., held_max: _Optional[int] = ..., job_timeout_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ..., held_max: _Optional[int] = ..., job_timeout_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., host: _Optional[str] = ..., counts_overdue: bool = ..., renews_while_running: bool = ...) -> None: ...
 
 class Declaration(_message.Message):
     __slots__ = ["dead_letter_topic", "deliveries_max"]
@@ -179,10 +192,11 @@ class Declaration(_message.Message):
     def __init__(self, deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ...) -> None: ...
 
 class Declare(_message.Message):
-    __slots__ = ["dead_letter_topic", "deliveries_max", "group", "pause_max_ms", "pause_ms", "removes", "shared", "topic"]
+    __slots__ = ["dead_letter_topic", "deliveries_max", "group", "limit", "pause_max_ms", "pause_ms", "removes", "shared", "topic"]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
     PAUSE_MAX_MS_FIELD_NUMBER: _ClassVar[int]
     PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     REMOVES_FIELD_NUMBER: _ClassVar[int]
@@ -191,12 +205,13 @@ class Declare(_message.Message):
     dead_letter_topic: str
     deliveries_max: int
     group: str
+    limit: int
     pause_max_ms: int
     pause_ms: int
     removes: bool
     shared: bool
     topic: str
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., removes: bool = ..., shared: bool = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., removes: bool = ..., shared: bool = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class Detail(_message.Message):
     __slots__ = ["type_url", "value"]
@@ -302,7 +317,7 @@ class GetResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ...) -> None: ...
 
 class GroupStatus(_message.Message):
-    __slots__ = ["backlog", "dead_letter_topic", "dead_letters", "delayed", "deliveries_max", "group", "held", "is_declared", "is_partial", "oldest_age_ms", "pause_max_ms", "pause_ms", "shared", "topic"]
+    __slots__ = ["backlog", "dead_letter_topic", "dead_letters", "delayed", "deliveries_max", "group", "held", "is_declared", "is_partial", "is_paused", "limit", "oldest_age_ms", "pause_max_ms", "pause_ms", "shared", "topic"]
     BACKLOG_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -312,6 +327,8 @@ class GroupStatus(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     IS_DECLARED_FIELD_NUMBER: _ClassVar[int]
     IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
     OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     PAUSE_MAX_MS_FIELD_NUMBER: _ClassVar[int]
     PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -326,12 +343,14 @@ class GroupStatus(_message.Message):
     held: int
     is_declared: bool
     is_partial: bool
+    is_paused: bool
+    limit: int
     oldest_age_ms: int
     pause_max_ms: int
     pause_ms: int
     shared: bool
     topic: str
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., backlog: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., dead_letters: _Optional[int] = ..., delayed: _Optional[int] = ..., held: _Optional[int] = ..., is_partial: bool = ..., is_declared: bool = ..., shared: bool = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., backlog: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., dead_letters: _Optional[int] = ..., delayed: _Optional[int] = ..., held: _Optional[int] = ..., is_partial: bool = ..., is_declared: bool = ..., shared: bool = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ..., limit: _Optional[int] = ..., is_paused: bool = ...) -> None: ...
 
 class Groups(_message.Message):
     __slots__ = ["start_after", "topic", "without_group"]
@@ -415,6 +434,22 @@ class Locks(_message.Message):
     start_after: str
     def __init__(self, name: _Optional[str] = ..., start_after: _Optional[str] = ...) -> None: ...
 
+class Manage(_message.Message):
+    __slots__ = ["action", "dead_letters", "group", "message_ids", "start_after", "topic"]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    action: Action
+    dead_letters: bool
+    group: str
+    message_ids: _containers.RepeatedScalarFieldContainer[str]
+    start_after: str
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., action: _Optional[_Union[Action, str]] = ..., message_ids: _Optional[_Iterable[str]] = ..., dead_letters: bool = ..., start_after: _Optional[str] = ...) -> None: ...
+
 class Mark(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
@@ -473,19 +508,33 @@ class OutcomeResponse(_message.Message):
     token: str
     def __init__(self, committed: bool = ..., token: _Optional[str] = ...) -> None: ...
 
+class PastDelivery(_message.Message):
+    __slots__ = ["began_ms", "ended_ms", "error", "host"]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_MS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    began_ms: int
+    ended_ms: int
+    error: str
+    host: str
+    def __init__(self, host: _Optional[str] = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+
 class Peek(_message.Message):
-    __slots__ = ["dead_letters", "group", "limit", "start_after", "topic"]
+    __slots__ = ["dead_letters", "group", "limit", "message_id", "start_after", "topic"]
     DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     START_AFTER_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     dead_letters: bool
     group: str
     limit: int
+    message_id: str
     start_after: str
     topic: str
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., dead_letters: bool = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., dead_letters: bool = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ..., message_id: _Optional[str] = ...) -> None: ...
 
 class Put(_message.Message):
     __slots__ = ["changes"]
@@ -506,10 +555,11 @@ class PutResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class QueuedMessage(_message.Message):
-    __slots__ = ["consumer", "deliveries", "due_ms", "id", "key", "payload", "receipt"]
+    __slots__ = ["consumer", "deliveries", "due_ms", "history", "id", "key", "payload", "receipt"]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     DUE_MS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
@@ -517,11 +567,12 @@ class QueuedMessage(_message.Message):
     consumer: str
     deliveries: int
     due_ms: int
+    history: _containers.RepeatedCompositeFieldContainer[PastDelivery]
     id: str
     key: str
     payload: bytes
     receipt: str
-    def __init__(self, id: _Optional[str] = ..., payload: _Optional[bytes] = ..., key: _Optional[str] = ..., deliveries: _Optional[int] = ..., receipt: _Optional[str] = ..., due_ms: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., payload: _Optional[bytes] = ..., key: _Optional[str] = ..., deliveries: _Optional[int] = ..., receipt: _Optional[str] = ..., due_ms: _Optional[int] = ..., consumer: _Optional[str] = ..., history: _Optional[_Iterable[_Union[PastDelivery, _Mapping]]] = ...) -> None: ...
 
 class Receive(_message.Message):
     __slots__ = ["acknowledge", "group", "limit", "start_after", "topic", "wait_ms"]
@@ -658,7 +709,7 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
+    __slots__ = ["ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "manage", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
     ACK_FIELD_NUMBER: _ClassVar[int]
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
@@ -671,6 +722,7 @@ class Step(_message.Message):
     GET_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
+    MANAGE_FIELD_NUMBER: _ClassVar[int]
     PEEK_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     RECEIVE_FIELD_NUMBER: _ClassVar[int]
@@ -690,6 +742,7 @@ class Step(_message.Message):
     get: Get
     groups: Groups
     locks: Locks
+    manage: Manage
     peek: Peek
     put: Put
     receive: Receive
@@ -697,11 +750,12 @@ class Step(_message.Message):
     release: Release
     scan: Scan
     watch: Watch
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., manage: _Optional[_Union[Manage, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ["cursor", "ended", "entries", "groups", "is_complete", "is_held_up", "is_pending", "lease", "locks", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
+    __slots__ = ["cursor", "dropped", "ended", "entries", "groups", "is_complete", "is_held_up", "is_pending", "lease", "locks", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
+    DROPPED_FIELD_NUMBER: _ClassVar[int]
     ENDED_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
@@ -718,6 +772,7 @@ class StepResult(_message.Message):
     RESETS_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     cursor: str
+    dropped: int
     ended: _containers.RepeatedScalarFieldContainer[str]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     groups: _containers.RepeatedCompositeFieldContainer[GroupStatus]
@@ -733,7 +788,7 @@ class StepResult(_message.Message):
     redriven: int
     resets: bool
     total: str
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., is_held_up: bool = ..., locks: _Optional[_Iterable[_Union[LockStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., redriven: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., is_held_up: bool = ..., locks: _Optional[_Iterable[_Union[LockStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., redriven: _Optional[int] = ..., dropped: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
 
 class StoredResult(_message.Message):
     __slots__ = ["format", "is_optional", "value"]
@@ -888,6 +943,9 @@ class WatchResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
 
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
 
 class ResultFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):

@@ -262,7 +262,7 @@ pub struct LimitsResponse {
     /// Whether a repeated read returns the newest value, as with `--consistency lww`. A client must then keep no values.
     #[prost(bool, tag = "13")]
     pub reads_newest: bool,
-    /// The fields of a request that this sidecar obeys, and that older ones ignore: `confirm`, `fresh` and `remember`.
+    /// What this sidecar obeys, and older ones ignore or refuse: `confirm`, `fresh`, `remember` and others, which the fields name.
     #[prost(string, repeated, tag = "14")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -455,7 +455,7 @@ pub struct Begin {
 pub struct Step {
     #[prost(
         oneof = "step::Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 20, 19, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 21, 13, 14, 17, 18, 20, 19, 15"
     )]
     pub step: ::core::option::Option<step::Step>,
 }
@@ -475,7 +475,7 @@ pub mod step {
         Add(super::Add),
         #[prost(message, tag = "6")]
         Emit(super::Emit),
-        /// The steps from here to `redrive` are no parts of transactions. Each is the only step of a request without `begin` and
+        /// The steps from here to `manage` are no parts of transactions. Each is the only step of a request without `begin` and
         /// `attempt`.
         #[prost(message, tag = "7")]
         Receive(super::Receive),
@@ -489,6 +489,8 @@ pub mod step {
         Peek(super::Peek),
         #[prost(message, tag = "12")]
         Redrive(super::Redrive),
+        #[prost(message, tag = "21")]
+        Manage(super::Manage),
         /// These two are parts of transactions.
         #[prost(message, tag = "13")]
         Ack(super::Ack),
@@ -691,11 +693,26 @@ pub struct Consume {
     /// The messages in `failed` come again after this many milliseconds, at most 86,400,000. Absent for the pause of the group.
     #[prost(uint32, optional, tag = "15")]
     pub delay_ms: ::core::option::Option<u32>,
+    /// Why the messages in `failed` have failed, for their histories. The sidecar keeps the first 1,000 bytes. This field and the
+    /// next three need the feature `jobs`.
+    #[prost(string, tag = "16")]
+    pub error: ::prost::alloc::string::String,
+    /// Where the consumer runs, such as `HOST:PID`, for the histories. The sidecar keeps the first 100 bytes.
+    #[prost(string, tag = "17")]
+    pub host: ::prost::alloc::string::String,
+    /// A delivery that `job_timeout_ms` has ended still counts for `held_max` and for the group's `limit`, until a request no
+    /// longer names its receipt in `holding` or the lease ends. For a consumer whose jobs go on after their time-outs.
+    #[prost(bool, tag = "18")]
+    pub counts_overdue: bool,
+    /// The sidecar renews the lease while the process that has sent this request runs and is not stopped. That ends with the
+    /// consumer's first request without this field. Only on the local socket of Linux; elsewhere the field does nothing.
+    #[prost(bool, tag = "19")]
+    pub renews_while_running: bool,
 }
 /// A message of the queue.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuedMessage {
-    /// The same text in each delivery.
+    /// The id that the emit has returned, also for a dead letter and after a redrive.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
@@ -716,6 +733,24 @@ pub struct QueuedMessage {
     /// Only in a Peek: the consumer that holds the message.
     #[prost(string, tag = "7")]
     pub consumer: ::prost::alloc::string::String,
+    /// Only in a Peek: the last five deliveries that have ended without an acknowledgement, oldest first.
+    #[prost(message, repeated, tag = "8")]
+    pub history: ::prost::alloc::vec::Vec<PastDelivery>,
+}
+/// A delivery that has ended without an acknowledgement.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PastDelivery {
+    /// The `host` of the consumer. Empty if it has named none.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// When the delivery began and ended, in milliseconds since the Unix epoch. The beginning is 0 if an older sidecar made it.
+    #[prost(uint64, tag = "2")]
+    pub began_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub ended_ms: u64,
+    /// The consumer's `error`, or the sidecar's words for an ended lease or a time-out. Any text: escape it before you show it.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
 }
 /// Acknowledges a message in the consumer's own transaction, which becomes at least update-atomic. So the transaction's writes
 /// take effect once for the message. The result is empty.
@@ -787,6 +822,11 @@ pub struct GroupStatus {
     pub pause_ms: u32,
     #[prost(uint32, tag = "14")]
     pub pause_max_ms: u32,
+    #[prost(uint32, tag = "15")]
+    pub limit: u32,
+    /// A Manage has paused the group.
+    #[prost(bool, tag = "16")]
+    pub is_paused: bool,
 }
 /// Shows one page of a group's messages, and changes nothing. The result has `messages` and `next`. A page may be empty without
 /// being the last one.
@@ -805,6 +845,9 @@ pub struct Peek {
     /// The `next` of the last page. Empty for the first page.
     #[prost(string, tag = "5")]
     pub start_after: ::prost::alloc::string::String,
+    /// Shows only the message with this id. A page may be empty and still have a `next`. Needs the feature `jobs`.
+    #[prost(string, tag = "6")]
+    pub message_id: ::prost::alloc::string::String,
 }
 /// Takes dead letters of a group out of its dead-letter topic, and sends them to this group alone, with new ids and counts. The
 /// result has `redriven` and `next`. Repeat the step with `start_after` until `next` is empty.
@@ -818,6 +861,28 @@ pub struct Redrive {
     #[prost(string, repeated, tag = "3")]
     pub message_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
+    pub start_after: ::prost::alloc::string::String,
+}
+/// Pauses or resumes a group, or drops messages that it has not handled. Repeat the step with the `next` of its result, until
+/// that is empty. Needs the feature `jobs`, and the right to consume. A group that does not exist is INVALID, with the reason
+/// `unknown_group`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Manage {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Empty only in a purge, which then concerns all groups of the topic, or the topic itself if it has no group.
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(enumeration = "Action", tag = "3")]
+    pub action: i32,
+    /// Of a drop: the ids of waiting messages or of dead letters, 1 to 1,000. An id that is not stored is no error.
+    #[prost(string, repeated, tag = "4")]
+    pub message_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Of a purge: drops the group's dead letters, in place of its waiting messages.
+    #[prost(bool, tag = "5")]
+    pub dead_letters: bool,
+    /// The `next` of the last result. Empty in the first request.
+    #[prost(string, tag = "6")]
     pub start_after: ::prost::alloc::string::String,
 }
 /// Consume for a client without a name and a lease of its own, as in release 0.3.0. It acknowledges messages of a topic for a
@@ -866,6 +931,9 @@ pub struct Declare {
     /// The longest pause, at most 86,400,000 (a day). 0 for 300,000, or `pause_ms` if that is more.
     #[prost(uint32, tag = "8")]
     pub pause_max_ms: u32,
+    /// The most messages that all consumers of a shared group hold together, up to 4,096. 0 for no limit. Needs the feature `jobs`.
+    #[prost(uint32, tag = "9")]
+    pub limit: u32,
 }
 /// Takes a lock, or renews its lease. It needs a store with isolation levels. Each request may be repeated, on any node.
 ///
@@ -1127,6 +1195,9 @@ pub struct StepResult {
     /// Of a redrive: the number of messages that were sent again.
     #[prost(uint32, tag = "9")]
     pub redriven: u32,
+    /// Of a `manage` step: the number of messages that were dropped.
+    #[prost(uint32, tag = "17")]
+    pub dropped: u32,
     /// Of an acquire. Absent if the holder does not have the lock yet.
     #[prost(message, optional, tag = "15")]
     pub lease: ::core::option::Option<Lease>,
@@ -1201,6 +1272,45 @@ impl Isolation {
             "ISOLATION_READ_ATOMIC" => Some(Self::ReadAtomic),
             "ISOLATION_UPDATE_ATOMIC" => Some(Self::UpdateAtomic),
             "ISOLATION_SERIALIZABLE" => Some(Self::Serializable),
+            _ => None,
+        }
+    }
+}
+/// What a Manage does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Action {
+    Unspecified = 0,
+    /// The group's consumers get no further message. They keep those that they hold. A declaration does not end the pause.
+    Pause = 1,
+    Resume = 2,
+    /// Drops all messages that were sent before the first request, also delayed and held ones.
+    Purge = 3,
+    /// Drops the messages with `message_ids`. A consumer that holds one has lost it.
+    Drop = 4,
+}
+impl Action {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACTION_UNSPECIFIED",
+            Self::Pause => "ACTION_PAUSE",
+            Self::Resume => "ACTION_RESUME",
+            Self::Purge => "ACTION_PURGE",
+            Self::Drop => "ACTION_DROP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACTION_PAUSE" => Some(Self::Pause),
+            "ACTION_RESUME" => Some(Self::Resume),
+            "ACTION_PURGE" => Some(Self::Purge),
+            "ACTION_DROP" => Some(Self::Drop),
             _ => None,
         }
     }

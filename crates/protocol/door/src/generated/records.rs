@@ -78,6 +78,9 @@ pub struct Declaration {
     pub pause_ms: u32,
     #[prost(uint32, tag = "5")]
     pub pause_max_ms: u32,
+    /// The most messages that the consumers hold together. 0 for no limit.
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
 }
 /// Who holds which messages of a group: the value of `_aft.groups/.state/TOPIC/GROUP`. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -120,6 +123,14 @@ pub struct Consumer {
     /// The consumer takes no more messages, and ends with the last one that it holds.
     #[prost(bool, tag = "10")]
     pub is_closing: bool,
+    /// The `host` of its last request.
+    #[prost(string, tag = "11")]
+    pub host: ::prost::alloc::string::String,
+    /// The consumer has set `counts_overdue`, and these deliveries have timed out while their jobs go on.
+    #[prost(bool, tag = "12")]
+    pub counts_overdue: bool,
+    #[prost(message, repeated, tag = "13")]
+    pub overdue: ::prost::alloc::vec::Vec<Delivery>,
 }
 /// A message that a consumer holds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -135,6 +146,9 @@ pub struct Delivery {
     /// When the delivery ends in spite of renewals. 0 for never.
     #[prost(fixed64, tag = "4")]
     pub ends_ns: u64,
+    /// When the delivery began, in milliseconds. 0 in the records of releases before 0.6.0.
+    #[prost(uint64, tag = "5")]
+    pub began_ms: u64,
 }
 /// The last deliveries that have ended otherwise than by their consumer's acknowledgement: the value of
 /// `_aft.groups/.lost/TOPIC/GROUP`.
@@ -146,7 +160,7 @@ pub struct LostReceipts {
 }
 /// The deliveries of a message that have ended without an acknowledgement: the value of
 /// `_aft.acknowledged/TOPIC/ID/GROUP.deliveries`. Releases before 0.4.0 store only `count`, as decimal text.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct History {
     /// The deliveries that have reached a consumer.
     #[prost(uint32, tag = "1")]
@@ -159,6 +173,9 @@ pub struct History {
     pub failed_ns: u64,
     #[prost(uint32, tag = "4")]
     pub pause_ms: u32,
+    /// The last ones that have counted, oldest first. A dead letter keeps them in `_aft.acknowledged/TOPIC/ID/.deliveries`.
+    #[prost(message, repeated, tag = "5")]
+    pub past: ::prost::alloc::vec::Vec<::aft_api::v1::PastDelivery>,
 }
 /// The plain text of a token. The id and the isolation level stand in the token's envelope.
 #[derive(Clone, PartialEq, ::prost::Message)]
