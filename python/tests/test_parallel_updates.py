@@ -1,5 +1,6 @@
 """Parallel functions update the same key: each update counts, or the transaction fails."""
 
+import contextlib
 import threading
 
 import pytest
@@ -110,3 +111,26 @@ def test_a_call_behind_a_join_may_update_what_the_other_branch_has_updated(clien
 
     dag.run(plan, client=client, on=dag.Local(client), isolation="serializable", retries=0)
     assert client.get("stock") == b"8"
+
+
+def test_parallel_acknowledgements_of_one_message_fail_in_the_words_of_the_queue(client):
+    def acknowledge(token):
+        with client.step(token) as txn:
+            txn.ack(message)
+        return txn.token
+
+    client.run(lambda txn: txn.emit("orders", b"lamp"))
+    with contextlib.closing(client.consume("orders", "mail")) as messages:
+        message = next(messages)
+        with client.step() as first:
+            pass
+        left, right = acknowledge(first.token), acknowledge(first.token)
+        with (
+            pytest.raises(aft.Conflict, match="each acknowledged") as raised,
+            client.join([left, right]),
+        ):
+            pass
+        assert (raised.value.reason, raised.value.key) == ("parallel_writes", None)
+        assert "_aft" not in str(raised.value)
+        with client.join([left, acknowledge(left)]):
+            pass

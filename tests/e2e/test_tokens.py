@@ -68,9 +68,18 @@ def test_a_step_that_raises_aborts_all_functions(clients):
     first = step(one, None, lambda txn: txn.put("order", b"lamp"))
     with pytest.raises(KeyError):
         step(two, first, lambda txn: txn["missing"])
-    with pytest.raises(aft.TransactionAborted):
+    with pytest.raises(aft.TransactionAborted, match="by a step that failed"):
         commit(three, first)
     assert three.get("order", fresh=True) is None
+
+
+def test_a_second_join_of_the_same_tokens_says_so(clients):
+    one, two, three = clients
+    token = step(one, None, charge)
+    commit(two, token)
+    for client in (two, three):
+        with pytest.raises(aft.AlreadyCommitted, match="the transaction has committed already"):
+            commit(client, token)
 
 
 @pytest.mark.parametrize("isolation", ["update-atomic", "serializable"])

@@ -388,6 +388,8 @@ class Attempt(Operations):
         if self.name and nonce_of(attempt_of_commit(reply.token)) != nonce_of(self.name):
             self._failure_in(reply)
             why = "another attempt at the transaction has taken effect, and this one has not"
+            if self.first:
+                why = "the transaction has committed already, so this run of the function has no effect"
             raise AlreadyCommitted(why, self.id, session_of_commit(reply.token))
 
     def _once_in_use(self) -> v1.Once:

@@ -80,7 +80,8 @@ def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftErr
     error.reason, error.key = failure.reason, failure.key or None
     error.is_restart = failure.code == "SIDECAR_UNAVAILABLE"
     if failure.reason == "parallel_writes":
-        error.hint = "nothing took effect: let one function change the key, or only increment it"
+        cure = "let one function change the key, or only increment it"
+        error.hint = f"nothing took effect: {cure if failure.key else 'correct the functions'}"
     if failure.HasField("retry"):
         error._advice = failure.retry.pause_ms / 1000, failure.retry.wait_ms / 1000
     return error

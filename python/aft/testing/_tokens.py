@@ -81,6 +81,7 @@ def joined(views: list[View], level: Level) -> View:
         view.read_back |= other.read_back
         view.lost_updates |= other.lost_updates
         view.fences |= other.fences
+        _check_acks(view.acks, other.acks)
         view.acks += [ack for ack in other.acks if ack not in view.acks]
         level = max(level, other.isolation)
         for key, write in other.writes.items():
@@ -93,6 +94,15 @@ def joined(views: list[View], level: Level) -> View:
         why = f"parallel functions have each changed the key {key!r} from the same read"
         raise Refusal("CONFLICT", "parallel_writes", why, key, v1.STATE_ABORTED)
     return view
+
+
+def _check_acks(one: list[v1.Ack], other: list[v1.Ack]) -> None:
+    """Refuse branches that have each acknowledged a message. An inherited ack is one object in both."""
+    inherited = {*map(id, one)} & {*map(id, other)}
+    own = [ack for ack in one if id(ack) not in inherited]
+    if any(ack in own for ack in other if id(ack) not in inherited):
+        why = "parallel functions of this transaction have each acknowledged the message"
+        raise Refusal("CONFLICT", "parallel_writes", why, state=v1.STATE_ABORTED)
 
 
 def _joined_write(one: Write, other: Write) -> tuple[Write, bool]:

@@ -3,8 +3,9 @@
 use std::fmt::Display;
 
 use aft_api::ErrorCode;
+use aft_api::reserved::{ACKNOWLEDGED, MESSAGES};
 use aft_api::v1::Failure;
-use aft_core::Key;
+use aft_core::{Key, abbreviated};
 use aft_node::{Advice, Refusal};
 
 /// The code of a refusal.
@@ -50,12 +51,37 @@ pub(crate) fn refused(why: &Refusal) -> Failure {
         | R::Fractured(key)
         | R::LostWrite(key, _)
         | R::OtherLattice(key, _) => return failure.about(key.as_str()),
+        // The node's text is for the original's protocol, whose clients must choose the next id themselves.
+        R::SettledAborted => {
+            failure.detail = "the transaction was aborted earlier, for example by a step that failed or by a question for its \
+                              outcome; nothing took effect, start it again from its beginning"
+                .to_owned()
+        }
         R::TooOld(_) => {
             failure.detail += "; if the id is that of an event, give it a scope (scope=), in which an id has no age"
         }
         _ => {}
     }
     failure
+}
+
+/// Lets a conflict on the keys of an acknowledgement name the message, since no user knows these keys.
+pub(crate) fn name_acknowledged_message(failure: &mut Failure) {
+    // The topic and the id follow each of the prefixes.
+    let below = [ACKNOWLEDGED, MESSAGES].iter().find_map(|prefix| failure.key.strip_prefix(prefix));
+    let Some(id) = below.and_then(|below| below.split('/').nth(1)).map(abbreviated) else { return };
+    if is_fault_of_program(failure) {
+        failure.detail = format!(
+            "parallel functions of this transaction have each acknowledged the message {id}; it was not committed, and a \
+             retry cannot help: let only one function acknowledge the message"
+        );
+        failure.key.clear();
+    } else if failure.reason == Refusal::Conflict(Key::unknown()).label() {
+        failure.detail = format!(
+            "the delivery of the message {id}, which this transaction acknowledges, has changed meanwhile; the transaction \
+             was not committed, start it again"
+        );
+    }
 }
 
 pub(crate) fn invalid(reason: &str, why: impl Display) -> Failure {

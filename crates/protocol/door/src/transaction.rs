@@ -10,7 +10,7 @@ use crate::attempt::{Attempt, Found, Verdict};
 use crate::caller::with_nonce;
 use crate::contest::Contest;
 use crate::dag::{Function, Opened};
-use crate::failure::{invalid, mismatch, refused};
+use crate::failure::{invalid, mismatch, name_acknowledged_message, refused};
 use crate::plan::{Commit, End, Once, Past, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
@@ -111,6 +111,9 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         }
     }
     if let Err(mut failure) = result {
+        if !matches!(plan.target, Target::Queue(_)) {
+            name_acknowledged_message(&mut failure);
+        }
         task.caller.hide_foreign_key(&mut failure);
         // These codes say that nothing took effect, which only an outcome can say of the first copy.
         if plan.is_repeated()
