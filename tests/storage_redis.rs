@@ -26,6 +26,7 @@ mod log;
 mod model;
 mod opening;
 mod outages;
+mod queue;
 mod refusals;
 mod rights;
 

@@ -87,17 +87,15 @@ def age_the_lists(stores: Stores) -> None:
     if stores.redis is None:
         stores.postgres.sql(f"UPDATE aft.ready_lists SET used_ms = used_ms - {MONTH_MS}")
         return
-    (lists,) = stores.redis.cli("KEYS", "*:ready:lists").split()
-    lines = stores.redis.cli("HGETALL", lists).splitlines()
-    for digest, fields in zip(lines[::2], lines[1::2], strict=True):
-        shared, used_ms, topic, group = fields.split()
-        stores.redis.cli("HSET", lists, digest, f"{shared} {int(used_ms) - MONTH_MS} {topic} {group} ")
+    (used,) = stores.redis.cli("KEYS", "*:ready:2:used").split()
+    for name in stores.redis.cli("ZRANGE", used, "0", "-1").splitlines():
+        stores.redis.cli("ZINCRBY", used, str(-MONTH_MS), name)
 
 
 def count_of_lists(stores: Stores) -> int:
     if stores.redis is None:
         return int(stores.postgres.sql("SELECT count(*) FROM aft.ready_lists"))
-    return int(stores.redis.cli("HLEN", stores.redis.cli("KEYS", "*:ready:lists")))
+    return int(stores.redis.cli("ZCARD", stores.redis.cli("KEYS", "*:ready:2:used")))
 
 
 @pytest.mark.parametrize("kind", SHARED)

@@ -62,6 +62,7 @@ fn command(kind: u8, [a, b, c, d]: [u8; 4]) -> Option<Vec<String>> {
         13 => &["HGET", &l, &g],
         14 => &["HLEN", &k],
         15 => &["HDEL", &k, &f, &g],
+        16 if d < 64 => &["ZADD", &k, "XX", "INCR", "0", &f],
         16 => &["ZADD", &k, &score(c), &f],
         17 => &["ZREM", &k, &f, &g],
         18 => &["ZCARD", &k],
@@ -91,26 +92,26 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let (keys, args): (&[&str], &[&str]) = match script {
         Script::Commit => (
             &[outcomes, log, sequence, late, "floors", &version],
-            &[&f, &v, &time, "1000", "hints:", "7 1", &w, "1"],
+            &[&f, &v, &time, "1000", exact, "0", "ready:2:", "hints:", "7 1", &w, "1"],
         ),
         Script::Guarded => (
             &[outcomes, log, sequence, late, "floors", heads, "keys", "indexed", "key", &version]
                 [..9 + usize::from(c % 2)],
             if c < 128 {
                 &[
-                    &f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read, "", "",
-                    "0",
+                    &f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read, exact,
+                    "0", "ready:2:", "", "", "0",
                 ]
             } else {
                 &[
                     &f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "2", "-", "+", &g, "",
-                    "", "", "0",
+                    "0", "0", "", "", "", "0",
                 ]
             },
         ),
         Script::Claim => (
             &[heads, "keys"],
-            &[&f, if a % 2 == 0 { "" } else { &v }, if b % 3 == 0 { "" } else { &w }],
+            &[&f, if a % 2 == 0 { "" } else { &v }, if b % 3 == 0 { "" } else { &w }, exact],
         ),
         Script::Settle if d < 128 => (&[outcomes], &[&f, &v]),
         Script::Settle => {
@@ -121,7 +122,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
             &[v.as_str(), time.as_str(), ["0", "1"][usize::from(a % 2)], w.as_str()]
                 [..3 + usize::from(c % 2)],
         ),
-        Script::WriteValue => (&[version.as_str()], &[&v, if c < 128 { "0" } else { "9" }]),
+        Script::WriteValue => (&[version.as_str()], &[&v, if c < 128 { "0" } else { "9" }, exact]),
         Script::LatestVersions => {
             let counter = ["", "0", "1"][usize::from(c % 3)];
             let keys: &[&str] = match counter {
@@ -134,7 +135,10 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::ForgetKeys if c < 128 => (&[heads, sequence], &[&f, &v, &g, &w]),
         Script::ForgetKeys => (&[heads, "keys", "floors"], &[&f, &v, &g, &w]),
         Script::Pick => (
-            &[outcomes, log, heads, "keys", "indexed", "key", sequence, "ready:", summaries],
+            &[
+                outcomes, log, heads, "keys", "indexed", "key", sequence, "ready:2:", summaries,
+                "ready:",
+            ],
             &[
                 "2",
                 &f,

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::scan::scan_hash;
-use super::{Command, Partition, RedisStore, Result, Script, names};
+use super::{Command, Partition, RedisStore, Result, Script, full_memory, names};
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};
 use aft_storage::claims::{self, ClaimStore, Fate, KeyClaims, StoredClaims};
 use aft_storage::{Storage, StorageError, Sweep};
@@ -81,6 +81,7 @@ impl RedisStore {
         let Partition { claims, keys, .. } = self.names.partition_of_key(key);
         let call =
             self.server.call(Script::Claim, &[claims, keys]).arg(key.as_str()).args([read, new]);
+        let call = call.number(full_memory::admits_claim(key).into());
         let (is_done, found) = self.server.write::<(u64, Bytes)>(call).await?;
         Ok((is_done == 0).then_some(found))
     }

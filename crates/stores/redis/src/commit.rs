@@ -12,10 +12,11 @@ use bytes::Bytes;
 
 use super::guarded::Checks;
 use super::{
-    Command, Fault, FaultKind, RedisStore, Result, Script, Topology, latest_versions, names,
-    value_writes,
+    Command, Fault, FaultKind, RedisStore, Result, Script, Topology, full_memory, latest_versions,
+    names, value_writes,
 };
-use aft_core::{Commit, Outcome, Timestamp, TransactionId};
+use aft_core::reserved::MESSAGES;
+use aft_core::{Commit, Outcome, Timestamp, TransactionId, WrittenKey};
 use aft_storage::{CommitBatch, StorageError, codec};
 
 /// Upper limit for the first number of a log, for the case that the clock is far ahead. Scores of a sorted set are exact
@@ -104,10 +105,11 @@ impl RedisStore {
         checks: Option<&Checks<'_>>,
     ) -> Result<Bytes> {
         let names = self.names.versions_of(commit);
-        if !self.writes_apart(values) {
+        let is_admitted = full_memory::admits(commit, values);
+        if !self.writes_apart(commit, values) {
             let versions = || names.iter().zip(commit.keys.iter().zip(values));
             let room = versions().map(|(name, (_, value))| value_writes::room(name, value)).sum();
-            let mut call = self.decision(id, commit, &names, checks).with_room(room);
+            let mut call = self.decision(id, commit, &names, checks, is_admitted).with_room(room);
             let mut encoder = codec::VersionEncoder::new(&commit.version);
             for (_, (written, value)) in versions() {
                 call = call.arg_from(|to| encoder.append(&written.key, value, to));
@@ -127,17 +129,19 @@ impl RedisStore {
         self.write_values(commit, &names, values).await?;
         // In a cluster, the script cannot check the versions: they are on other servers than the outcome.
         let checked = if is_cluster { &[] } else { &names[..] };
-        self.server.write(self.decision(id, commit, checked, checks).number(0)).await
+        self.server.write(self.decision(id, commit, checked, checks, is_admitted).number(0)).await
     }
 
     /// The call of the script that decides the outcome, without the values. The script checks that each of `versions` exists
-    /// which it does not write, because the server may have restarted or failed over since.
+    /// which it does not write, because the server may have restarted or failed over since. `is_admitted` lets the commit pass
+    /// in [full memory](full_memory).
     fn decision(
         &self,
         id: &TransactionId,
         commit: &Commit,
         versions: &[String],
         checks: Option<&Checks<'_>>,
+        is_admitted: bool,
     ) -> Command {
         let of_id = self.names.partition_of_id(id);
         let mut keys =
@@ -156,7 +160,21 @@ impl RedisStore {
             Some(checks) => checks.arguments(call, commit),
             None => call,
         };
-        self.with_hint(call, commit)
+        self.with_hint(self.with_queue_keys(call.number(is_admitted.into()), commit), commit)
+    }
+
+    /// Adds the keys with which the script of a single server deletes payloads and notes changes for the ready lists.
+    fn with_queue_keys(&self, call: Command, commit: &Commit) -> Command {
+        let Some(only) = self.only_partition() else { return call.number(0).arg("") };
+        let deletes_message = |written: &WrittenKey| {
+            written.expires == Timestamp(0) && written.key.as_str().starts_with(MESSAGES)
+        };
+        let call = if commit.keys.iter().any(deletes_message) {
+            call.args([&only.latest_versions, &only.version_set, &self.names.versions()]).number(3)
+        } else {
+            call.number(0)
+        };
+        call.arg(&only.ready)
     }
 
     /// Deletes the large values of a commit that was refused, or whose id has another outcome. If that fails, a sweep deletes them.
@@ -164,7 +182,7 @@ impl RedisStore {
     /// A failover can take the refusal back, and a second copy of the request may then make the commit. So the deletion checks
     /// the outcome in the same step. No script can do that in a cluster, where the versions stay for the sweep.
     pub(super) async fn delete_versions_of(&self, commit: &Commit, values: &[Bytes]) {
-        if !self.writes_apart(values) || self.server.topology != Topology::One {
+        if !self.writes_apart(commit, values) || self.server.topology != Topology::One {
             return;
         }
         let (id, versions) =

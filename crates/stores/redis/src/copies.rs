@@ -29,15 +29,18 @@ impl RedisStore {
         self.server.topology == Topology::Cluster && commit.keys.iter().any(is_work)
     }
 
-    /// The command that stores a copy. `with_value` adds the encoded version.
+    /// The command that stores a copy. `with_value` adds the encoded version. In full memory, only a script can write it.
     pub(super) fn copy_write(
         &self,
         commit: &Commit,
         key: &Key,
+        is_admitted: bool,
         with_value: impl FnOnce(Command) -> Command,
     ) -> Command {
         let millis = u64::try_from(self.lifetime_of_copies().as_millis()).unwrap_or(u64::MAX);
-        let write = with_value(Command::new("SET").arg(self.name_of_copy(commit, key)));
+        let name = self.name_of_copy(commit, key);
+        let write = with_value(self.server.call(Script::WriteValue, &[&name]));
+        let write = write.arg(names::time(Timestamp::NEVER)).number(is_admitted.into());
         write.arg("PX").number(millis.clamp(1, u64::from(u32::MAX)))
     }
 

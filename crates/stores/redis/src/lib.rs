@@ -66,6 +66,7 @@ mod ended;
 mod ephemeral;
 mod fault;
 mod fault_log;
+mod full_memory;
 mod garbage;
 mod guard;
 mod guarded;

@@ -14,7 +14,7 @@
 //! In a cluster, the log and the latest versions lie on several servers, where no script reaches both. There, each partition has
 //! a sorted set of the keys with [claims](super::claims), and a listing merges them. A cluster without claims lists no keys.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::lookups::Stored;
 use super::{Command, Fault, FaultKind, NAMES_MAX, Partition, RedisStore, Result, Script};
@@ -195,7 +195,7 @@ impl RedisStore {
         self.list(only, &Walk::everything(), Limits::default()).await.map(drop)
     }
 
-    /// Keeps the set up to date from now on, if the store is large.
+    /// Keeps the set up to date from now on, if the store is large or has consumers.
     pub(super) async fn notice_size(&self) -> Result<()> {
         if let [only] = self.names.partitions()
             && !self.keeps_versions.load(Ordering::Relaxed)
@@ -205,6 +205,20 @@ impl RedisStore {
             if keys >= LARGE_STORE_KEYS {
                 self.keep_both_sets();
             }
+            self.notice_consumers(only).await?;
+        }
+        Ok(())
+    }
+
+    /// A poll of a ready list would have to add the keys of this process's commits. Without a log, each commit adds its own.
+    async fn notice_consumers(&self, only: &Partition) -> Result<()> {
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        if is_set(&self.has_listed) || is_set(&self.answers_without_log) {
+            return Ok(());
+        }
+        let has_lists = Command::new("EXISTS").arg(only.ready.clone() + "used");
+        if self.server.ask::<u64>(has_lists).await? > 0 {
+            self.has_listed.store(true, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -19,7 +19,8 @@
 //! | `<prefix>{<tag>}:collected` | string | no later version (20 digits) has superseded a version that was deleted. Only on one server |
 //! | `<prefix>{<tag>}:collector` | hash | the field `state` has a `CollectorState`. Only on one server |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
-//! | `<prefix>{<tag>}:ready:…` | | the ready lists, see `lua/pick.lua`. Only on one server, when a group has had a consumer |
+//! | `<prefix>{<tag>}:ready:2:…` | | the ready lists, see `lua/changes.lua` and `lua/lists.lua`. Only on one server, when a group has had a consumer |
+//! | `<prefix>{<tag>}:ready:…` | | the ready lists of release 0.5.0, until its sidecars have ended |
 //! | `<prefix>{<tag>}:summaries` | hash | for the version of a large commit, its summary; see `summaries`. Only on one server |
 //! | `<prefix>{<tag>}:summaries:<version>` | hash | for each key of that commit whose value ends, the end (20 digits) |
 //! | `<prefix>{<tag>}:forgotten` | string | counts how often latest versions have left `heads`, see `latest_versions`. Only in a cluster |
@@ -62,6 +63,8 @@ pub(super) struct Partition {
     pub copies: String,
     /// The common beginning of the keys of the ready lists.
     pub ready: String,
+    /// The same for the lists of release 0.5.0.
+    pub older_ready: String,
 }
 
 /// All keys under one prefix.
@@ -94,7 +97,8 @@ impl Names {
                 forgotten: name("forgotten"),
                 summaries: name("summaries"),
                 copies: name("copy:"),
-                ready: name("ready:"),
+                ready: name("ready:2:"),
+                older_ready: name("ready:"),
             }
         });
         Self { prefix: prefix.to_owned(), partitions: partitions.collect() }

@@ -1,14 +1,15 @@
 //! The [ready lists](aft_storage::ready) of a single server.
 //!
-//! As for the [list of keys](super::listing), a script fills them from the log. So commits cost nothing more, and the lists have the
-//! messages of older versions of aft, too.
+//! The script of a commit notes each key of the queue once, for its topic or its group. A pick takes in only the changes of its own
+//! list, so its work depends neither on other groups nor on other commits. Older versions of aft note nothing: a pick finds their
+//! commits as a gap, and notes them from the log.
 
 use super::listing::INDEXED_AT_ONCE;
 use super::{Fault, FaultKind, FromReply, RedisStore, Reply, Result, Script};
 use aft_core::Key;
 use aft_storage::ready::{Pick, Picked};
 
-/// The numbers, the picked messages, the handled ones, the oldest one, and the look-up.
+/// The numbers, the picked messages, the handled ones, the candidates for the oldest one, and the look-up.
 type Answer = [Reply; 5];
 
 impl RedisStore {
@@ -27,6 +28,7 @@ impl RedisStore {
             &of.sequence,
             &of.ready,
             &of.summaries,
+            &of.older_ready,
         ];
         let call =
             self.server.call(Script::Pick, &names.map(String::as_str)).number(INDEXED_AT_ONCE);
@@ -66,6 +68,6 @@ fn decode(
         has_successor: has_successor > 0,
         next_ms: Some(next_ms).filter(|at_ms| *at_ms > 0),
         handled: Vec::of(handled)?,
-        oldest: Vec::of(oldest)?.pop(),
+        oldest: Vec::<String>::of(oldest)?.into_iter().min(),
     })
 }

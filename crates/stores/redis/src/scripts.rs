@@ -89,24 +89,30 @@ impl Script {
     pub fn text(self) -> &'static str {
         match self {
             Self::Commit => concat!(
+                include_str!("lua/record.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/ended.lua"),
+                include_str!("lua/changes.lua"),
+                include_str!("lua/payloads.lua"),
                 include_str!("lua/decide.lua"),
                 include_str!("lua/late.lua"),
-                include_str!("lua/record.lua"),
                 include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
                 include_str!("lua/commit.lua")
             ),
             Self::Guarded => concat!(
+                include_str!("lua/record.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/ended.lua"),
+                include_str!("lua/changes.lua"),
+                include_str!("lua/payloads.lua"),
                 include_str!("lua/decide.lua"),
                 include_str!("lua/raise.lua"),
                 include_str!("lua/index_last.lua"),
                 include_str!("lua/late.lua"),
-                include_str!("lua/record.lua"),
                 include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
-                include_str!("lua/names.lua"),
                 include_str!("lua/index.lua"),
-                include_str!("lua/ended.lua"),
                 include_str!("lua/range.lua"),
                 include_str!("lua/guarded.lua")
             ),
@@ -159,6 +165,8 @@ impl Script {
                 include_str!("lua/ended.lua"),
                 include_str!("lua/summaries.lua"),
                 include_str!("lua/look_up.lua"),
+                include_str!("lua/changes.lua"),
+                include_str!("lua/lists.lua"),
                 include_str!("lua/ready_list.lua"),
                 include_str!("lua/pick.lua")
             ),

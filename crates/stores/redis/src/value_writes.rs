@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::{Command, Fault, FaultKind, RedisStore, Reply, Result, Script, Topology, names};
+use super::{
+    Command, Fault, FaultKind, RedisStore, Reply, Result, Script, Topology, full_memory, names,
+};
 use aft_core::{Commit, Timestamp};
 use aft_storage::codec;
 
@@ -24,9 +26,11 @@ pub(super) fn room(name: &str, value: &Bytes) -> usize {
 }
 
 impl RedisStore {
-    /// Whether these values of a commit are written before the script that decides it.
-    pub(super) fn writes_apart(&self, values: &[Bytes]) -> bool {
-        self.server.topology == Topology::Cluster || has_large(values)
+    /// Whether these values of a commit are written before the script that decides it. In full memory, only a script can write a
+    /// large dead letter.
+    pub(super) fn writes_apart(&self, commit: &Commit, values: &[Bytes]) -> bool {
+        self.server.topology == Topology::Cluster
+            || has_large(values) && !full_memory::admits(commit, values)
     }
 
     /// Writes each value of a commit by a request of its own. `names` are those of the versions.
@@ -40,14 +44,15 @@ impl RedisStore {
         let bytes = values.iter().map(Bytes::len).sum::<usize>();
         let versions = names.iter().zip(commit.keys.iter().zip(values));
         let (has_copies, mut writes) = (self.has_copies(commit), Vec::new());
+        let is_admitted = full_memory::admits(commit, values);
         for (name, (written, value)) in versions {
             let mut with_value = |command: Command| {
                 let command = command.with_room(room(name, value));
                 command.arg_from(|to| encoder.append(&written.key, value, to))
             };
-            writes.push(self.value_write(commit, name, &mut with_value));
+            writes.push(self.value_write(commit, name, is_admitted, &mut with_value));
             if has_copies {
-                writes.push(vec![self.copy_write(commit, &written.key, with_value)]);
+                writes.push(vec![self.copy_write(commit, &written.key, is_admitted, with_value)]);
             }
         }
         let writes = writes.into_iter().map(|write| self.server.write_all::<Reply>(write, bytes));
@@ -66,12 +71,14 @@ impl RedisStore {
         &self,
         commit: &Commit,
         name: &str,
+        is_admitted: bool,
         with_value: impl FnOnce(Command) -> Command,
     ) -> Vec<Command> {
         // In a cluster, the outcome and the horizon are on other servers. Only the clock is at hand.
         if self.server.topology == Topology::Cluster {
             let write = with_value(self.server.call(Script::WriteValue, &[name]));
-            return vec![write.arg(names::time(self.latest_arrival(commit)))];
+            let write = write.arg(names::time(self.latest_arrival(commit)));
+            return vec![write.number(is_admitted.into())];
         }
         // Lua would copy and hash the value. So a script only makes room for it.
         let id = commit.version.writer.transaction_id();

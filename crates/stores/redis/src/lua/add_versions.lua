@@ -4,11 +4,8 @@
 -- KEYS: outcomes, log, the sorted set, the number of the last log entry that is in it, the common beginning of the keys of
 -- all versions.
 -- ARGV: most steps.
-local function invert(character)
-    return string.char(255 - string.byte(character))
-end
 local is_behind = walk_log(KEYS[1], KEYS[2], KEYS[4], ARGV[1], function(head)
-    local member = '\255' .. string.gsub(head, '.', invert) .. '\255'
+    local member = member_suffix(head)
     local name = version_name('', '', head)
     return function(key)
         if redis.call('EXISTS', KEYS[5] .. key .. name) == 1 then

@@ -5,7 +5,7 @@
 -- writes of a script that fails.
 --
 -- KEYS: claims, all keys.
--- ARGV: the key, the claims that were read, the new claims. An empty text stands for no entry.
+-- ARGV: the key, the claims that were read, the new claims, 1 if a first claim passes in full memory. An empty text stands for no entry.
 local found = redis.call('HGET', KEYS[1], ARGV[1]) or ''
 if found ~= ARGV[2] then
     return {0, found}
@@ -15,11 +15,12 @@ if ARGV[3] == '' then
     redis.call('ZREM', KEYS[2], ARGV[1])
     return {1, ''}
 end
-if found == '' then
-    redis.call('ZADD', KEYS[2], 0, ARGV[1])
-else
+if found ~= '' or ARGV[4] == '1' then
     -- A sweep must go on in full memory, where a script may continue if its first write is a deletion. No key is empty.
     redis.call('HDEL', KEYS[1], '')
+end
+if found == '' then
+    redis.call('ZADD', KEYS[2], 0, ARGV[1])
 end
 redis.call('HSET', KEYS[1], ARGV[1], ARGV[3])
 return {1, ''}

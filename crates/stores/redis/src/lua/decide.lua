@@ -7,6 +7,17 @@ end
 -- Before them stand the common beginning of the channels, and the hint of the commit. Both are empty in a cluster.
 local hint = table.remove(ARGV)
 local channels = table.remove(ARGV)
+-- Before these stand 1 if the commit passes in full memory; the keys for `delete_payloads` if the commit deletes messages, and their
+-- number; and the common beginning of the keys of the ready lists, which is empty in a cluster.
+local lists = table.remove(ARGV)
+local payload_keys = {}
+for place = tonumber(table.remove(ARGV)), 1, -1 do
+    payload_keys[place] = table.remove(ARGV)
+end
+if table.remove(ARGV) == '1' then
+    -- A server with full memory lets a script continue if the script's first write is a deletion. No id is empty.
+    redis.pcall('HDEL', KEYS[1], '')
+end
 
 -- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number as a text.
 -- `versions` is the place in KEYS of the first version.
@@ -40,6 +51,13 @@ local function decide(versions)
     if type(stored) == 'table' then
         redis.pcall('ZREM', KEYS[2], ARGV[1])
         return redis.error_reply('UNWRITTEN the outcome cannot be stored: ' .. stored.err)
+    end
+    -- The commit is decided, so no error may end the script. A pick and the collector make up for one.
+    if lists ~= '' then
+        pcall(note_commit, lists, number, ARGV[2])
+    end
+    if payload_keys[1] then
+        pcall(delete_payloads, ARGV[2], unpack(payload_keys))
     end
     -- The user may lack the permission. A hint with subjects has a space.
     if channels ~= '' then

@@ -1,165 +1,141 @@
--- Serves a request to a ready list. All lists first take in the commits that are new in the log, also those of older releases.
+-- Serves a request to a ready list. A call works on no other list, and takes a limited number of steps.
 --
 -- Returns five lists: the numbers (1 if the list is behind, has more, has a paused message, has a reserved one, has a successor;
--- the next time or 0), the picked messages, the handled ones, the oldest one, and the result of `look_up`.
+-- the next time or 0), the picked messages, the handled ones, the oldest due one and the oldest delayed one, and the result of
+-- `look_up`.
 --
 -- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of the keys of all
--- versions, sequence, the common beginning of the keys of the lists, summaries.
+-- versions, sequence, the common beginning of the keys of the lists, summaries, that beginning for the lists of release 0.5.0.
 -- ARGV: most steps, digest, topic, group, purpose, 1 if shared, the time, most messages, the end of the reservation, the number of
 -- lanes, the number of keys to read, most messages to read, most bytes of values; then the lanes; then the keys; then four words
 -- for each verdict: id, ticket, finding, time.
-local LISTS, TOPICS, INDEXED, CURSOR = KEYS[8] .. 'lists', KEYS[8] .. 'topics', KEYS[8] .. 'indexed', KEYS[8] .. 'cursor'
-local USE_STEP_MS, BACK_MAX_MS, WEEK_MS = 30000, 60000, 604800000
-local most, digest, purpose, is_shared, now_ms = tonumber(ARGV[1]), ARGV[2], ARGV[5], ARGV[6] == '1', tonumber(ARGV[7])
+local USE_STEP_MS, BACK_MAX_MS, HANDLED_MAX = 30000, 60000, 256
+local most = tonumber(ARGV[1])
+local list_name = ARGV[3] .. '/' .. ARGV[4]
+local is_shared = ARGV[6] == '1'
+local now_ms = tonumber(ARGV[7])
 local LANES_START = 14
 local lanes_end = LANES_START - 1 + ARGV[10]
 local keys_end = lanes_end + ARGV[11]
 local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0}, {}, {}, {}, {}}
 
-local ended, summary_of, now_ns = {}, summary_reader(KEYS[9]), string.format('%014.0f000000', now_ms)
-local function has_value(key)
+local stored, ended, ranks = {}, {}, {}
+local summary_of = summary_reader(KEYS[9])
+local now_ns = string.format('%014.0f000000', now_ms)
+
+local function id_of(head)
+    return string.match(head, '/([^.]*)') or ''
+end
+
+function stored.has_value(key)
     local head = redis.call('HGET', KEYS[3], key)
     if not head then
         return false
     end
     local summary, value_end = summary_of(head, key)
     if summary then
-        return value_end == '' or value_end > now_ns
+        return (value_end == '' or value_end > now_ns) and head
     end
     if not ended[head] then
-        local outcome = redis.call('HGET', KEYS[1], string.match(head, '/([^.]*)') or '') or ''
+        local outcome = redis.call('HGET', KEYS[1], id_of(head)) or ''
         -- Without the tag of an `Expiry`, a large record need not be taken apart.
         local _, keys = read_commit(string.find(outcome, '\242\1', 9, true) and outcome or '')
         ended[head] = #keys > 0 and ended_keys(outcome, keys, now_ns) or {}
     end
-    return not ended[head][key]
+    return not ended[head][key] and head
 end
 
-local function read_list(name)
-    local fields = {string.match(redis.call('HGET', LISTS, name) or '', '^(%d) (%d+) (%S*) (%S*) (.*)$')}
-    return fields[1] and {
-        digest = name, key = KEYS[8] .. name .. ':', is_shared = fields[1] == '1', used_ms = tonumber(fields[2]),
-        topic = fields[3], group = fields[4], unfilled = fields[5],
-    }
+-- A commit stays in the log while it has a value. Adding 0 reads its score: users have no permission for `ZSCORE`.
+function stored.rank_of(head)
+    ranks[head] = ranks[head] or digits(tonumber(redis.call('ZADD', KEYS[2], 'XX', 'INCR', 0, id_of(head)) or '0'))
+    return ranks[head]
 end
 
-local function write_list(list)
-    local fields = {list.is_shared and '1' or '0', digits(list.used_ms), list.topic, list.group, list.unfilled}
-    write('HSET', LISTS, list.digest, table.concat(fields, ' '))
+function stored.last_rank()
+    return redis.call('MGET', KEYS[7])[1] or '0'
 end
 
-local function drop(list)
-    for _, part in ipairs(PARTS) do
-        write('UNLINK', list.key .. part)
+local function has_unnoted_commits()
+    local noted, last = unpack(redis.call('MGET', NOTED, KEYS[7]))
+    return noted ~= (last or '0')
+end
+
+-- Notes the commits that have not noted themselves. Returns whether more may be left.
+local function note_commits()
+    if not has_unnoted_commits() then
+        return false
     end
-    write('ZREM', TOPICS, list.topic .. '/' .. list.digest)
-    write('HDEL', LISTS, list.digest)
+    local note = change_writer(LISTS)
+    -- Without lists, nobody needs the commits so far.
+    if redis.call('EXISTS', USED) == 1 and walk_log(KEYS[1], KEYS[2], NOTED, most, function() return note end) then
+        return true
+    end
+    redis.call('SET', NOTED, stored.last_rank())
+    return false
 end
 
--- Drops those lists of one page that `is_chosen` names. Returns the cursor of the next page.
-local function drop_some(cursor, is_chosen)
-    local next_cursor, fields = unpack(redis.call('HSCAN', LISTS, cursor, 'COUNT', 100))
-    for i = 1, #fields, 2 do
-        local list = read_list(fields[i])
-        if list and is_chosen(list) then
-            drop(list)
+-- Each of the next three functions takes at most `room` steps, and returns their number.
+
+local function take_in_messages(list, room)
+    local found = redis.call('ZRANGEBYSCORE', list.messages, '(' .. list.position, '+inf', 'WITHSCORES', 'LIMIT', 0, room)
+    for i = 1, #found, 2 do
+        examine(list, found[i], now_ms, stored)
+    end
+    if found[1] then
+        advance(list, digits(tonumber(found[#found])), now_ms, most)
+    end
+    return #found / 2
+end
+
+local function take_in_own_changes(list, room)
+    local changes = redis.call('ZRANGEBYSCORE', list.keys.changes, '-inf', '+inf', 'LIMIT', 0, room)
+    for _, change in ipairs(changes) do
+        local kind, name = string.match(change, '^(.)(.*)$')
+        if kind == OF_MESSAGE then
+            examine(list, name, now_ms, stored)
+        elseif kind == OF_HOLD then
+            examine_hold(list, name, stored)
+        else
+            wake(list, name, 'free reserved held paused', now_ms)
         end
     end
-    return next_cursor
+    if changes[1] then
+        write(list, 'ZREM', list.keys.changes, unpack(changes))
+    end
+    return #changes
 end
 
-local function drop_all()
-    begin_change()
-    local cursor = '0'
-    repeat
-        cursor = drop_some(cursor, function() return true end)
-    until cursor == '0'
-end
-
-local function is_unused(list)
-    return list.digest ~= digest and list.used_ms < now_ms - WEEK_MS
-end
-
-local of_topics = {}
-local function lists_of(topic)
-    if not of_topics[topic] then
-        of_topics[topic] = {}
-        for _, member in ipairs(redis.call('ZRANGEBYLEX', TOPICS, '[' .. topic .. '/', '(' .. topic .. '0')) do
-            local list = read_list(string.sub(member, #topic + 2))
-            if list and is_unused(list) then
-                drop(list)
-            elseif list then
-                table.insert(of_topics[topic], list)
-            end
-        end
+-- Adds the next stored messages to a new list.
+local function fill(list, room)
+    if list.unfilled == '' then
+        return 0
     end
-    return of_topics[topic]
-end
-
--- The kind of a change, its topic, its group if it concerns only one, and its name. Holds come last.
-local function change_of(key)
-    local topic, id = string.match(key, '^_aft%.messages/([^/.]+)[^/]*/(.*)$')
-    if topic then
-        return 1, topic, nil, id
-    end
-    local group, history
-    topic, id, group, history = string.match(key, '^_aft%.acknowledged/([^/.]+)[^/]*/([^/]*)/([^/.]*)(.*)$')
-    if topic then
-        return history == '' and 1 or 2, topic, group, id
-    end
-    topic, group, id = string.match(key, '^_aft%.groups/%.state/([^/]+)/([^/]+)/([km]/.*)$')
-    return topic and 3, topic, group, id
-end
-
--- Returns whether commits may be left.
-local function catch_up()
-    local changes = {{}, {}, {}}
-    local function note(key)
-        local kind, topic, group, name = change_of(key)
-        for _, list in ipairs(kind and lists_of(topic) or {}) do
-            if (group or list.group) == list.group then
-                -- The walk moves on before the list has the change.
-                begin_change()
-                table.insert(changes[kind], {list, name})
-            end
-        end
-    end
-    local is_behind = walk_log(KEYS[1], KEYS[2], INDEXED, most, function() return note end)
-    for _, change in ipairs(changes[1]) do
-        examine(change[1], change[2], now_ms, has_value)
-    end
-    for _, change in ipairs(changes[2]) do
-        wake(change[1], change[2], 'reserved held paused')
-    end
-    for _, change in ipairs(changes[3]) do
-        examine_hold(change[1], change[2], has_value)
-    end
-    return is_behind
-end
-
-local function create()
-    -- No commit names the list of a quiet topic. Such lists leave as others come.
-    write('SET', CURSOR, drop_some(redis.call('MGET', CURSOR)[1] or '0', is_unused))
-    -- No list needs the commits so far.
-    if redis.call('HLEN', LISTS) == 0 then
-        write('SET', INDEXED, redis.call('MGET', KEYS[7])[1] or '0')
-    end
-    -- An escaped topic has no dot, so the keys from here to the character 0 are its two folders.
-    local unfilled = '[_aft.messages/' .. ARGV[3] .. '.'
-    write_list({digest = digest, is_shared = is_shared, used_ms = now_ms, topic = ARGV[3], group = ARGV[4], unfilled = unfilled})
-    write('ZADD', TOPICS, 0, ARGV[3] .. '/' .. digest)
-    return read_list(digest)
-end
-
--- Adds the next stored messages to a new list. Returns whether more may be left.
-local function fill(list)
-    local keys = redis.call('ZRANGEBYLEX', KEYS[4], list.unfilled, '(_aft.messages/' .. list.topic .. '0', 'LIMIT', 0, most)
+    local keys = redis.call('ZRANGEBYLEX', KEYS[4], list.unfilled, '(_aft.messages/' .. list.topic .. '0', 'LIMIT', 0, room)
     for _, key in ipairs(keys) do
-        examine(list, string.match(key, '^[^/]*/[^/]*/(.*)$') or '', now_ms, has_value)
+        examine(list, string.match(key, '^[^/]*/[^/]*/(.*)$') or '', now_ms, stored)
     end
-    list.unfilled = keys[most] and '(' .. keys[most] or ''
-    write_list(list)
-    return list.unfilled ~= ''
+    list.unfilled = keys[room] and '(' .. keys[room] or ''
+    begin_changes(list)
+    return #keys
+end
+
+local function obey_verdicts(list)
+    for i = keys_end + 1, #ARGV, 4 do
+        obey(list, ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], tonumber(ARGV[i + 3]), now_ms, stored)
+    end
+end
+
+-- Returns whether the list is up to date.
+local function catch_up(list)
+    local room = most
+    for _, step in ipairs({take_in_messages, take_in_own_changes, fill}) do
+        room = room - step(list, room)
+        if room == 0 then
+            return false
+        end
+    end
+    obey_verdicts(list)
+    return end_waits(list, now_ms, room, stored) < room
 end
 
 -- Looks up the keys that `Pick::keys_to_read` names.
@@ -170,7 +146,7 @@ local function read_along(list, ids)
         local lane = tag(id, 'k')
         local path = list.topic .. (tag(id, 'd') and '.delayed/' or '/') .. id
         local acknowledgement = '_aft.acknowledged/' .. path .. '/' .. list.group
-        table.insert(keys, '_aft.groups/.state/' .. list.topic .. '/' .. list.group .. (lane and '/k/' .. lane or '/m/' .. id))
+        table.insert(keys, '_aft.groups/.state/' .. list.name .. (lane and '/k/' .. lane or '/m/' .. id))
         table.insert(keys, acknowledgement)
         table.insert(keys, acknowledgement .. '.deliveries')
         table.insert(keys, '_aft.messages/' .. path)
@@ -178,72 +154,76 @@ local function read_along(list, ids)
     return keys[1] and look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[9], keys, tonumber(ARGV[13])) or {}
 end
 
+-- The first member of a sorted set, and its score.
+local function first_of(key, above)
+    return unpack(redis.call('ZRANGEBYSCORE', key, above or '-inf', '+inf', 'WITHSCORES', 'LIMIT', 0, 1))
+end
+
 local function take(list, count)
-    local ids, numbers = due(list, 'free', 0, count + 1), NOTHING[1]
+    local ids = redis.call('ZRANGEBYSCORE', list.keys.free, '-inf', '+inf', 'LIMIT', 0, count + 1)
+    local numbers = NOTHING[1]
     numbers[2] = ids[count + 1] and 1 or 0
     ids[count + 1] = nil
     for _, state in ipairs(WAITING) do
-        local at_ms = tonumber(redis.call('ZRANGEBYSCORE', list.key .. state, '-inf', '+inf', 'WITHSCORES', 'LIMIT', 0, 1)[2] or '')
-        if at_ms then
-            numbers[3], numbers[4] = state == 'paused' and 1 or numbers[3], state == 'reserved' and 1 or numbers[4]
-            numbers[6] = numbers[6] == 0 and at_ms or math.min(numbers[6], at_ms)
+        local id, score = first_of(list.keys[state])
+        if id then
+            numbers[3] = state == 'paused' and 1 or numbers[3]
+            numbers[4] = state == 'reserved' and 1 or numbers[4]
+            numbers[6] = numbers[6] == 0 and tonumber(score) or math.min(numbers[6], tonumber(score))
         end
     end
     for place = LANES_START, lanes_end do
         numbers[5] = (numbers[5] == 1 or in_lane(list, ARGV[place], 2)) and 1 or 0
     end
-    local handled = due(list, 'handled', now_ms, 256)
+    local handled = due(list, 'handled', now_ms, HANDLED_MAX)
     for _, id in ipairs(handled) do
-        leave(list, id)
+        leave(list, entry_of(list, id))
     end
     for _, id in ipairs(list.is_shared and ids or {}) do
-        set(list, id, 'reserved', tonumber(ARGV[9]))
+        set(list, entry_of(list, id), 'reserved', tonumber(ARGV[9]))
     end
     return {numbers, ids, handled, {}, read_along(list, ids)}
 end
 
-local function serve()
-    local list = read_list(digest)
-    -- Times from a clock that was ahead would hide messages.
-    if list and (purpose == 'drop' or purpose == 'take' and (list.is_shared ~= is_shared or list.used_ms > now_ms + BACK_MAX_MS)) then
-        drop(list)
-        list = nil
-    end
-    if purpose == 'drop' then
-        return NOTHING
-    end
-    list = list or purpose == 'take' and create()
-    -- `has_value` needs the latest versions of all commits.
-    if not list or index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) then
+-- Only reads, so it also works on a server that takes no writes.
+local function inspect()
+    local list = read_list(list_name)
+    if not list or list.unfilled ~= '' then
         return BEHIND
     end
-    if list.unfilled ~= '' and fill(list) or catch_up() then
-        return BEHIND
+    if has_unnoted_commits() or first_of(list.messages, '(' .. list.position) or first_of(list.keys.changes) then
+        NOTHING[1][6] = list.used_ms
     end
-    for i = keys_end + 1, #ARGV, 4 do
-        obey(list, ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], tonumber(ARGV[i + 3]), now_ms, has_value)
-    end
-    if end_waits(list, now_ms, most) then
-        return BEHIND
-    end
-    if purpose == 'inspect' then
-        NOTHING[4] = redis.call('ZRANGEBYLEX', list.key .. 'open', '-', '+', 'LIMIT', 0, 1)
-        return NOTHING
-    end
-    if now_ms > list.used_ms + USE_STEP_MS then
-        list.used_ms = now_ms
-        write_list(list)
-    end
-    return take(list, tonumber(ARGV[8]))
+    NOTHING[4] = redis.call('ZRANGEBYLEX', list.keys.open, '-', '+', 'LIMIT', 0, 1)
+    NOTHING[4][#NOTHING[4] + 1] = first_of(list.keys.delayed)
+    return NOTHING
 end
 
--- A server with full memory lets a script continue if the script's first write is a deletion. No digest is empty.
-redis.call('HDEL', LISTS, '')
-if redis.call('EXISTS', UNFINISHED) == 1 then
-    drop_all()
+local function serve()
+    -- `has_value` needs the latest versions of all commits.
+    if index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) or note_commits() then
+        return BEHIND
+    end
+    local list = read_list(list_name)
+    -- Times from a clock that was ahead would hide messages.
+    if not list or list.is_shared ~= is_shared or list.used_ms > now_ms + BACK_MAX_MS then
+        list = create(list_name, is_shared, now_ms)
+    elseif now_ms > list.used_ms + USE_STEP_MS then
+        note_use(list, now_ms)
+    end
+    list.digest = ARGV[2]
+    local answer = catch_up(list) and take(list, tonumber(ARGV[8])) or BEHIND
+    finish_changes(list)
+    return answer
 end
-local answer = serve()
-if has_changed then
-    redis.call('UNLINK', UNFINISHED)
+
+if ARGV[5] == 'inspect' then
+    return inspect()
 end
-return answer
+-- A server with full memory lets a script continue if the script's first write is a deletion. No id is empty.
+redis.call('HDEL', KEYS[1], '')
+if ARGV[5] == 'drop' then
+    drop(list_name)
+    return NOTHING
+end
+return serve()

@@ -1,167 +1,191 @@
 -- One ready list. The module `ready` of the crate aft-storage defines what each function does, under the same name.
 --
--- A list is a hash `entries` with the state and the time of each message, a sorted set for each state but `behind`, the sorted set
--- `open` of the due and unhandled messages, and the sorted set `lanes` of those with a key.
-local HANDLED_FOR_MS = 10000
+-- A list is a hash `entries` with the state, the time and the rank of each message, a sorted set for each state but `behind`, the
+-- sorted set `open` of the due and unhandled messages, and the sorted set `lanes` of those with a key. The time of a free message
+-- is its place in a shared group, and its rank in another one.
+--
+-- `stored.has_value(key)` gives the latest version of a key if it has a value. `stored.rank_of(version)` gives the number of that
+-- commit in the log, and `stored.last_rank()` the last number.
+local HANDLED_FOR_MS, NEIGHBOURS = 10000, 32
 local WAITING = {'delayed', 'reserved', 'held', 'paused'}
-local PARTS = {'entries', 'open', 'lanes', 'free', 'delayed', 'reserved', 'held', 'paused', 'handled'}
-
--- Redis does not undo the writes of a script that fails, as for a missing permission. This key exists from the first change of a
--- call until its end, so the next call knows that the lists may be wrong.
-local UNFINISHED, has_changed = KEYS[8] .. 'unfinished', false
-
-local function begin_change()
-    if not has_changed then
-        redis.call('SET', UNFINISHED, '')
-        has_changed = true
-    end
-end
-
-local function write(...)
-    begin_change()
-    redis.call(...)
-end
-
-local function digits(number)
-    return string.format('%.0f', number)
-end
+local ID_MS = '^' .. string.rep('%d', 14)
+-- Enough for 2^53. With equal lengths, the order of the texts is that of the ranks.
+local RANK_DIGITS = 16
 
 local function tag(id, name)
     local tags, random = string.match(id, '^(.*)~([^~]*)$')
     return tags and #random == 8 and string.match(tags, '~' .. name .. '([^~]*)') or nil
 end
 
+local function time_in(id)
+    return tonumber(string.match(id, ID_MS) or '0')
+end
+
 local function lane_of(list, id)
     return list.is_shared and tag(id, 'k') or nil
 end
 
+local function lane_member(lane, entry)
+    return lane .. ' ' .. string.rep('0', RANK_DIGITS - #entry.rank) .. entry.rank .. entry.id
+end
+
 local function in_lane(list, lane, count)
-    local members = redis.call('ZRANGEBYLEX', list.key .. 'lanes', '[' .. lane .. ' ', '(' .. lane .. '!', 'LIMIT', 0, count)
-    return members[count] and string.sub(members[count], #lane + 2)
+    local members = redis.call('ZRANGEBYLEX', list.keys.lanes, '[' .. lane .. ' ', '(' .. lane .. '!', 'LIMIT', 0, count)
+    return members[count] and string.sub(members[count], #lane + 2 + RANK_DIGITS)
 end
 
-local function state_of(list, id)
-    local state, at_ms = string.match(redis.call('HGET', list.key .. 'entries', id) or '', '^(%a+) (%d+)$')
-    return state, tonumber(at_ms or '0')
+-- The entry of a message. It has no state if the list lacks it.
+local function entry_of(list, id)
+    local state, at_ms, rank = string.match(redis.call('HGET', list.keys.entries, id) or '', '^(%a+) (%d+) (%d+)$')
+    return {id = id, state = state, at_ms = tonumber(at_ms or '0'), rank = rank or '0'}
 end
 
-local function set(list, id, state, at_ms)
-    local before = state_of(list, id)
-    if before and before ~= 'behind' then
-        write('ZREM', list.key .. before, id)
+local function set(list, entry, state, at_ms)
+    if entry.state and entry.state ~= 'behind' then
+        write(list, 'ZREM', list.keys[entry.state], entry.id)
     end
-    write('HSET', list.key .. 'entries', id, state .. ' ' .. digits(at_ms))
+    write(list, 'HSET', list.keys.entries, entry.id, state .. ' ' .. digits(at_ms) .. ' ' .. entry.rank)
     if state ~= 'behind' then
-        write('ZADD', list.key .. state, digits(at_ms), id)
+        write(list, 'ZADD', list.keys[state], digits(at_ms), entry.id)
     end
 end
 
-local function line_up(list, id)
-    local lane = lane_of(list, id)
-    set(list, id, (not lane or in_lane(list, lane, 1) == id) and 'free' or 'behind', 0)
+-- Without `place_ms`, the place is the time in the id.
+local function line_up(list, entry, place_ms)
+    local lane = lane_of(list, entry.id)
+    if not list.is_shared then
+        set(list, entry, 'free', tonumber(entry.rank))
+    elseif not lane or in_lane(list, lane, 1) == entry.id then
+        set(list, entry, 'free', place_ms or time_in(entry.id))
+    else
+        set(list, entry, 'behind', 0)
+    end
 end
 
 -- `states` is a text with the names of the states.
-local function wake(list, id, states)
-    local state = id and state_of(list, id)
-    if state and string.find(states, state, 1, true) then
-        line_up(list, id)
+local function wake(list, id, states, place_ms)
+    local entry = id and entry_of(list, id)
+    if entry and entry.state and string.find(states, entry.state, 1, true) then
+        line_up(list, entry, place_ms)
     end
 end
 
-local function join(list, id)
-    local lane = lane_of(list, id)
+local function join(list, entry, rank)
+    entry.rank = rank
+    local lane = lane_of(list, entry.id)
     if lane then
         local first = in_lane(list, lane, 1)
-        write('ZADD', list.key .. 'lanes', 0, lane .. ' ' .. id)
-        wake(list, first, 'free')
+        write(list, 'ZADD', list.keys.lanes, 0, lane_member(lane, entry))
+        if first and in_lane(list, lane, 1) ~= first then
+            wake(list, first, 'free')
+        end
     end
-    write('ZADD', list.key .. 'open', 0, id)
-    line_up(list, id)
+    write(list, 'ZADD', list.keys.open, 0, entry.id)
+    line_up(list, entry)
 end
 
-local function leave(list, id)
-    local state, lane = state_of(list, id), lane_of(list, id)
-    if not state then
+local function leave(list, entry)
+    if not entry.state then
         return
     end
-    write('HDEL', list.key .. 'entries', id)
-    write('ZREM', list.key .. 'open', id)
-    if state ~= 'behind' then
-        write('ZREM', list.key .. state, id)
+    write(list, 'HDEL', list.keys.entries, entry.id)
+    write(list, 'ZREM', list.keys.open, entry.id)
+    if entry.state ~= 'behind' then
+        write(list, 'ZREM', list.keys[entry.state], entry.id)
     end
+    entry.state = nil
+    local lane = lane_of(list, entry.id)
     if lane then
-        write('ZREM', list.key .. 'lanes', lane .. ' ' .. id)
+        write(list, 'ZREM', list.keys.lanes, lane_member(lane, entry))
         wake(list, in_lane(list, lane, 1), 'behind')
     end
 end
 
-local function examine(list, id, now_ms, has_value)
+local function examine(list, id, now_ms, stored)
     if (tag(id, 'o') or list.digest) ~= list.digest then
         return
     end
-    local is_delayed, state = tag(id, 'd'), state_of(list, id)
-    local is_listed = state and state ~= 'handled'
+    local is_delayed = tag(id, 'd')
+    local entry = entry_of(list, id)
+    local is_listed = entry.state and entry.state ~= 'handled'
     local path = list.topic .. (is_delayed and '.delayed/' or '/') .. id
-    if not has_value('_aft.messages/' .. path) then
-        leave(list, id)
-    elseif has_value('_aft.acknowledged/' .. path .. '/' .. list.group) then
+    local version = stored.has_value('_aft.messages/' .. path)
+    if not version then
+        leave(list, entry)
+    elseif stored.has_value('_aft.acknowledged/' .. path .. '/' .. list.group) then
         if is_listed then
-            leave(list, id)
-            set(list, id, 'handled', now_ms + HANDLED_FOR_MS)
+            leave(list, entry)
+            set(list, entry, 'handled', now_ms + HANDLED_FOR_MS)
         end
     elseif not is_listed and is_delayed then
-        set(list, id, 'delayed', tonumber(string.match(id, '^' .. string.rep('%d', 14)) or '0') + 1)
+        set(list, entry, 'delayed', time_in(id) + 1)
     elseif not is_listed then
-        join(list, id)
+        join(list, entry, stored.rank_of(version))
     end
 end
 
-local function examine_hold(list, name, has_value)
+local function examine_hold(list, name, stored)
     local lane = string.match(name, '^k/(.*)')
     local id = string.sub(name, 3)
     if lane then
         id = in_lane(list, lane, 1)
     end
-    if not id then
+    local entry = id and entry_of(list, id)
+    if not entry or entry.state ~= 'reserved' and entry.state ~= 'held' then
         return
-    end
-    local state, at_ms = state_of(list, id)
-    if state ~= 'reserved' and state ~= 'held' then
-        return
-    elseif has_value('_aft.groups/.state/' .. list.topic .. '/' .. list.group .. '/' .. name) then
-        set(list, id, 'held', at_ms)
+    elseif stored.has_value('_aft.groups/.state/' .. list.name .. '/' .. name) then
+        set(list, entry, 'held', entry.at_ms)
     elseif lane then
-        line_up(list, id)
+        line_up(list, entry)
     end
 end
 
-local function obey(list, id, ticket, finding, until_ms, now_ms, has_value)
-    local state, at_ms = state_of(list, id)
-    local is_unchanged = (state == 'reserved' or state == 'held') and at_ms == ticket or state == 'free' and not list.is_shared
+local function obey(list, id, ticket, finding, until_ms, now_ms, stored)
+    local entry = entry_of(list, id)
+    local is_taken = entry.state == 'reserved' or entry.state == 'held'
+    local is_unchanged = is_taken and entry.at_ms == ticket or entry.state == 'free' and not list.is_shared
     if finding == 'gone' then
-        examine(list, id, now_ms, has_value)
+        examine(list, id, now_ms, stored)
     end
     if is_unchanged and (finding == 'gone' or finding == 'free') then
         wake(list, id, 'reserved held')
     elseif is_unchanged then
-        set(list, id, finding, until_ms)
+        set(list, entry, finding, until_ms)
     end
 end
 
 local function due(list, state, now_ms, count)
-    return redis.call('ZRANGEBYSCORE', list.key .. state, '-inf', digits(now_ms), 'LIMIT', 0, count)
+    return redis.call('ZRANGEBYSCORE', list.keys[state], '-inf', digits(now_ms), 'LIMIT', 0, count)
 end
 
--- Ends at most `most` waits of each kind. Returns whether more may be due.
-local function end_waits(list, now_ms, most)
-    local is_behind = false
+-- The rank of a delayed message that becomes due.
+local function rank_when_due(list, id, stored)
+    local before = redis.pcall('ZREVRANGEBYLEX', list.keys.open, '(' .. id, '-', 'LIMIT', 0, NEIGHBOURS)
+    if not before.err then
+        local greatest = 0
+        for _, entry in ipairs(before[1] and redis.call('HMGET', list.keys.entries, unpack(before)) or {}) do
+            greatest = math.max(greatest, tonumber(string.match(entry or '', '^%a+ %d+ (%d+)$') or '0'))
+        end
+        return digits(greatest)
+    end
+    -- Users of earlier releases lack that permission. The rank of the next message gives the same order, if ranks and ids agree.
+    local behind = redis.call('ZRANGEBYLEX', list.keys.open, '(' .. id, '+', 'LIMIT', 0, 1)[1]
+    return behind and entry_of(list, behind).rank or stored.last_rank()
+end
+
+-- Ends at most `most` waits. Returns their number.
+local function end_waits(list, now_ms, most, stored)
+    local count = 0
     for _, state in ipairs(WAITING) do
-        local ids = due(list, state, now_ms, most)
-        is_behind = is_behind or #ids == most
-        for _, id in ipairs(ids) do
-            (state == 'delayed' and join or line_up)(list, id)
+        for _, id in ipairs(due(list, state, now_ms, most - count)) do
+            local entry = entry_of(list, id)
+            if state == 'delayed' then
+                join(list, entry, rank_when_due(list, id, stored))
+            else
+                line_up(list, entry, state ~= 'reserved' and entry.at_ms or nil)
+            end
+            count = count + 1
         end
     end
-    return is_behind
+    return count
 end

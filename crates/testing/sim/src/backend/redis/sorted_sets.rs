@@ -87,8 +87,12 @@ fn limit(options: &[&[u8]]) -> Answer<(usize, usize)> {
 }
 
 impl Keyspace {
-    /// `ZADD key score member`
+    /// `ZADD key score member`, and `ZADD key XX INCR 0 member`, which reads a score
     pub fn zadd(&mut self, args: &[&[u8]]) -> Answer {
+        if let [key, b"XX", b"INCR", b"0", member] = args {
+            let score = self.read::<SortedSet>(key)?.and_then(|set| set.get(*member));
+            return Ok(score.map_or(Reply::Nil, |score| score.reply()));
+        }
         let [key, score, member] = args else { return Err(wrong_arguments()) };
         let score = Score::read(score)?;
         self.change(key, |set: &mut SortedSet| {
