@@ -1,7 +1,5 @@
 //! Checks that the [ready lists](crate::ready) of a store answer as their definition does.
 
-use std::collections::BTreeSet;
-
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StoreUnderTest;
@@ -19,7 +17,8 @@ struct Trial<'a> {
     on: &'a StoreUnderTest,
     request: Pick,
     lists: Lists,
-    living: BTreeSet<String>,
+    /// The keys that have a value, in the order of their commits.
+    living: Vec<String>,
     /// The picked messages with their tickets.
     picked: Vec<(String, u64)>,
     began_ms: u64,
@@ -88,7 +87,8 @@ impl Trial<'_> {
         let batch = CommitBatch { commit: commit.into(), ..batch };
         self.on.store.commit(batch).await.expect("committing");
         self.lists.note(&key);
-        _ = if is_deleted { self.living.remove(&key) } else { self.living.insert(key) };
+        self.living.retain(|other| *other != key);
+        self.living.extend((!is_deleted).then_some(key));
     }
 
     fn verdicts(&mut self) -> Vec<Verdict> {
@@ -104,6 +104,8 @@ impl Trial<'_> {
             };
             verdicts.push(Verdict { id, ticket, finding });
         }
+        let examined = (self.draw(4) == 0).then(|| self.id());
+        verdicts.extend(examined.map(|id| Verdict { id, ticket: 0, finding: Finding::Gone }));
         verdicts
     }
 
@@ -152,7 +154,11 @@ impl Trial<'_> {
             }
         }
         self.check_reads(&pick, &mut found).await;
-        let expected = self.lists.pick(&pick, &|key| self.living.contains(key));
+        let expected = self.lists.pick(&pick, &|key| self.living.iter().any(|one| one == key));
+        // A store may take changes that concern no entry for news, or leave them out.
+        if pick.purpose == Purpose::Inspect {
+            found.next_ms = expected.next_ms;
+        }
         assert_eq!(found, expected, "after {} draws, for {pick:?}", self.draws);
         self.picked = found.ids.iter().map(|id| (id.clone(), pick.reserved_until_ms)).collect();
         found

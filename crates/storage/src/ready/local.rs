@@ -3,7 +3,7 @@
 //! The answers are right, but dearer: each process lists a topic once and then follows the log, and does not see the
 //! reservations of the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aft_core::reserved::MESSAGES;
 use aft_core::{Key, KeyRange, Timestamp};
@@ -12,6 +12,8 @@ use super::{DELAYED, Lists, Pick, Picked};
 use crate::{LogPosition, LogScope, Storage, StorageError};
 
 const KEYS_AT_ONCE: usize = 1_000;
+/// A new list reads at most this number of pages of the log, to learn the order of the stored messages.
+const LOG_PAGES_MAX: usize = 16;
 const NS_PER_MS: u64 = 1_000_000;
 
 /// Ready lists in the memory of one process, for a store that cannot keep them.
@@ -35,7 +37,8 @@ impl LocalLists {
             followed.failovers = store.failovers();
         }
         if followed.lists.lacks(pick) {
-            let keys = stored_messages(store, &pick.list.topic).await?;
+            let mut keys = stored_messages(store, &pick.list.topic).await?;
+            sort_by_log(store, &mut keys).await?;
             followed.lists.build(pick, keys.iter().map(Key::as_str));
         }
         // The log comes after the listing, so it has each message that has committed behind the listing's position.
@@ -80,6 +83,25 @@ async fn stored_messages(store: &dyn Storage, topic: &str) -> Result<Vec<Key>, S
         }
     }
     Ok(keys)
+}
+
+/// In a longer log, the keys behind its first pages keep their order.
+async fn sort_by_log(store: &dyn Storage, keys: &mut [Key]) -> Result<(), StorageError> {
+    let mut ranks: BTreeMap<_, _> = keys.iter().map(|key| (key.clone(), u64::MAX)).collect();
+    let (mut position, mut rank) = (LogPosition::default(), 0);
+    for _ in (0..LOG_PAGES_MAX).filter(|_| keys.len() > 1) {
+        let page = store.commits_since(&position, LogScope::All).await?;
+        for written in page.commits.iter().flat_map(|commit| &commit.keys) {
+            rank += 1;
+            ranks.entry(written.key.clone()).and_modify(|known| *known = rank);
+        }
+        position = page.next;
+        if page.end {
+            break;
+        }
+    }
+    keys.sort_by_key(|key| ranks.get(key).copied());
+    Ok(())
 }
 
 /// Those of the keys that have a value.

@@ -51,7 +51,8 @@ pub enum Purpose {
     /// For consumers. The store builds the list if it is missing.
     #[default]
     Take,
-    /// For an operator: the answer has only [`Picked::oldest`]. A missing list counts as behind.
+    /// For an operator: changes nothing, and answers only [`Picked::oldest`]. If the list lacks changes, [`Picked::next_ms`] is about
+    /// the time of its last pick. A missing list counts as behind.
     Inspect,
     /// The group is removed, so the list goes, too.
     Drop,
@@ -126,7 +127,8 @@ pub struct Verdict {
 /// What a node has found in the keys of a picked message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
-    /// The message is handled or deleted. The store checks that itself, because a failover may have undone it.
+    /// The message is handled or deleted. The store checks that itself, because a failover may have undone it. So this also makes
+    /// the store add a message that the list lacks.
     Gone,
     /// No consumer had room for the message.
     Free,
@@ -153,7 +155,7 @@ impl Finding {
 pub struct Picked {
     /// The store has done a bounded part of its work on the list, and the other fields say nothing. The caller asks again.
     pub is_behind: bool,
-    /// The oldest messages that are due, not paused, and first in their lanes.
+    /// The first messages that are due, not paused, and first in their lanes, in the order of delivery.
     pub ids: Vec<String>,
     /// Whether the list has further such messages.
     pub has_more: bool,
@@ -167,7 +169,7 @@ pub struct Picked {
     pub next_ms: Option<u64>,
     /// Messages that the group has handled a while ago, and that are still stored. Each is named once.
     pub handled: Vec<String>,
-    /// The oldest due message that the group has not handled.
+    /// The smallest id of a message that the group has not handled.
     pub oldest: Option<String>,
     /// The answer to [`Pick::reads`]: each key with its latest version. Empty if the store has left the look-up out.
     pub latest: Vec<(Key, Option<LatestVersion>)>,
@@ -237,10 +239,19 @@ pub fn tag(id: &str, name: char) -> Option<&str> {
     tags.split('~').skip(1).find_map(|tag| tag.strip_prefix(name))
 }
 
+/// The time with which an id begins.
+fn time_ms(id: &str) -> u64 {
+    id.get(..MS_DIGITS).and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
 /// The first whole millisecond at which a delayed message is due. `None` for a message without a delay.
 fn due_ms(id: &str) -> Option<u64> {
-    let whole_ms = id.get(..MS_DIGITS).and_then(|digits| digits.parse::<u64>().ok());
-    tag(id, 'd').map(|_| whole_ms.unwrap_or(0) + 1)
+    tag(id, 'd').map(|_| time_ms(id) + 1)
+}
+
+/// Whether a key is that of a dead letter or a redriven message, whose payload the store has taken before.
+pub fn is_moved_message(key: &str) -> bool {
+    key.starts_with(MESSAGES) && tag(key, 'i').is_some()
 }
 
 impl ListName {
