@@ -89,6 +89,11 @@ impl Commit {
         Self { omitted: Some(Box::new(omitted)), ..Self::new(version, keys, replica) }
     }
 
+    /// Whether the function `aft.emit` of PostgreSQL has made the commit. No node announces such a commit, and its writer reads no key.
+    pub fn is_from_sql(&self) -> bool {
+        &*self.replica == "sql"
+    }
+
     /// Whether `keys` is the whole write set, and no excerpt.
     pub fn is_whole(&self) -> bool {
         self.omitted.is_none()

@@ -56,7 +56,8 @@ impl UnannouncedCommits {
     pub(super) fn logged(&mut self, now: Duration, wall_ns: u64, commits: Vec<Arc<Commit>>) {
         let horizon = u64::try_from(HORIZON.as_nanos()).unwrap_or(u64::MAX);
         let oldest = wall_ns.saturating_sub(horizon);
-        for commit in commits {
+        // Nodes find the messages from SQL in the log. Their missing announcement is no sign of a dead node.
+        for commit in commits.into_iter().filter(|commit| !commit.is_from_sql()) {
             let version = &commit.version;
             let is_old = version.timestamp.0 < oldest;
             if is_old || self.known.contains(version) || self.waiting.contains_key(version) {
@@ -143,6 +144,14 @@ mod tests {
         // The next incarnation of a node takes over the log of the dead one, so the commits appear again.
         unannounced.logged(3 * SECOND, WALL_NS, vec![commit(1), commit(2), commit(3)]);
         assert!(unannounced.overdue(9 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn a_commit_from_sql_needs_no_announcement() {
+        let mut unannounced = UnannouncedCommits::new(SECOND);
+        let from_sql = Commit::new(commit(1).version.clone(), Vec::new(), "sql".into());
+        unannounced.logged(SECOND, WALL_NS, vec![Arc::new(from_sql), commit(2)]);
+        assert_eq!(unannounced.overdue(9 * SECOND), [commit(2)]);
     }
 
     #[test]

@@ -216,7 +216,7 @@ impl GracePeriods {
         let is_known =
             |node: &Address| *node == self.config.address || replication.gossip.is_member(node);
         if replication.gossip.knows_members()
-            && commits.iter().any(|commit| !is_known(&commit.replica))
+            && commits.iter().any(|commit| !commit.is_from_sql() && !is_known(&commit.replica))
         {
             self.stranger_met = Some(now);
         }
