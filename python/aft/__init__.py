@@ -19,7 +19,7 @@ TYPE_CHECKING = False
 
 if TYPE_CHECKING:
     from aft._flows.locks import LockStatus
-    from aft._flows.messages import GroupStatus, Message
+    from aft._flows.messages import GroupStatus, Message, PastDelivery
     from aft._functions.decorating import transactional
     from aft._functions.defaults import use
     from aft._lock import Lock
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from aft._protocol.sidecar import SidecarInfo
     from aft._start import start
     from aft._transport.targets import Credentials
+    from aft._worker.worker import Worker
     from aft.client import Client
     from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
     from aft.decorator import Transactional, default_client
@@ -84,6 +85,7 @@ __all__ = [
     "Nested",
     "Outcome",
     "OutcomeUnknown",
+    "PastDelivery",
     "Result",
     "Retry",
     "RetryPolicy",
@@ -100,6 +102,7 @@ __all__ = [
     "Uncommitted",
     "UnexpectedValue",
     "Unsupported",
+    "Worker",
     "WrongType",
     "base_of",
     "default_client",
@@ -111,7 +114,7 @@ __all__ = [
 
 _HOMES = {
     "_flows.locks": ("LockStatus",),
-    "_flows.messages": ("GroupStatus", "Message"),
+    "_flows.messages": ("GroupStatus", "Message", "PastDelivery"),
     "_functions.decorating": ("transactional",),
     "_functions.defaults": ("use",),
     "_lock": ("Lock",),
@@ -119,6 +122,7 @@ _HOMES = {
     "_protocol.sidecar": ("SidecarInfo",),
     "_start": ("start",),
     "_transport.targets": ("Credentials",),
+    "_worker.worker": ("Worker",),
     "client": ("Client",),
     "codecs": ("BYTES", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"),
     "decorator": ("Transactional", "default_client"),

@@ -9,25 +9,15 @@ import os
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, nesting
+from aft._flows import autocommit, messages, nesting
 from aft._flows.consumers import Loop
 from aft._flows.locks import LockStatus, lock_status
-from aft._flows.messages import (
-    GroupStatus,
-    Message,
-    Peeker,
-    acknowledge,
-    declaration,
-    declare,
-    fail,
-    groups,
-    redrive,
-    remove_group,
-)
+from aft._flows.messages import GroupStatus, Message, Peeker
 from aft._flows.options import Options
+from aft._flows.pools import kind_of_consumer
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
 from aft._flows.waiting import Line, check_is_open
@@ -54,7 +44,7 @@ from aft._protocol.encoding import (
     joined,
     put_step,
 )
-from aft._protocol.flow import NeedsId
+from aft._protocol.flow import Flow, NeedsId
 from aft._protocol.replies import error_of, value_in, values_of
 from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
 from aft._runner import Runner
@@ -485,7 +475,8 @@ class Client(Runner[V]):
 
         With ``auto_ack=False``, the loop acknowledges nothing: `ack`, `fail` or `Transaction.ack`
         ends each message. The loop holds up to ``held`` messages, by default 100, and then waits for
-        room. It renews them beyond its own end. After ``break``, they stay for one more lease.
+        room. It renews them beyond its own end. After ``break``, they stay for one more lease. Its
+        ``job_timeout`` counts from the beginning of a job, and a job that still runs keeps its room.
 
         Each group receives all messages that commit while it exists. Without `declare_group`, a group
         exists from its first request until 7 days after its last one.
@@ -502,15 +493,21 @@ class Client(Runner[V]):
     def _consume(self, loop: Loop) -> Generator[Message, None, None]:
         driver, settings = self._driver, self._settings
         check_is_open(driver.waits)
-        kind = driver.drive(loop.prepare(settings, driver.transport, driver.waits, driver.has_tasks))
+        kind = driver.drive(
+            kind_of_consumer(loop, settings, driver.transport, driver.waits, driver.has_tasks)
+        )
         if kind is None:
             return
         with contextlib.ExitStack() as last, driver.apart() as own:
             consumer = kind(loop, Line(settings, own.transport, driver.waits, loop.what))
             last.callback(consumer.free_client)
             try:
-                while (message := own.drive(consumer.take())) is not None:
-                    yield message
+                # No variable keeps the message: a pool notices when the program drops it.
+                while (taken := [own.drive(consumer.take())])[0] is not None:
+                    yield cast(Message, taken.pop())
+            except BaseException as error:
+                consumer.note_exit(error)
+                raise
             finally:
                 own.drive(consumer.leave())
 
@@ -521,16 +518,25 @@ class Client(Runner[V]):
         Raises ``OutcomeUnknown`` after an outage of ``restart_deadline`` seconds, as `fail` does.
         """
         driver = self._driver
-        driver.drive(acknowledge(self._settings, driver.transport, driver.waits, message))
+        driver.drive(messages.acknowledge(self._settings, driver.transport, driver.waits, message))
 
-    def fail(self, message: Message, *, delay: float | timedelta | None = None) -> None:
+    def fail(
+        self,
+        message: Message,
+        *,
+        delay: float | timedelta | None = None,
+        error: str | BaseException | None = None,
+    ) -> None:
         """Give a message back as failed, in any loop. The loop goes on.
 
         The message comes again after ``delay`` seconds, at most a day, or else after the pause of its
-        group. After its last delivery, it becomes a dead letter.
+        group. After its last delivery, it becomes a dead letter. The message's history keeps the first
+        1,000 bytes of ``error``.
         """
         driver = self._driver
-        driver.drive(fail(self._settings, driver.transport, driver.waits, message, delay))
+        driver.drive(
+            messages.fail(self._settings, driver.transport, driver.waits, message, delay, error)
+        )
 
     def declare_group(
         self,
@@ -542,6 +548,7 @@ class Client(Runner[V]):
         shared: bool = False,
         pause: float | None = None,
         pause_max: float | None = None,
+        limit: int | None = None,
     ) -> None:
         """Create or change a group, which receives each message that commits until `remove_group`.
 
@@ -549,26 +556,54 @@ class Client(Runner[V]):
         ``pause`` seconds, by default 1. Each further failure doubles the pause up to ``pause_max``, by
         default 300, or ``pause`` if that is longer. After ``deliveries_max`` deliveries without an
         acknowledgement, a message goes to the topic ``dead_letter_topic``. Give both options, or
-        neither.
+        neither. All consumers of a shared group together hold at most ``limit`` messages.
         """
-        step = declaration(topic, group, deliveries_max, dead_letter_topic, shared, pause, pause_max)
-        self._driver.drive(declare(self._settings, self._driver.transport, step))
+        step = messages.declaration(
+            topic, group, deliveries_max, dead_letter_topic, shared, pause, pause_max, limit
+        )
+        self._driver.drive(messages.declare(self._settings, self._driver.transport, step))
 
     def groups(self, topic: str | None = None) -> list[GroupStatus]:
         """List the groups of a topic, or of all topics, with their backlogs."""
-        return self._driver.drive(groups(self._settings, self._driver.transport, topic))
+        return self._driver.drive(messages.groups(self._settings, self._driver.transport, topic))
 
     def peek(self, topic: str, group: str, *, dead_letters: bool = False) -> Iterator[Message]:
         """Iterate over the unhandled messages of a group, or its dead letters, and change nothing."""
         return self._scan(Peeker(topic, group, dead_letters))
 
+    def explain(self, topic: str, group: str, id: str) -> Message | None:  # noqa: A002
+        """Give a group's unhandled message or dead letter with its ``history``, or else ``None``."""
+        return self._ask(messages.explain, topic, group, id)
+
     def redrive(self, topic: str, group: str, ids: Iterable[str] | None = None) -> int:
         """Send a group's dead letters to it again: all, or those with ``ids``. Returns their number."""
-        return self._driver.drive(redrive(self._settings, self._driver.transport, topic, group, ids))
+        return self._ask(messages.redrive, topic, group, ids)
+
+    def pause_group(self, topic: str, group: str) -> None:
+        """Give a group's consumers no further message until `resume_group`. Running jobs go on."""
+        self._ask(messages.set_paused, topic, group, True)
+
+    def resume_group(self, topic: str, group: str) -> None:
+        """End the pause of a group. A declaration does not."""
+        self._ask(messages.set_paused, topic, group, False)
+
+    def purge(self, topic: str, group: str | None = None, dead_letters: bool = False) -> int:
+        """Drop a group's unhandled messages, also delayed and held ones, or else its dead letters.
+
+        Without ``group``, the call concerns all groups, or the topic if it has none. Returns the count.
+        """
+        return self._ask(messages.purge, topic, group, dead_letters)
+
+    def drop(self, topic: str, group: str, ids: Iterable[str]) -> int:
+        """Drop some unhandled messages or dead letters of a group. Returns how many there were."""
+        return self._ask(messages.drop, topic, group, ids)
+
+    def _ask(self, flow: Callable[..., Flow[W]], *arguments: object) -> W:
+        return self._driver.drive(flow(self._settings, self._driver.transport, *arguments))
 
     def remove_group(self, topic: str, group: str) -> None:
         """Remove a group, so that no message waits for it."""
-        self._driver.drive(remove_group(self._settings, topic, group))
+        self._driver.drive(messages.remove_group(self._settings, topic, group))
 
     def lock(self, name: str, ttl: float = 30, *, wait: float | None = None) -> Lock:
         """Take a lock for the time of a block: ``with client.lock(name) as lock``.

@@ -6,14 +6,16 @@ import atexit
 import contextlib
 import math
 import os
+import socket
 import sys
 import time
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from aft import _telemetry
 from aft._flows import retries
-from aft._flows.messages import Message, message_of
+from aft._flows.messages import Message, error_text, message_of
+from aft._flows.renewals import SidecarRenewals
 from aft._flows.settings import Settings
 from aft._flows.waiting import (
     LAST_WORD_S,
@@ -22,13 +24,12 @@ from aft._flows.waiting import (
     Wait,
     checked_seconds,
     is_passing,
-    learn_features,
 )
 from aft._process import PerProcess, pid
 from aft._protocol.arguments import checked_name
-from aft._protocol.flow import Flow, Poll, Request
-from aft._transport.background import Stop, Use, Waits
-from aft._transport.driver import Driver, Transport
+from aft._protocol.flow import Flow, Poll, Request, known
+from aft._transport.background import Stop, Use
+from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, InvalidRequest, WrongType, quoted
 
@@ -43,8 +44,11 @@ JOB_TIMEOUT_BOUNDS_S = (0.001, 30 * 86_400)
 HELD = 100
 HELD_MAX = 1000
 
-ENDED_PAUSE_S = 1.0
-"""The longest pause between two renewals after a loop's end. They tell when its last job is done."""
+DRAIN_LOOKS = 20
+"""How often a draining consumer asks a sidecar that says only that a message is pending."""
+
+LEFT = "the loop was left before it had handled the message"
+"""The cause of a failure if the loop has not seen an exception. A ``for`` statement shows it none."""
 
 BUSY_PAUSE_S = Poll(0.001)
 """Pause between two looks whether another thread or task has had its reply."""
@@ -58,6 +62,9 @@ _unbound: weakref.WeakSet[Consumer] = weakref.WeakSet()
 
 class Loop:
     """The checked arguments of `consume`."""
+
+    has_jobs_elsewhere = False
+    """Whether another thread or task than the loop's own may run its job."""
 
     def __init__(
         self,
@@ -95,10 +102,8 @@ class Loop:
         wait.begins_again = self.wait_s > 0
         return wait
 
-    def prepare(
-        self, settings: Settings, transport: Transport, waits: Waits, has_tasks: bool
-    ) -> Flow[type[Consumer | Receiver] | None]:
-        """Choose the kind of consumer that the sidecar can serve. ``None`` if the client was closed."""
+    def await_earlier_loops(self, has_tasks: bool) -> Flow[None]:
+        """Wait for the loops of this process that are giving a message of the group back."""
         if has_tasks:
             # asyncio closes a dropped loop in a task that begins two turns later. Until that loop has
             # given its message back, the group seems empty.
@@ -107,18 +112,6 @@ class Loop:
         until = time.monotonic() + LAST_WORD_S
         while (self.topic, self.group) in _leaving.get() and time.monotonic() < until:
             yield BUSY_PAUSE_S
-        # A sidecar that lacked the feature may have been upgraded since.
-        if "queue" not in transport.features:
-            try:
-                yield from learn_features(settings, transport, waits, self.new_wait(settings), self.what)
-            except Closed:
-                return None
-        if self.held_max or self.job_timeout_ms:
-            yield from retries.require(settings, transport, "workers")
-            return Pool if self.held_max else Consumer
-        if self.lease_s is not None:
-            yield from retries.require(settings, transport, "queue")
-        return Consumer if "queue" in transport.features else Receiver
 
 
 def _checked_held(auto_ack: bool, held: int | None) -> int:
@@ -148,7 +141,12 @@ class Consumer:
         self._held = ""
         #: The receipts of the handled messages that the sidecar has not confirmed.
         self._handled: list[str] = []
-        self._use = Use(self, is_pool=loop.held_max > 0)
+        #: The same for failed messages, with the cause and the delay.
+        self._failure: v1.Consume | None = None
+        self._exit_cause = LEFT
+        #: Whether the loop is asking for a message, so that its own requests keep the lease.
+        self._is_taking = False
+        self._use = Use(self, is_pool=loop.held_max > 0 or loop.has_jobs_elsewhere)
         line.waits.uses[self._use] = None
         self._begin_in_this_process()
         # Only the socket `call` stays open for as long as the loop runs. A pool's jobs outlive the loop.
@@ -159,6 +157,8 @@ class Consumer:
     def _begin_in_this_process(self) -> None:
         self._pid = pid()
         self._name = os.urandom(16).hex()
+        self._host = error_text(f"{socket.gethostname()}:{self._pid}")
+        self._sidecar_renewals = SidecarRenewals(self._line.transport, self._step())
         self._stop: Stop | None = None
         self._is_renewing = self._is_interrupting = False
         #: Whether the request that closes the consumer has failed already. Another would delay the exit.
@@ -166,20 +166,49 @@ class Consumer:
 
     def _step(self) -> v1.Step:
         loop = self._loop
-        consume = v1.Consume(topic=loop.topic, group=loop.group, consumer=self._name)
+        consume = v1.Consume(topic=loop.topic, group=loop.group, consumer=self._name, host=self._host)
         consume.lease_ms = math.ceil(self._lease_s * 1000)
         consume.held_max, consume.job_timeout_ms = loop.held_max, loop.job_timeout_ms
+        # The body of a plain loop surely runs until the loop's next request.
+        consume.counts_overdue = bool(loop.job_timeout_ms and not loop.held_max)
         return v1.Step(consume=consume)
+
+    def _add_reports(self, step: v1.Step) -> None:
+        """Name the messages whose ends the sidecar has not confirmed."""
+        consume = step.consume
+        consume.handled[:] = self._handled
+        if consume.failed:
+            for name in ("failed", "error", "delay_ms"):
+                consume.ClearField(name)
+        if (failure := self._failure) is not None:
+            consume.MergeFrom(failure)
 
     def _holding(self) -> list[str]:
         return [held] if (held := self._held) else []
 
-    def _hold(self, receipt: str) -> None:
-        self._held = receipt
+    def _accept(self, message: Message) -> Message:
+        """Hold a message. Gives it as the program gets it."""
+        self._held = message.receipt
+        return message
+
+    def note_failure(self, error: str | BaseException, delay_ms: int | None = None) -> None:
+        """Let the next request report that the body has failed, unless it has ended its message."""
+        if self._held:
+            self._failure = v1.Consume(failed=[self._held], error=error_text(error), delay_ms=delay_ms)
+            self._held = ""
+
+    def note_exit(self, error: BaseException) -> None:
+        """Learn why the program leaves the loop."""
+        # An iterator that a `with` or a `finally` closes has the program's exception as the context.
+        if (cause := error.__context__ if isinstance(error, GeneratorExit) else error) is not None:
+            self._exit_cause = error_text(cause)
 
     def _end_body(self) -> None:
         if self._held:
             self._handled, self._held = [self._held], ""
+
+    def _note_result(self, result: v1.StepResult) -> None:
+        self._note_ended(result.ended)
 
     def _note_ended(self, receipts: Iterable[str]) -> None:
         """Do nothing: the sidecar names ended deliveries only to a pool."""
@@ -191,36 +220,67 @@ class Consumer:
 
     def take(self) -> Flow[Message | None]:
         """Acknowledge the last message, and give the next one. ``None`` ends the loop."""
-        loop, line = self._loop, self._line
         if self._pid != pid():
             self._begin_in_this_process()
         self._use.note_worker()
-        self._end_body()
+        self._is_taking = True
+        try:
+            self._end_body()
+            return (yield from self._take())
+        finally:
+            self._is_taking = False
+
+    def _take(self) -> Flow[Message | None]:
+        loop, line = self._loop, self._line
         wait, step = loop.new_wait(line.settings), self._step()
         step.consume.limit, step.consume.ends_with_connection = 1, self._is_bound
-        while True:
-            step.consume.handled[:], step.consume.holding[:] = self._handled, self._holding()
+        while (yield from self._prepare(step, wait)):
+            self._sidecar_renewals.ask_in(step)
             try:
                 result = yield from line.ask(step, wait, self._interrupt if self._is_bound else None)
             except Closed:
                 return None
-            self._handled = []
+            self._handled, self._failure = [], None
             if self._is_bound and line.waits.is_closed:
                 # The interruption may have given this reply's message back. Otherwise `leave` does.
                 return None
-            self._note_ended(result.ended)
+            self._note_result(result)
             if result.lost and not loop.held_max:
                 _telemetry.logger().warning("%s has lost a message, which comes again", loop.what)
             if result.messages:
-                self._hold(result.messages[0].receipt)
-                self._stop = self._stop or self._renewing.repeat(self._renew, self._lease_s / 3)
-                return message_of(loop.topic, loop.group, result.messages[0])
-            if result.is_held_up and not loop.wait_s:
-                yield from line.idle(Wait(line.settings, math.inf))
-            elif not result.is_pending:
-                if not wait.left_s:
-                    return None
-                yield from line.idle(wait)
+                message = self._accept(message_of(loop.topic, loop.group, result.messages[0]))
+                self._stop = self._stop or self._repeat(self._renew, self._renewal_pause_s())
+                return message
+            if not (yield from self._goes_on_after(result, wait)):
+                break
+        return None
+
+    def _prepare(self, step: v1.Step, wait: Wait) -> Flow[bool]:
+        """Complete the next request for a message. ``False`` ends the loop."""
+        self._add_reports(step)
+        step.consume.holding[:] = self._holding()
+        return known(True)
+
+    def _goes_on_after(self, result: v1.StepResult, wait: Wait) -> Flow[bool]:
+        """Decide whether the loop asks again after a reply without a message."""
+        if result.is_held_up and not self._loop.wait_s:
+            yield from self._line.idle(self._endless(wait))
+        elif not result.is_pending:
+            if not wait.left_s:
+                return False
+            yield from self._line.idle(wait)
+        return True
+
+    def _endless(self, wait: Wait) -> Wait:
+        endless = Wait(self._line.settings, math.inf)
+        endless.event_s = wait.event_s
+        return endless
+
+    def _repeat(self, renew: Callable[[], Flow[float | None]], first_pause_s: float) -> Stop:
+        return self._renewing.repeat(renew, first_pause_s, last=self._sidecar_renewals.end)
+
+    def _renewal_pause_s(self) -> float:
+        return self._lease_s / 3
 
     def _interrupt(self) -> None:
         """End the wait by a request. A broken connection would count as the death of the consumer."""
@@ -235,7 +295,8 @@ class Consumer:
     def _end_wait(self) -> Flow[None]:
         step = self._step()
         # This request may overtake the loop's own one. Then the client interrupts again.
-        step.consume.handled[:], step.consume.closes = self._handled, True
+        self._add_reports(step)
+        step.consume.closes = True
         try:
             yield from retries.ask(Request(steps=[step]), LAST_WORD_S)
         except AftError as error:
@@ -248,22 +309,33 @@ class Consumer:
     def _renew(self, closes: bool = False) -> Flow[float | None]:
         if self._use not in self._line.waits.uses:
             # Otherwise a loop that never goes on would hold its message until the process ends.
-            return None
-        settings, step = self._line.settings, self._step()
+            return self._sidecar_renewals.end(self._holding())
+        settings = self._line.settings
         self._is_renewing = True
         try:
-            if holding := self._holding():
-                step.consume.holding[:], step.consume.closes = holding, closes
+            if self._holding():
+                step = self._renewal()
+                step.consume.closes = closes
+                self._sidecar_renewals.ask_in(step)
                 within_s = min(settings.deadline_s, self._lease_s)
                 reply = yield from retries.ask(Request(steps=[step]), within_s)
-                self._note_ended(reply.results[0].ended)
+                self._note_result(reply.results[0])
+                self._note_ended(step.consume.returned)
+            elif not self._is_taking:
+                # A body that has ended its message and hangs must not stay the active consumer.
+                self._sidecar_renewals.end()
         except AftError as error:
             _telemetry.logger().info("%s cannot renew its lease: %s", self._loop.what, error.message)
             if is_passing(error):
                 return min(retries.poll_pause_s(settings.draw()), self._lease_s / 10)
         finally:
             self._is_renewing = False
-        return self._lease_s / 3
+        return self._renewal_pause_s()
+
+    def _renewal(self) -> v1.Step:
+        step = self._step()
+        step.consume.holding[:] = self._holding()
+        return step
 
     def leave(self) -> Flow[None]:
         """End the loop. A message whose body has not ended counts as failed."""
@@ -271,8 +343,8 @@ class Consumer:
         if self._pid != pid() or sys.is_finalizing():
             return
         step = self._step()
-        step.consume.handled[:] = self._handled
-        step.consume.failed[:], self._held = self._holding(), ""
+        self.note_failure(self._exit_cause)
+        self._add_reports(step)
         yield from self._close(step)
 
     def _close(self, step: v1.Step) -> Flow[None]:
@@ -286,11 +358,14 @@ class Consumer:
             while self._is_renewing and time.monotonic() < until:
                 yield BUSY_PAUSE_S
             if not self._has_given_up and (reply := (yield from self._line.say_last(step))):
-                self._note_ended(reply.results[0].ended)
+                self._note_result(reply.results[0])
+                self._sidecar_renewals.note_reply_to(step)
         except AftError as error:
             self._log_end(error)
         finally:
             _leaving.get().remove(names)
+            if not step.consume.renews_while_running:
+                self._sidecar_renewals.end_in_background()
 
     def _log_end(self, error: AftError) -> None:
         _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
@@ -307,78 +382,35 @@ class Consumer:
     def leave_at_exit(self) -> None:
         """Give back the message of a loop that is still open, so that it does not wait for the lease."""
         if self._held:
+            self._exit_cause = exit_cause()
             Driver(self._line.transport).drive(self.leave())
 
 
-class Pool(Consumer):
-    """Acknowledges nothing, and renews its messages until the sidecar says that each has ended."""
+class DrainingConsumer(Consumer):
+    """Takes the messages that are there now, and waits for none that is paused."""
 
-    def _begin_in_this_process(self) -> None:
-        super()._begin_in_this_process()
-        self._receipts: dict[str, None] = {}
-        #: Whether the loop itself has ended, and the program has not left it.
-        self._has_ended = False
+    _pending_replies = 0
 
-    def _holding(self) -> list[str]:
-        return list(self._receipts.copy())
+    def _prepare(self, step: v1.Step, wait: Wait) -> Flow[bool]:
+        # With 0, the sidecar would wait for a paused message.
+        wait.request_ms_min = 1
+        return super()._prepare(step, wait)
 
-    def _hold(self, receipt: str) -> None:
-        self._receipts[receipt] = None
+    def _accept(self, message: Message) -> Message:
+        self._pending_replies = 0
+        return super()._accept(message)
 
-    def _note_ended(self, receipts: Iterable[str]) -> None:
-        for receipt in receipts:
-            self._receipts.pop(receipt, None)
+    def _goes_on_after(self, result: v1.StepResult, wait: Wait) -> Flow[bool]:
+        # A real sidecar also says `is_pending` while it has not looked at all messages.
+        self._pending_replies += 1
+        may_find_more = result.is_pending and not self._line.transport.is_in_memory
+        return known(may_find_more and self._pending_replies < DRAIN_LOOKS)
 
-    def forget(self, receipt: str, is_confirmed: bool) -> None:
-        """Wait for the confirmation: the sidecar sends a held message again if no request names it."""
-        if is_confirmed:
-            self._note_ended([receipt])
-            if self._use.kept is not None and not self._receipts:
-                self._finish()
 
-    def take(self) -> Flow[Message | None]:
-        """Give the next message, as soon as there is room for it. ``None`` ends the loop."""
-        try:
-            message = yield from super().take()
-        except AftError:
-            self._has_ended = True
-            raise
-        self._has_ended = message is None
-        return message
-
-    def leave(self) -> Flow[None]:
-        """End the loop. The messages stay with their jobs."""
-        if self._pid != pid() or sys.is_finalizing():
-            return
-        step = self._step()
-        step.consume.holding[:] = self._holding()
-        try:
-            yield from self._close(step)
-        finally:
-            # A loop that was left may have given out a message that no job will end. Its lease runs out.
-            if self._receipts and (self._has_ended or self._line.waits.is_closed):
-                self._use.kept = self
-                self._stop = self._renewing.repeat(self._renew_rest, self._ended_pause_s())
-
-    def _ended_pause_s(self) -> float:
-        return min(self._lease_s / 3, ENDED_PAUSE_S)
-
-    def _renew_rest(self) -> Flow[float | None]:
-        pause_s = yield from self._renew(closes=True)
-        if pause_s is not None and self._receipts:
-            return min(pause_s, self._ended_pause_s())
-        self._finish()
-        return None
-
-    def leave_at_exit(self) -> None:
-        """Give back the messages that no job has ended, so that they do not wait for the lease."""
-        if self._pid != pid() or not self._receipts or self._use not in self._line.waits.uses:
-            return
-        step = self._step()
-        step.consume.failed[:], step.consume.closes = self._holding(), True
-        self._receipts.clear()
-        with contextlib.suppress(AftError):
-            Driver(self._renewing).drive(retries.ask(Request(steps=[step]), LAST_WORD_S))
+def exit_cause() -> str:
+    """Say why the process ends while a loop holds a message."""
+    error = getattr(sys, "last_value", None)
+    return error_text(error or "the process has ended before it had handled the message")
 
 
 @atexit.register
@@ -400,6 +432,9 @@ class Receiver:
 
     def forget(self, receipt: str, is_confirmed: bool) -> None:
         """Do nothing: the messages of this loop have no receipts."""
+
+    def note_exit(self, error: BaseException) -> None:
+        """Do nothing: this sidecar keeps no history."""
 
     def take(self) -> Flow[Message | None]:
         """Do what `Consumer.take` does."""

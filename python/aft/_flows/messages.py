@@ -1,11 +1,12 @@
-"""Messages and groups as users see them, and the steps that emit, declare, list and redrive."""
+"""Messages and groups as users see them, and the steps that emit, declare, list and manage them."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
+from typing import Any
 
 from aft._flows import autocommit, retries
 from aft._flows.settings import Settings
@@ -23,8 +24,30 @@ DELAY_MAX_S = 366 * 86_400
 PAUSE_S = (0.001, 86_400)
 """The shortest and the longest pause after a failure, in seconds."""
 
-REDRIVE_IDS_MAX = 1000
+IDS_MAX = 1000
 """The most ids in one request."""
+
+LIMIT_MAX = 4096
+"""The largest ``limit`` of a group."""
+
+ERROR_BYTES_MAX = 1000
+"""The sidecar keeps this much of an error's text."""
+
+
+@dataclass(frozen=True)
+class PastDelivery:
+    """A delivery that has ended without an acknowledgement."""
+
+    host: str
+    """Where the consumer ran, such as ``HOST:PID``. Empty if it has not said so."""
+
+    began: datetime | None
+    """``None`` if a sidecar before 0.6.0 has made the delivery."""
+
+    ended: datetime
+
+    error: str
+    """Why the delivery has failed. It can be any text, so escape it before you show it."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +55,7 @@ class Message:
     """A message that a committed transaction has emitted. All deliveries of a message are equal."""
 
     id: str
-    """A receiver that remembers the ids can ignore a message that it receives again."""
+    """The id that `Transaction.emit` has returned, also for a dead letter and after a redrive."""
 
     topic: str
     payload: bytes
@@ -47,6 +70,9 @@ class Message:
 
     receipt: str = field(default="", compare=False, repr=False)
     """Names this delivery for `Transaction.ack`, `Client.ack` and `Client.fail`."""
+
+    history: tuple[PastDelivery, ...] = field(default=(), compare=False, repr=False)
+    """The last five failed deliveries, oldest first. Only `Client.peek` and `Client.explain` fill it."""
 
 
 @dataclass(frozen=True)
@@ -76,11 +102,49 @@ class GroupStatus:
 
     shared: bool
 
+    limit: int | None = None
+    """The most messages that the consumers hold together."""
+
+    is_paused: bool = False
+    """Whether `Client.pause_group` has paused the group."""
+
 
 def message_of(topic: str, group: str, queued: v1.QueuedMessage) -> Message:
     """Give a message as users see it."""
     key = queued.key or None
-    return Message(queued.id, topic, queued.payload, key, queued.deliveries, group, queued.receipt)
+    past = tuple(map(_past_delivery_of, queued.history)) if queued.history else ()
+    return Message(queued.id, topic, queued.payload, key, queued.deliveries, group, queued.receipt, past)
+
+
+def _past_delivery_of(told: v1.PastDelivery) -> PastDelivery:
+    began = datetime.fromtimestamp(told.began_ms / 1000, timezone.utc) if told.began_ms else None
+    return PastDelivery(
+        told.host, began, datetime.fromtimestamp(told.ended_ms / 1000, timezone.utc), told.error
+    )
+
+
+def error_text(error: str | BaseException) -> str:
+    """Give the cause of a failure as a request can carry it."""
+    if isinstance(error, BaseException):
+        try:
+            detail = str(error)
+        except Exception:
+            detail = "(its text cannot be made)"
+        error = f"{type(error).__name__}: {detail}" if detail else type(error).__name__
+    if not isinstance(error, str):
+        raise WrongType(f"error must be a str or an exception, not {type(error).__name__}")
+    # The name of a file, for example, can hold surrogates, which protobuf refuses.
+    data = error[:ERROR_BYTES_MAX].encode(errors="backslashreplace")
+    return data[:ERROR_BYTES_MAX].decode(errors="ignore")
+
+
+def checked_count(count: int, name: str, most: int) -> int:
+    """Return an option that counts from 1, or raise."""
+    if isinstance(count, bool) or not isinstance(count, int):
+        raise WrongType(f"{name} must be an int, not {type(count).__name__}")
+    if not 1 <= count <= most:
+        raise InvalidRequest(f"{name} is {count}, and must be from 1 to {most}")
+    return count
 
 
 def emit_step(
@@ -126,11 +190,16 @@ def acknowledge(settings: Settings, sidecar: Sidecar, waits: Waits, message: Mes
 
 
 def fail(
-    settings: Settings, sidecar: Sidecar, waits: Waits, message: Message, delay: float | timedelta | None
+    settings: Settings,
+    sidecar: Sidecar,
+    waits: Waits,
+    message: Message,
+    delay: float | timedelta | None,
+    error: str | BaseException | None,
 ) -> Flow[None]:
     """Give a message back."""
     _check_delivered(message, "fail")
-    report = v1.Consume(failed=[message.receipt])
+    report = v1.Consume(failed=[message.receipt], error="" if error is None else error_text(error))
     if isinstance(delay, timedelta):
         delay = delay.total_seconds()
     if delay is not None:
@@ -185,6 +254,7 @@ def declaration(
     shared: bool,
     pause: float | None,
     pause_max: float | None,
+    limit: int | None,
 ) -> v1.Declare:
     """Check the settings of a group."""
     if not isinstance(shared, bool):
@@ -195,13 +265,7 @@ def declaration(
     if (deliveries_max is None) != (dead_letter_topic is None):
         raise InvalidRequest("a group needs both deliveries_max and dead_letter_topic, or neither")
     if deliveries_max is not None and dead_letter_topic is not None:
-        if isinstance(deliveries_max, bool) or not isinstance(deliveries_max, int):
-            raise WrongType(f"deliveries_max must be an int, not {type(deliveries_max).__name__}")
-        if not 1 <= deliveries_max < 1 << 32:
-            raise InvalidRequest(
-                f"deliveries_max is {deliveries_max}, and must be from 1 to {(1 << 32) - 1}"
-            )
-        step.deliveries_max = deliveries_max
+        step.deliveries_max = checked_count(deliveries_max, "deliveries_max", (1 << 32) - 1)
         step.dead_letter_topic = checked_name(dead_letter_topic, "dead_letter_topic")
     if pause is not None:
         step.pause_ms = math.ceil(checked_seconds(pause, "pause", *PAUSE_S) * 1000)
@@ -209,11 +273,17 @@ def declaration(
         step.pause_max_ms = math.ceil(
             checked_seconds(pause_max, "pause_max", pause or PAUSE_S[0], PAUSE_S[1]) * 1000
         )
+    if limit is not None:
+        step.limit = checked_count(limit, "limit", LIMIT_MAX)
+        if not shared:
+            raise InvalidRequest("limit needs shared=True: another group has only one active consumer")
     return step
 
 
 def declare(settings: Settings, sidecar: Sidecar, step: v1.Declare) -> Flow[None]:
     """Create or change a group."""
+    if step.limit:
+        yield from retries.require(settings, sidecar, "jobs", "limit")
     if step.shared or step.pause_ms or step.pause_max_ms:
         yield from retries.require(settings, sidecar, "queue")
     yield from retries.ask_patiently(settings, Request(steps=[v1.Step(declare=step)]))
@@ -241,17 +311,19 @@ def groups(settings: Settings, sidecar: Sidecar, topic: str | None) -> Flow[list
 
 def _status_of(told: v1.GroupStatus) -> GroupStatus:
     counts = (told.backlog, told.oldest_age_ms / 1000, told.dead_letters, told.delayed, told.held)
-    return GroupStatus(told.topic, told.group, *counts, told.is_partial, told.shared)
+    options = (told.shared, told.limit or None, told.is_paused)
+    return GroupStatus(told.topic, told.group, *counts, told.is_partial, *options)
 
 
 class Peeker:
     """The position in a list of a group's messages."""
 
-    def __init__(self, topic: str, group: str, dead_letters: bool) -> None:
+    def __init__(self, topic: str, group: str, dead_letters: bool, message_id: str = "") -> None:
         self._peek = v1.Peek(
             topic=checked_name(topic, "topic"),
             group=checked_name(group, "group"),
             dead_letters=bool(dead_letters),
+            message_id=message_id,
         )
         self.is_done = False
 
@@ -262,28 +334,91 @@ class Peeker:
         return [message_of(self._peek.topic, self._peek.group, one) for one in page.messages]
 
 
+def explain(
+    settings: Settings, sidecar: Sidecar, topic: str, group: str, message_id: str
+) -> Flow[Message | None]:
+    """Find a message that waits for a group, or else its dead letter."""
+    peekers = [
+        Peeker(topic, group, is_dead, checked_name(message_id, "id")) for is_dead in (False, True)
+    ]
+    yield from retries.require(settings, sidecar, "jobs", "explain")
+    for peeker in peekers:
+        while not peeker.is_done:
+            if found := (yield from peeker.next_page(settings, sidecar)):
+                return found[0]
+    return None
+
+
 def redrive(
     settings: Settings, sidecar: Sidecar, topic: str, group: str, ids: Iterable[str] | None
 ) -> Flow[int]:
     """Send dead letters to their group again. Returns their number."""
-    names = {"topic": checked_name(topic, "topic"), "group": checked_name(group, "group")}
+    names, count = _names(topic, group), 0
+    # A request without ids sends all dead letters, so an empty list makes no request.
+    for batch in [[]] if ids is None else _batches(ids):
+        step = v1.Step(redrive=v1.Redrive(message_ids=batch, **names))
+        count += yield from _count_in_pages(settings, sidecar, step, step.redrive)
+    return count
+
+
+def set_paused(
+    settings: Settings, sidecar: Sidecar, topic: str, group: str, is_paused: bool
+) -> Flow[int]:
+    """Pause or resume a group."""
+    manage = v1.Manage(action=v1.ACTION_PAUSE if is_paused else v1.ACTION_RESUME, **_names(topic, group))
+    return _manage(settings, sidecar, manage, "pause_group" if is_paused else "resume_group")
+
+
+def purge(
+    settings: Settings, sidecar: Sidecar, topic: str, group: str | None, dead_letters: bool
+) -> Flow[int]:
+    """Drop all waiting messages, or all dead letters. Returns their number."""
+    if not isinstance(dead_letters, bool):
+        raise WrongType(f"dead_letters must be True or False, not {quoted(dead_letters)}")
+    names = {"topic": checked_name(topic, "topic")} if group is None else _names(topic, group)
+    manage = v1.Manage(action=v1.ACTION_PURGE, dead_letters=dead_letters, **names)
+    return _manage(settings, sidecar, manage, "purge")
+
+
+def drop(settings: Settings, sidecar: Sidecar, topic: str, group: str, ids: Iterable[str]) -> Flow[int]:
+    """Drop some waiting messages or dead letters. Returns their number."""
+    names, count = _names(topic, group), 0
+    for batch in _batches(ids):
+        manage = v1.Manage(action=v1.ACTION_DROP, message_ids=batch, **names)
+        count += yield from _manage(settings, sidecar, manage, "drop")
+    return count
+
+
+def _names(topic: str, group: str) -> dict[str, Any]:
+    return {"topic": checked_name(topic, "topic"), "group": checked_name(group, "group")}
+
+
+def _batches(ids: Iterable[str]) -> list[list[str]]:
     if isinstance(ids, str):
         raise WrongType(f"ids must be a list of ids, not the one id {quoted(ids)}")
-    # A request without ids sends all dead letters, so an empty list makes no request.
-    batches: list[list[str]] = [[]]
-    if ids is not None:
-        listed = [checked_name(one, "an id") for one in ids]
-        batches = [listed[at : at + REDRIVE_IDS_MAX] for at in range(0, len(listed), REDRIVE_IDS_MAX)]
+    if not isinstance(ids, Iterable):
+        raise WrongType(f"ids must be a list of ids, not {type(ids).__name__}")
+    listed = [checked_name(one, "an id") for one in ids]
+    return [listed[at : at + IDS_MAX] for at in range(0, len(listed), IDS_MAX)]
+
+
+def _manage(settings: Settings, sidecar: Sidecar, manage: v1.Manage, call: str) -> Flow[int]:
+    yield from retries.require(settings, sidecar, "jobs", call)
+    step = v1.Step(manage=manage)
+    return (yield from _count_in_pages(settings, sidecar, step, step.manage))
+
+
+def _count_in_pages(
+    settings: Settings, sidecar: Sidecar, step: v1.Step, paged: v1.Redrive | v1.Manage
+) -> Flow[int]:
+    """Repeat a step until its last page. Gives the number of messages that it has moved or dropped."""
     count = 0
-    for batch in batches:
-        step = v1.Step(redrive=v1.Redrive(message_ids=batch, **names))
-        while True:
-            page = yield from _page(settings, sidecar, step)
-            count += page.redriven
-            if not page.next:
-                break
-            step.redrive.start_after = page.next
-    return count
+    while True:
+        page = yield from _page(settings, sidecar, step)
+        count += page.redriven + page.dropped
+        if not page.next:
+            return count
+        paged.start_after = page.next
 
 
 def _page(settings: Settings, sidecar: Sidecar, step: v1.Step) -> Flow[v1.StepResult]:

@@ -53,14 +53,15 @@ def ask_patiently(settings: Settings, request: Request) -> Flow[Reply]:
     return outlasting(settings, lambda: ask(request, settings.deadline_s))
 
 
-def require(settings: Settings, sidecar: Sidecar, feature: str) -> Flow[None]:
-    """Raise ``Unsupported`` if the sidecar would ignore an option."""
+def require(settings: Settings, sidecar: Sidecar, feature: str, user: str = "") -> Flow[None]:
+    """Raise ``Unsupported`` if the sidecar would ignore an option. ``user`` names what needs it."""
     if feature in sidecar.features:
         return
     limits = (yield from ask_patiently(settings, Request(wants_limits=True))).limits
     if feature not in limits.features:
         told = f"sidecar {limits.version}" if limits.version else "sidecar without a version"
-        raise Unsupported(f"the sidecar is too old for the option {feature} [{told}, client {VERSION}]")
+        what = f"{user}, which needs the feature {feature}" if user else f"the option {feature}"
+        raise Unsupported(f"the sidecar is too old for {what} [{told}, client {VERSION}]")
 
 
 def poll_pause_s(draw: float) -> float:

@@ -40,6 +40,12 @@ class Wait:
     begins_again = False
     """Whether the wait outlasts any outage as it does a restart, and begins again after the outage."""
 
+    event_s = math.inf
+    """For how long the waiter has nothing to do by itself. No request waits for longer."""
+
+    request_ms_min = 0
+    """The shortest wait of a request, in milliseconds."""
+
     def __init__(self, settings: Settings, seconds: float, request_s: float = REQUEST_WAIT_S) -> None:
         self._clock = settings.clock
         self._seconds = seconds
@@ -59,12 +65,15 @@ class Wait:
     @property
     def request_ms(self) -> int:
         """How long the next request waits."""
-        return math.ceil(min(self.left_s, self._request_s) * 1000)
+        return max(
+            math.ceil(min(self.left_s, self._request_s, self.event_s) * 1000), self.request_ms_min
+        )
 
     def poll(self, seconds: float) -> Poll:
         """Make the pause before the next request to a sidecar that cannot wait."""
         pause = Poll(min(seconds, self.left_s))
         pause.left_s, pause.began_s = self.left_s, self._began_s
+        pause.event_s = self.event_s
         return pause
 
 

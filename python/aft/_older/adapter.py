@@ -64,6 +64,7 @@ _FEATURES = {
     **dict.fromkeys(("consume", "groups", "peek", "redrive", "ack", "cancel"), "queue"),
     **dict.fromkeys(("acquire", "release", "fence"), "locks"),
     "locks": "workers",
+    "manage": "jobs",
     "watch": "watch",
 }
 

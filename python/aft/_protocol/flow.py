@@ -42,6 +42,9 @@ class Poll(float):
     began_s = 0.0
     """When the caller has begun to wait, by ``time.monotonic``."""
 
+    event_s = float("inf")
+    """For how long the caller has nothing to do by itself. The fake's clock jumps no further."""
+
 
 class ShieldedError(Exception):
     """Holds a ``StopIteration`` or ``GeneratorExit`` of the user's function.

@@ -37,7 +37,7 @@ def repeat_in_thread(step: Step, first_pause_s: float) -> Stop:
     return stopped.set
 
 
-def _present_worker() -> tuple[int, int]:
+def present_worker() -> tuple[int, int]:
     """Name the thread and the task that run this code."""
     task = None
     # Most blocking programs never import asyncio.
@@ -67,7 +67,7 @@ class Use:
 
     def note_worker(self) -> None:
         """Note who runs the loop."""
-        self.worker = pid(), *_present_worker()
+        self.worker = pid(), *present_worker()
 
 
 class Waits:
@@ -97,7 +97,7 @@ class Waits:
 
     def end_uses_here(self) -> None:
         """Give up the loops of this thread or task. It leaves the client's block, so it runs no job."""
-        here = pid(), *_present_worker()
+        here = pid(), *present_worker()
         for use in [one for one in self._own_uses() if one.worker == here]:
             # A pool that `close` has ended keeps the client for the jobs in other threads.
             if not (self.is_closed and use.kept):
@@ -105,7 +105,7 @@ class Waits:
 
     def for_job(self) -> Waits:
         """Give the waits for a lock. Closing the client does not end those of a running job."""
-        here = pid(), *_present_worker()
+        here = pid(), *present_worker()
         is_job = any(self.is_closed or use.is_pool or use.worker == here for use in self._own_uses())
         return self._of_jobs if is_job and self._of_jobs else self
 
@@ -146,3 +146,15 @@ class Waits:
     def _interrupt_again(self) -> float | None:
         """Interrupt the requests that had not connected yet at the last interruption."""
         return INTERRUPT_PAUSE_S if self._interrupt_all() else None
+
+
+class InnerWaits(Waits):
+    """The waits of a worker, which can end before those of its client. Its loops are the client's."""
+
+    def __init__(self, outer: Waits) -> None:
+        super().__init__()
+        self._outer = outer
+        self.uses = outer.uses
+
+    def end_use(self, use: Use) -> None:
+        self._outer.end_use(use)

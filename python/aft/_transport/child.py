@@ -11,11 +11,17 @@ from aft import _started
 from aft._child import Child
 from aft._process import PerProcess
 from aft._protocol.encoding import Sendable
+from aft._protocol.flow import Reply
 from aft._transport.call_channel import CallChannel
 from aft._transport.directory import CALL, Endpoint, IpcDir
 from aft._transport.failures import not_sent
 from aft._transport.local import Channels, LocalTransport, explain
-from aft.errors import AftError, InvalidRequest
+from aft.errors import AftError, InvalidRequest, SidecarUnavailable
+
+DYING_PAUSES_S = (0.0, 0.005, 0.02, 0.1, 0.5)
+"""The pauses before the repetitions of a request that a dying child has not read, in seconds."""
+
+HINT = "the sidecar of aft.start logs to the standard error; if it has ended, the next request starts it"
 
 
 class ChildTransport(LocalTransport):
@@ -35,6 +41,33 @@ class ChildTransport(LocalTransport):
         other = ChildTransport(self.directory, self.child, owns_child=False)
         other._starting = self._starting
         return other
+
+    def transact(self, request: Sendable, within_s: float) -> Reply:
+        try:
+            return LocalTransport.transact(self, request, within_s)
+        except SidecarUnavailable as error:
+            if not self.may_repeat_after(error):
+                raise
+            failure = error
+        # A killed process keeps its sockets for a moment, so it can still seem to serve.
+        until = time.monotonic() + within_s
+        for pause_s in DYING_PAUSES_S:
+            if (left_s := until - time.monotonic() - pause_s) <= 0:
+                break
+            time.sleep(pause_s)
+            try:
+                return LocalTransport.transact(self, request, left_s)
+            except SidecarUnavailable as error:
+                if not self.may_repeat_after(error):
+                    raise
+        raise failure
+
+    def may_repeat_after(self, error: SidecarUnavailable) -> bool:
+        """Whether the child has ended without reading a request. Also gives the error a fitting hint."""
+        if error.hint == SidecarUnavailable.hint:
+            error.hint = HINT
+        has_failed_to_start = isinstance(error.__cause__, AftError)
+        return error.is_restart and not (error.sent or has_failed_to_start or self.is_closed)
 
     def batching_endpoint(self) -> Endpoint | None:
         """Give ``None`` if the sidecar is gone. An event loop then leaves the request to a thread."""

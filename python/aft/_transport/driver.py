@@ -37,6 +37,13 @@ class Transport(Stepwise):
     is_in_memory = False
     """Whether this is the fake, which has a method ``transact_in_loop`` for event loops."""
 
+    clock_began_s: float | None = None
+    """When the fake's clock began, in seconds since the Unix epoch. ``None`` for a real sidecar."""
+
+    def sleep(self, seconds: float) -> None:
+        """Let time pass for this sidecar, and block until then."""
+        time.sleep(seconds)
+
     def transact(self, request: Sendable, within_s: float) -> Reply:
         """Send a request and wait for the reply.
 
@@ -58,16 +65,22 @@ class Transport(Stepwise):
     def interrupt(self) -> None:
         """Let the requests in progress fail, from any thread. Later requests connect again."""
 
-    def repeat(self, method: Callable[[], Flow[float | None]], first_pause_s: float) -> Stop:
+    def repeat(
+        self,
+        method: Callable[[], Flow[float | None]],
+        first_pause_s: float,
+        last: Step = lambda: None,
+    ) -> Stop:
         """Run a method's flow in the background, after each pause that it gives.
 
-        The repetition ends with the method's object, so that a forgotten lease ends.
+        The repetition ends with the method's object, so that a forgotten lease ends. ``last`` then takes
+        the place of the method.
         """
         weak = weakref.WeakMethod(method)
 
         def step() -> float | None:
             alive = weak()
-            return None if alive is None else Driver(self).drive(alive())
+            return last() if alive is None else Driver(self).drive(alive())
 
         return self._repeat(step, first_pause_s)
 

@@ -222,6 +222,10 @@ class LocalTransport(Transport):
             channels.batching.append(channel)
         return reply
 
+    def may_repeat_after(self, error: SidecarUnavailable) -> bool:
+        """Whether `transact` would repair the cause of an error. It cannot start a daemon."""
+        return False
+
     def batching_endpoint(self) -> Endpoint | None:
         """Find the socket ``call``, unless its sidecar is known to take only single steps."""
         if self.is_closed:

@@ -131,7 +131,11 @@ class AsyncDriver:
         try:
             reply = None
             if isinstance(transport, LocalTransport):
-                reply = await channels.transact(transport, request, until)
+                try:
+                    reply = await channels.transact(transport, request, until)
+                except SidecarUnavailable as error:
+                    if not transport.may_repeat_after(error):
+                        raise
             return await self._in_thread(parsed(request), until) if reply is None else reply
         finally:
             channels.turns.release()

@@ -13,7 +13,7 @@ from aft.policy import Level
 from aft.testing import _limits as limits
 
 FEATURES = frozenset(
-    ("confirm", "fresh", "locks", "queue", "ranges", "remember", "tokens", "watch", "workers")
+    ("confirm", "fresh", "jobs", "locks", "queue", "ranges", "remember", "tokens", "watch", "workers")
 )
 
 LOCK_NAME_BYTES_MAX = 512

@@ -299,7 +299,7 @@ class FakeAft:
             # Beside other threads, a wait without an end cannot pass: their values would expire.
             if is_patient or not seconds.left_s or (has_company and seconds.left_s == math.inf):
                 return min(seconds, POLL_S)
-            if (passing_s := min(seconds.left_s, self._next_event_s())) == math.inf:
+            if (passing_s := min(seconds.left_s, seconds.event_s, self._next_event_s())) == math.inf:
                 return min(seconds, POLL_S)
             seconds = passing_s
         self.advance(seconds)
@@ -324,6 +324,10 @@ class _InMemory(Transport):
         self._fake = fake
         self._node = node
         self._is_closed = False
+        self.clock_began_s = fake._began_s
+
+    def sleep(self, seconds: float) -> None:
+        self._fake._pass(seconds)
 
     @property
     def address(self) -> str:

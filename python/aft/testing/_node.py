@@ -139,6 +139,9 @@ class _Served:
         elif step.HasField("redrive"):
             with self._part("put", ""):
                 self.reply.results.append(outbox.redrive(step.redrive))
+        elif step.HasField("manage"):
+            with self._part("put", ""):
+                self.reply.results.append(outbox.manage(step.manage))
         elif step.HasField("declare"):
             with self._part("put", ""):
                 outbox.declare(step.declare)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from aft._protocol.arguments import RESERVED
 from aft._wire import v1_pb2 as v1
+from aft.errors import quoted
 from aft.ids import escaped
 from aft.testing._checks import Refusal, check_amount
 from aft.testing._cluster import Cluster, Stored
@@ -21,6 +22,9 @@ DELAY_MAX_MS = 366 * 86_400_000
 PAUSE_MS = 1000
 PAUSE_MAX_MS = 300_000
 
+HISTORY_MAX = 5
+"""The failed deliveries that a message's history keeps."""
+
 _DELAYED = "-delayed"
 """The id of a message that can be cancelled ends so."""
 
@@ -31,12 +35,17 @@ class _Message:
     payload: bytes
     key: str
     due_ms: int
+    #: Orders the messages of one millisecond. The fake's clock often stands still.
+    number: int
+    #: The id that the emit has returned. A dead letter and a redriven message have another `id`.
+    first_id: str
     #: Of a message that was sent again: the only group that gets it.
     only_for: str = ""
     #: Of a dead letter: the topic and the group in which it has failed.
     failed_in: tuple[str, str] | None = None
     #: Of a dead letter: its deliveries in that group.
     failed_deliveries: int = 0
+    history: list[v1.PastDelivery] = field(default_factory=list)
 
 
 @dataclass
@@ -48,6 +57,12 @@ class _Delivery:
     paused_until_ms: int = 0
     #: When the delivery ends in spite of renewals. 0 for never.
     ends_ms: int = 0
+    host: str = ""
+    began_ms: int = 0
+    counts_overdue: bool = False
+    history: list[v1.PastDelivery] = field(default_factory=list)
+    #: Of a message that comes again: takes the place of its due time and number in a shared group.
+    place: tuple[int, int] | None = None
 
 
 @dataclass
@@ -64,6 +79,14 @@ class _Group:
     leases: dict[str, int] = field(default_factory=dict)
     #: The consumers that acknowledge nothing, each with whether its loop has ended.
     pools: dict[str, bool] = field(default_factory=dict)
+    #: The consumer of each delivery that has timed out while its job goes on, by receipt.
+    overdue: dict[str, str] = field(default_factory=dict)
+    #: For each consumer that has found only paused messages: the end of the first pause.
+    awaited_ms: dict[str, int] = field(default_factory=dict)
+    is_paused: bool = False
+
+    def lane_of(self, message: _Message) -> str:
+        return (message.key or message.id) if self.settings.shared else ""
 
     def wants(self, message: _Message) -> bool:
         return message.id not in self.acknowledged and message.only_for in ("", self.settings.group)
@@ -103,7 +126,8 @@ class Outbox:
         due_ms = max(now_ms + emit.delay_ms, emit.at_ms)
         check_amount("the message is due in {} ms", due_ms - now_ms, DELAY_MAX_MS, "delay")
         message_id = self._new_id() + (_DELAYED if emit.delay_ms or emit.at_ms else "")
-        self._emitted[emit.topic].append(_Message(message_id, emit.payload, emit.key, due_ms))
+        message = _Message(message_id, emit.payload, emit.key, due_ms, next(self._numbers), message_id)
+        self._emitted[emit.topic].append(message)
         return message_id, v1.Change(key=_key_of(emit.topic, message_id), value=emit.payload)
 
     def cancellation(self, cancel: v1.Cancel) -> v1.Change:
@@ -128,9 +152,12 @@ class Outbox:
             self._messages[topic].pop(message_id, None)
         return self._messages[topic]
 
-    def _add(self, topic: str, message: _Message) -> None:
+    def _add_copy(self, topic: str, of: _Message) -> _Message:
+        now_ms = self._cluster.now_ms()
+        message = _Message(self._new_id(), of.payload, of.key, now_ms, next(self._numbers), of.first_id)
         self._emitted[topic].append(message)
         self._cluster.versions.commit({_key_of(topic, message.id): message.payload})
+        return message
 
     def _remove(self, topic: str, message: _Message) -> None:
         self._cluster.versions.forget(_key_of(topic, message.id))
@@ -163,6 +190,8 @@ class Outbox:
         """Take a consumer's report, renew its lease, and give it the next message."""
         new = _Group(v1.Declare(topic=consume.topic, group=consume.group))
         group = self._groups[consume.topic].setdefault(consume.group, new)
+        if consume.limit or consume.closes:
+            self._skip_pause(group, consume)
         group.last_request_ms = now_ms = self._cluster.now_ms()
         # A renewal does not bring back a consumer that has lost its place.
         if consume.limit or consume.consumer in group.leases:
@@ -171,12 +200,29 @@ class Outbox:
             group.pools[consume.consumer] = consume.closes
         result = v1.StepResult()
         reported = self._take_report(group, consume, result) + self._sweep_pools(group)
+        self._note_jobs(group, consume)
         if consume.limit:
             self._end_leases(group, now_ms)
             self._deliver(group, consume, result)
         result.ended[:] = [one for one in consume.holding if not self._holds(group, consume, one)]
         self._remove_handled(consume.topic, reported if result.messages else None)
         return result
+
+    def _skip_pause(self, group: _Group, consume: v1.Consume) -> None:
+        """Let a pause take no time for a consumer that asks again, and so waits for its end."""
+        left_ms = group.awaited_ms.pop(consume.consumer, 0) - self._cluster.now_ms()
+        if consume.limit and left_ms > 0:
+            self._advance(left_ms / 1000)
+
+    def _note_jobs(self, group: _Group, consume: v1.Consume) -> None:
+        """Free the places of a consumer's overdue jobs that have ended, and take a shorter time-out."""
+        for receipt, consumer in list(group.overdue.items()):
+            if consumer == consume.consumer and receipt not in consume.holding:
+                del group.overdue[receipt]
+        if consume.job_timeout_ms == 1:
+            # On a real clock, this millisecond is over before the next request.
+            for message in self._held_by(group, consume.consumer):
+                group.deliveries[message.id].ends_ms = self._cluster.now_ms()
 
     def end_deliveries(self, consume: v1.Consume) -> v1.StepResult:
         """Take a report that names no consumer."""
@@ -225,7 +271,11 @@ class Outbox:
                 del group.holders[_id_in(receipt)]
                 if (message := self._unhandled_with(group, _id_in(receipt))) is not None:
                     delay_ms = consume.delay_ms if consume.HasField("delay_ms") else None
-                    self._fail(group, message, delay_ms)
+                    self._fail(group, message, delay_ms, consume.error)
+        for receipt in consume.returned:
+            if self._holds(group, consume, receipt):
+                del group.holders[_id_in(receipt)]
+                group.deliveries[_id_in(receipt)].count -= 1
         if consume.closes:
             kept = {_id_in(receipt) for receipt in consume.holding}
             for message in self._take_from(group, consume.consumer, kept):
@@ -274,24 +324,29 @@ class Outbox:
         for held in [one for one in group.holders if 0 < group.deliveries[one].ends_ms <= now_ms]:
             consumer = group.holders.pop(held)
             if (message := self._unhandled_with(group, held)) is not None:
-                self._fail(group, message, 0)
-            if consumer not in group.holders.values():
+                self._fail(group, message, 0, "the job has timed out")
+            if group.deliveries[held].counts_overdue:
+                group.overdue[group.deliveries[held].receipt] = consumer
+            elif consumer not in group.holders.values():
                 group.leases.pop(consumer, None)
         for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
             del group.leases[consumer]
+            group.overdue = {receipt: by for receipt, by in group.overdue.items() if by != consumer}
             for message in self._take_from(group, consumer):
-                self._fail(group, message, 0)
+                self._fail(group, message, 0, "the lease has ended")
 
-    def _fail(self, group: _Group, message: _Message, pause_ms: int | None) -> None:
+    def _fail(self, group: _Group, message: _Message, pause_ms: int | None, error: str) -> None:
         """End a delivery without an acknowledgement. After the last one, make a dead letter."""
         settings, delivery, now_ms = group.settings, group.deliveries[message.id], self._cluster.now_ms()
+        past = v1.PastDelivery(
+            host=delivery.host, began_ms=delivery.began_ms, ended_ms=now_ms, error=error
+        )
+        delivery.history = [*delivery.history, past][-HISTORY_MAX:]
         if 0 < settings.deliveries_max <= delivery.count:
-            dead = _Message(
-                f"{message.id}-{escaped(settings.group)}", message.payload, message.key, now_ms
-            )
+            dead = self._add_copy(settings.dead_letter_topic, message)
             dead.failed_in = settings.topic, settings.group
             dead.failed_deliveries = delivery.count
-            self._add(settings.dead_letter_topic, dead)
+            dead.history = delivery.history
             group.acknowledged.add(message.id)
         elif pause_ms is not None:
             delivery.paused_until_ms = now_ms + pause_ms
@@ -299,6 +354,7 @@ class Outbox:
             first_ms = settings.pause_ms or PAUSE_MS
             longest_ms = settings.pause_max_ms or max(PAUSE_MAX_MS, first_ms)
             delivery.paused_until_ms = now_ms + min(first_ms << (delivery.count - 1), longest_ms)
+        delivery.place = delivery.paused_until_ms, next(self._numbers)
 
     def _deliver(self, group: _Group, consume: v1.Consume, result: v1.StepResult) -> None:
         # A consumer that asks while it holds a message has lost the reply.
@@ -309,15 +365,33 @@ class Outbox:
                 return
         # A job of this very consumer may have timed out.
         group.leases.setdefault(consume.consumer, self._cluster.now_ms() + consume.lease_ms)
-        if not group.settings.shared and next(iter(group.leases)) != consume.consumer:
+        if not self._may_take(group, consume.consumer):
             return
+        if (free := self._next_free(group, consume.consumer, held, result)) is None:
+            return
+        if 0 < consume.held_max <= len(held) + list(group.overdue.values()).count(consume.consumer):
+            result.is_held_up = True
+        else:
+            self._hand_out(group, consume, free)
+            result.messages.append(_shown(free, group.deliveries[free.id]))
+
+    def _may_take(self, group: _Group, consumer: str) -> bool:
+        if group.is_paused or 0 < group.settings.limit <= len(group.holders) + len(group.overdue):
+            return False
+        # A consumer whose job has timed out is no longer the active one.
+        working = (one for one in group.leases if one not in group.overdue.values())
+        return group.settings.shared or next(working, consumer) == consumer
+
+    def _next_free(
+        self, group: _Group, consumer: str, held: list[_Message], result: v1.StepResult
+    ) -> _Message | None:
+        """Find the message that has waited longest. Without one, the result says what is in the way."""
         now_ms = self._cluster.now_ms()
         blocked = {group.deliveries[one].lane for one in group.holders if group.settings.shared}
         own_lanes = {group.deliveries[message.id].lane for message in held}
-        pauses_ms = []
+        pause_ends_ms, places = [], {}
         for message in self._unhandled(group):
-            lane = (message.key or message.id) if group.settings.shared else ""
-            delivery = group.deliveries[message.id]
+            lane, delivery = group.lane_of(message), group.deliveries[message.id]
             if message.due_ms > now_ms or message.id in group.holders:
                 continue
             if lane in blocked:
@@ -325,21 +399,29 @@ class Outbox:
                 continue
             blocked.add(lane)
             if delivery.paused_until_ms > now_ms:
-                pauses_ms.append(delivery.paused_until_ms - now_ms)
-            elif 0 < consume.held_max <= len(held):
-                result.is_held_up = True
-                return
-            else:
-                delivery.ends_ms = now_ms + consume.job_timeout_ms if consume.job_timeout_ms else 0
-                group.holders[message.id], delivery.lane = consume.consumer, lane
-                delivery.count += 1
-                delivery.receipt = f"{message.id}~{next(self._numbers)}"
-                result.messages.append(_shown(message, delivery))
-                return
-        if pauses_ms:
-            # Pauses take no time in the fake.
-            self._advance(min(pauses_ms) / 1000)
+                pause_ends_ms.append(delivery.paused_until_ms)
+                continue
+            places[delivery.place or (message.due_ms, message.number)] = message
+            # No later message has an earlier place than one that comes for the first time.
+            if delivery.place is None:
+                break
+        if places:
+            return places[min(places)]
+        if pause_ends_ms:
+            group.awaited_ms[consumer] = min(pause_ends_ms)
             result.is_pending = True
+        return None
+
+    def _hand_out(self, group: _Group, consume: v1.Consume, message: _Message) -> None:
+        delivery, now_ms = group.deliveries[message.id], self._cluster.now_ms()
+        group.holders[message.id] = consume.consumer
+        delivery.lane = group.lane_of(message)
+        delivery.count += 1
+        delivery.receipt = f"{message.id}~{next(self._numbers)}"
+        delivery.host = consume.host
+        delivery.began_ms = now_ms
+        delivery.ends_ms = now_ms + consume.job_timeout_ms if consume.job_timeout_ms else 0
+        delivery.counts_overdue = consume.counts_overdue
 
     def acknowledged_by(self, ack: v1.Ack) -> tuple[set[str], str] | None:
         """Give a group's acknowledged ids, and the id to add. ``None`` if the message is lost."""
@@ -370,6 +452,8 @@ class Outbox:
                     delayed=len(unhandled) - len(due),
                     held=sum(message.id in group.holders for message in due),
                     shared=group.settings.shared,
+                    limit=group.settings.limit,
+                    is_paused=group.is_paused,
                 )
         return result
 
@@ -378,9 +462,13 @@ class Outbox:
         result = v1.StepResult()
         if (group := self._groups[peek.topic].get(peek.group)) is not None:
             for message in self._dead_letters(group) if peek.dead_letters else self._unhandled(group):
-                count = group.deliveries[message.id].count
-                shown = _Delivery(message.failed_deliveries if peek.dead_letters else count)
-                result.messages.append(_shown(message, shown))
+                if peek.message_id in ("", message.first_id):
+                    own = group.deliveries[message.id]
+                    count = message.failed_deliveries if peek.dead_letters else own.count
+                    result.messages.append(_shown(message, _Delivery(count)))
+                    result.messages[-1].history.extend(
+                        message.history if peek.dead_letters else own.history
+                    )
         return result
 
     def redrive(self, redrive: v1.Redrive) -> v1.StepResult:
@@ -388,20 +476,46 @@ class Outbox:
         result = v1.StepResult()
         if (group := self._groups[redrive.topic].get(redrive.group)) is not None:
             for dead in self._dead_letters(group):
-                if not redrive.message_ids or dead.id in redrive.message_ids:
+                if not redrive.message_ids or dead.first_id in redrive.message_ids:
                     self._remove(group.settings.dead_letter_topic, dead)
-                    now_ms = self._cluster.now_ms()
-                    self._add(
-                        redrive.topic,
-                        _Message(self._new_id(), dead.payload, dead.key, now_ms, redrive.group),
-                    )
+                    self._add_copy(redrive.topic, dead).only_for = redrive.group
                     result.redriven += 1
         return result
+
+    def manage(self, manage: v1.Manage) -> v1.StepResult:
+        """Pause or resume a group, or drop messages."""
+        groups = [one for one in self._living(manage.topic) if manage.group in ("", one.settings.group)]
+        if manage.group and not groups:
+            why = f"the topic {quoted(manage.topic)} has no group {quoted(manage.group)}"
+            raise Refusal("INVALID", "unknown_group", why)
+        if manage.action in (v1.ACTION_PAUSE, v1.ACTION_RESUME):
+            groups[0].is_paused = manage.action == v1.ACTION_PAUSE
+            return v1.StepResult()
+        dropped = sum(self._drop(group, manage) for group in groups)
+        if not manage.dead_letters:
+            dropped += 0 if groups else len(self._stored(manage.topic))
+            self._remove_handled(manage.topic, None)
+        return v1.StepResult(dropped=dropped)
+
+    def _drop(self, group: _Group, manage: v1.Manage) -> int:
+        if manage.action == v1.ACTION_DROP:
+            ids = set(manage.message_ids)
+            waiting = [message for message in self._unhandled(group) if message.first_id in ids]
+            dead = [message for message in self._dead_letters(group) if message.first_id in ids]
+        else:
+            waiting = [] if manage.dead_letters else list(self._unhandled(group))
+            dead = self._dead_letters(group) if manage.dead_letters else []
+        for message in waiting:
+            group.acknowledged.add(message.id)
+            group.holders.pop(message.id, None)
+        for message in dead:
+            self._remove(group.settings.dead_letter_topic, message)
+        return len(waiting) + len(dead)
 
 
 def _shown(message: _Message, delivery: _Delivery) -> v1.QueuedMessage:
     return v1.QueuedMessage(
-        id=message.id,
+        id=message.first_id,
         payload=message.payload,
         key=message.key,
         deliveries=delivery.count,

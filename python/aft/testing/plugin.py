@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 import pytest
 
 from aft._child import TEST_VARIABLE
+from aft._flows.settings import Settings
 from aft._functions import defaults
 from aft._transport.child import ChildTransport
 from aft._transport.directory import DEFAULT_DIR, DIR_VARIABLE, IpcDir, development_dir
 from aft._transport.driver import Driver, Transport
 from aft._transport.local import LocalTransport
 from aft._transport.targets import Remote, target_of
+from aft.aio import AsyncClient
 from aft.aio._transports import AsyncDriver
+from aft.client import Client
 from aft.errors import InvalidRequest
-from aft.testing import FakeAft, MemorySidecar
+from aft.testing import FakeAft, MemorySidecar, _fixture_clock
 
 _KINDS = {"fake": ["fake"], "sidecar": ["sidecar"], "both": ["fake", "sidecar"]}
 _HELP = "what the fixture aft is: fake (default), sidecar (the program in AFT_BIN or PATH), or both"
@@ -78,15 +82,23 @@ def _aft_first(request: pytest.FixtureRequest) -> None:
 
 
 @pytest.fixture
-def aft_sidecar(_aft_kind: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeAft | MemorySidecar]:
+def aft_store() -> str | None:
+    """Override this with the URL of a test database, and the fixture aft is a real sidecar on it."""
+    return None
+
+
+@pytest.fixture
+def aft_sidecar(
+    _aft_kind: str, aft_store: str | None, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[FakeAft | MemorySidecar]:
     """Give an empty sidecar, in the place of AFT_IPC_DIR and aft.start. --aft chooses its kind."""
     with contextlib.ExitStack() as stack:
         sidecar: FakeAft | MemorySidecar
-        if _aft_kind == "fake":
+        if _aft_kind == "fake" and aft_store is None:
             sidecar = FakeAft()
             directory = _NO_SIDECAR
         else:
-            sidecar = stack.enter_context(MemorySidecar())
+            sidecar = stack.enter_context(MemorySidecar(store=aft_store))
             directory = str(sidecar.ipc_dir)
         places, has_default = _default_places(), defaults.has_default_sidecar()
         # For processes that the test starts.
@@ -96,7 +108,10 @@ def aft_sidecar(_aft_kind: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fak
         patch = stack.enter_context(monkeypatch.context())
         patch.setenv(TEST_VARIABLE, directory)
         # A client of its own, since a test may close the default clients.
-        _redirect(patch, places | _places, sidecar.client()._driver.transport, directory)
+        stand_in = sidecar.client()._driver.transport
+        _redirect(patch, places | _places, stand_in, directory)
+        if isinstance(sidecar, FakeAft):
+            _redirect_time(patch, sidecar, stand_in)
         clients = sidecar.client(), sidecar.async_client()
         patch.setattr(defaults, "_stand_ins", () if has_default else clients)
         with defaults.use(*clients):
@@ -133,3 +148,24 @@ def _redirect(
     for kind in (Driver, AsyncDriver):
         patch.setattr(kind, "transport", redirected, raising=False)
         patch.setattr(kind, "__reduce__", copy)
+
+
+def _redirect_time(patch: pytest.MonkeyPatch, fake: FakeAft, stand_in: Transport) -> None:
+    """Give the redirected clients the fake's clock and pauses. The fake wakes no client that sleeps."""
+
+    def override(kind: type, name: str, change: Callable[[Any], Any]) -> None:
+        def get(holder: Any) -> Any:
+            own, driver = vars(holder)[name], vars(holder).get("_driver", holder)
+            return change(own) if driver.transport is stand_in else own
+
+        redirected = property(get, lambda holder, own: vars(holder).update({name: own}))
+        patch.setattr(kind, name, redirected, raising=False)
+
+    def with_clocks(own: Settings) -> Settings:
+        return dataclasses.replace(own, clock=_fixture_clock.clock, wall_clock=_fixture_clock.wall_clock)
+
+    patch.setattr(_fixture_clock, "fake", fake)
+    override(Driver, "_sleep", lambda _: fake._pass)
+    override(AsyncDriver, "_sleep", lambda _: fake._pass_async)
+    override(Client, "_settings", with_clocks)
+    override(AsyncClient, "_settings", with_clocks)

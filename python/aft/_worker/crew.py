@@ -1,0 +1,254 @@
+"""The threads of one call of ``run`` or ``drain``.
+
+Each thread is a consumer of its own. So a message is taken only by a thread that is free, and the
+request for the next message reports the end of the last one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import inspect
+import math
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from aft import _telemetry
+from aft._flows import retries
+from aft._flows.consumers import Consumer, DrainingConsumer, Loop
+from aft._flows.messages import Message, declare
+from aft._flows.waiting import LAST_WORD_S, Line, check_is_open
+from aft._transport.background import InnerWaits
+from aft._transport.driver import Driver
+from aft._wire import v1_pb2 as v1
+from aft._worker import coroutines
+from aft._worker.schedules import Schedule, Scheduler
+from aft.client import Client
+from aft.codecs import BYTES
+from aft.errors import quoted
+
+if TYPE_CHECKING:
+    from aft.aio import AsyncClient
+
+LOOK_S = 0.1
+"""The pause between two looks for jobs that have timed out, in seconds."""
+
+CANCELLATION_S = 5.0
+"""How long a cancelled coroutine may take to end before it counts as hung, in seconds."""
+
+DRAIN_TRIES = 10
+"""How often ``drain`` runs a failing job that has no ``tries``."""
+
+DRAIN_PAUSE_MS = 60_000
+"""The pause of such a job after that. A short pause of its group would keep ``drain`` from ending."""
+
+
+@dataclass
+class Route:
+    """A topic with its handler."""
+
+    group: v1.Declare
+    handler: Callable[[Message], object]
+    threads: int
+    timeout_s: float | None
+    schedule: Schedule | None = None
+
+
+@dataclass
+class _TimedJob:
+    message: Message
+    #: When the job times out, by ``time.monotonic`` and by the client's clock, which may be the fake's.
+    ends_s: float
+    ends_by_client_s: float
+    is_overdue: bool = False
+
+
+@dataclass
+class _Slot:
+    """The place of one thread."""
+
+    route: Route
+    is_running: bool = False
+    #: The job that runs now, if it has a time-out.
+    job: _TimedJob | None = None
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the end of the run waits for this thread. A job that has timed out may never end."""
+        job = self.job
+        return self.is_running and not (job is not None and job.is_overdue)
+
+
+class Crew:
+    """Serves the routes once. The caller's thread only watches, so signals interrupt no job."""
+
+    def __init__(
+        self,
+        client: Client[Any] | AsyncClient[Any],
+        routes: list[Route],
+        lease_s: float | None,
+        event_loop: Callable[[], asyncio.AbstractEventLoop],
+    ) -> None:
+        transport = client._driver.transport
+        self._driver = Driver(transport, transport.sleep)
+        self._settings = dataclasses.replace(client._settings, codec=BYTES)
+        self._client_waits = client._driver.waits
+        self._waits = InnerWaits(self._client_waits)
+        self._routes = routes
+        self._lease_s = lease_s
+        self._event_loop = event_loop
+        self._slots = [_Slot(route) for route in routes for _ in range(route.threads)]
+        #: Wakes the caller's thread. A signal handler may use this kind of queue.
+        self._wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._errors: list[BaseException] = []
+        self._is_draining = False
+        self._has_begun_a_job = False
+
+    def stop(self) -> None:
+        """End the threads' waits. Each thread ends after its job."""
+        if not self._waits.is_closed:
+            self._waits.close(lambda: None)
+
+    def run(self) -> None:
+        """Serve until `stop`."""
+        with self._serving() as scheduler:
+            stopped = threading.Event()
+            clock = threading.Thread(
+                target=self._guarded, args=(scheduler.run, stopped), name="aft-cron", daemon=True
+            )
+            clock.start()
+            try:
+                self._start_threads()
+                while not self._waits.is_closed:
+                    self._watch()
+            finally:
+                stopped.set()
+            self._await_threads()
+            clock.join(LAST_WORD_S)
+
+    def drain(self) -> None:
+        """Serve until no topic has a message. A job may emit to a topic whose threads have ended."""
+        self._is_draining = True
+        with self._serving() as scheduler:
+            scheduler.emit_due()
+            while not self._waits.is_closed:
+                self._has_begun_a_job = False
+                self._start_threads()
+                self._await_threads()
+                if not self._has_begun_a_job:
+                    return
+
+    @contextlib.contextmanager
+    def _serving(self) -> Iterator[Scheduler]:
+        driver, settings = self._driver, self._settings
+        try:
+            with self._client_waits.interrupted_by(self.stop):
+                check_is_open(self._client_waits)
+                driver.drive(retries.require(settings, driver.transport, "workers", "a worker"))
+                for route in self._routes:
+                    driver.drive(declare(settings, driver.transport, route.group))
+                schedules = [route.schedule for route in self._routes if route.schedule]
+                yield Scheduler(Client._with_driver(driver, settings), schedules)
+        finally:
+            self.stop()
+            if self._errors:
+                raise self._errors[0]
+
+    def _start_threads(self) -> None:
+        for slot in self._slots:
+            if not slot.is_running:
+                slot.is_running = True
+                name = f"aft-worker {slot.route.group.topic}"
+                threading.Thread(target=self._run_slot, args=(slot,), name=name, daemon=True).start()
+
+    def _await_threads(self) -> None:
+        while any(slot.is_awaited for slot in self._slots):
+            self._watch()
+
+    def _watch(self) -> None:
+        """Wait a moment, and note the jobs that have timed out."""
+        with contextlib.suppress(queue.Empty):
+            self._wake_ups.get(timeout=LOOK_S)
+        now_s, transport = time.monotonic(), self._driver.transport
+        for slot in self._slots:
+            if (job := slot.job) is not None and not job.is_overdue and job.ends_s <= now_s:
+                _telemetry.logger().warning("%s has timed out, and still runs", _named(job.message))
+                if transport.is_in_memory:
+                    # The fake's clock has stood still while the job ran.
+                    transport.sleep(max(job.ends_by_client_s - self._settings.clock(), 0) + 0.002)
+                job.is_overdue = True
+
+    def _guarded(self, work: Callable[..., None], *arguments: object) -> None:
+        """Let an error of a thread end the run. A worker that served only some topics would hide it."""
+        try:
+            work(*arguments)
+        except BaseException as error:
+            if self._waits.is_closed or self._client_waits.is_closed:
+                _telemetry.logger().info("a thread of a stopping worker has failed: %s", quoted(error))
+            else:
+                self._errors.append(error)
+                self.stop()
+
+    def _run_slot(self, slot: _Slot) -> None:
+        self._guarded(self._consume, slot)
+        slot.is_running = False
+        self._wake_ups.put(None)
+
+    def _consume(self, slot: _Slot) -> None:
+        route = slot.route
+        wait_s, kind = (0, DrainingConsumer) if self._is_draining else (math.inf, Consumer)
+        names = route.group.topic, route.group.group
+        loop = Loop(*names, None, wait_s, self._lease_s, True, None, route.timeout_s)
+        loop.has_jobs_elsewhere = True
+        with contextlib.ExitStack() as last, self._driver.apart() as own:
+            consumer = kind(loop, Line(self._settings, own.transport, self._waits, loop.what))
+            last.callback(consumer.free_client)
+            try:
+                while (message := own.drive(consumer.take())) is not None:
+                    self._has_begun_a_job = True
+                    if (error := self._failure_of(slot, message)) is not None:
+                        _log_failure(route, message, error)
+                        consumer.note_failure(error, self._pause_ms(route, message))
+            finally:
+                own.drive(consumer.leave())
+
+    def _failure_of(self, slot: _Slot, message: Message) -> BaseException | None:
+        """Run a job. Gives its exception."""
+        timeout_s = slot.route.timeout_s
+        if timeout_s is not None:
+            slot.job = _TimedJob(
+                message, time.monotonic() + timeout_s, self._settings.clock() + timeout_s
+            )
+        try:
+            result = slot.route.handler(message)
+            if result is None or not inspect.isawaitable(result):
+                return None
+            if slot.job is not None:
+                slot.job.ends_s += CANCELLATION_S
+            return coroutines.failure_of(result, self._event_loop(), timeout_s)
+        except BaseException as error:
+            # Also `SystemExit`: one message must not end all workers, one after the other.
+            return error
+        finally:
+            slot.job = None
+
+    def _pause_ms(self, route: Route, message: Message) -> int | None:
+        """Give the pause after a failure. ``None`` leaves it to the group."""
+        if not self._is_draining:
+            return None
+        return 0 if route.group.deliveries_max or message.deliveries < DRAIN_TRIES else DRAIN_PAUSE_MS
+
+
+def _named(message: Message) -> str:
+    return f"the job of the message {message.id} of {quoted(message.topic)}"
+
+
+def _log_failure(route: Route, message: Message, error: BaseException) -> None:
+    tries = route.group.deliveries_max
+    count = f"{message.deliveries} of {tries}" if tries else message.deliveries
+    _telemetry.logger().error("%s has failed in try %s", _named(message), count, exc_info=error)
