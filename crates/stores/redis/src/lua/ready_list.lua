@@ -121,6 +121,9 @@ local function examine(list, id, now_ms, stored)
         set(list, entry, 'delayed', time_in(id) + 1)
     elseif not is_listed then
         join(list, entry, stored.rank_of(version))
+    elseif entry.state == 'behind' then
+        -- The list may have lost the message before it.
+        line_up(list, entry)
     end
 end
 
