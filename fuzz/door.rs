@@ -27,7 +27,8 @@ pub fn transact(bytes: &[u8]) {
     let Ok(request) = aft_door::decode(Bytes::copy_from_slice(bytes), KEYS_MAX) else { return };
     let mut sidecar = Sidecar::new();
     let rights = Rights { prefixes: vec!["k".to_owned()], is_read_only: true, ..Rights::all() };
-    let reader = Caller { connection: 1, rights: Some(Arc::new(rights)), is_remote: true };
+    let reader =
+        Caller { connection: 1, rights: Some(Arc::new(rights)), is_remote: true, process: None };
     for caller in [Caller::default(), Caller::default(), reader] {
         sidecar.ask(caller, request.clone());
     }

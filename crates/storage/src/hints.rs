@@ -14,8 +14,6 @@ use aft_core::{Commit, Timestamp};
 
 /// With more subjects, a hint concerns everybody.
 const SUBJECTS_MAX: usize = 64;
-/// The length of the id of a message without tags. Such an id has only a time and random digits.
-const PLAIN_ID_BYTES: usize = 36;
 /// The folder of the keys that change when a lock changes hands, below [`LOCKS`].
 pub const FENCES: &str = "fence/";
 
@@ -67,7 +65,7 @@ impl Subject {
         Self::of(&["group", topic, group])
     }
 
-    /// A transaction has acknowledged a message, which makes room in a pool.
+    /// A transaction or another node has acknowledged a message, which makes room in a pool.
     pub fn pools(topic: &str, group: &str) -> Self {
         Self::of(&["pools", topic, group])
     }
@@ -82,12 +80,6 @@ impl Subject {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hint {
     subjects: BTreeSet<Subject>,
-    /// The topic and the id of the only message of a commit, if the message has neither a key nor a delay.
-    message: Option<(Subject, String)>,
-}
-
-fn is_plain_id(id: &str) -> bool {
-    id.len() == PLAIN_ID_BYTES && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
 }
 
 impl Hint {
@@ -99,7 +91,7 @@ impl Hint {
     /// The hint of a commit with these keys. The flag says whether the commit deletes the key.
     pub fn of_keys<'a>(keys: impl Iterator<Item = (&'a str, bool)>) -> Self {
         let (mut subjects, mut of_transactions) = (BTreeSet::new(), BTreeSet::new());
-        let (mut is_round, mut messages, mut last) = (false, 0, None);
+        let mut is_round = false;
         for (key, is_deleted) in keys.filter(|(key, _)| key.starts_with(STEM)) {
             if key.strip_prefix(LOCKS).is_some_and(|name| name.starts_with(FENCES)) {
                 subjects.insert(Subject::lock(key));
@@ -110,16 +102,17 @@ impl Hint {
             is_round |= is_deleted && matches!(meaning, QueueKey::Acknowledgement(..));
             // The usual delivery and its acknowledgement wake no consumer: they leave no work for others.
             match (meaning, is_deleted) {
-                (QueueKey::Message(id), false) => {
-                    (messages, last) = (messages + 1, Some((topic, id)));
-                    subjects.insert(Subject::topic(topic))
-                }
+                (QueueKey::Message(_), false) => subjects.insert(Subject::topic(topic)),
                 // A cancelled message may have paused its lane. Only delayed messages can be cancelled.
                 (QueueKey::Message(id), true) if tag(id, 'd').is_some() => {
                     of_transactions.insert(Subject::topic(topic))
                 }
                 (QueueKey::Acknowledgement(group, _), false) => {
                     of_transactions.insert(Subject::pools(topic, group))
+                }
+                // That is how a round says that it has made room in the pool of another node.
+                (QueueKey::History(group, _), true) => {
+                    subjects.insert(Subject::pools(topic, group))
                 }
                 (QueueKey::History(group, _), false) | (QueueKey::Group(group), _) => {
                     subjects.insert(Subject::group(topic, group))
@@ -133,16 +126,14 @@ impl Hint {
         if !is_round {
             subjects.append(&mut of_transactions);
         }
-        let only = last.filter(|(_, id)| messages == 1 && is_plain_id(id));
-        let message = only.map(|(topic, id)| (Subject::topic(topic), id.to_owned()));
         let mut hint = Self::default();
-        hint.merge(Self { subjects, message });
+        hint.merge(Self { subjects });
         hint
     }
 
     /// The hint for somebody who may have missed any hint.
     pub fn everything() -> Self {
-        Self { subjects: [Subject::EVERYTHING].into(), message: None }
+        Self { subjects: [Subject::EVERYTHING].into() }
     }
 
     /// Whether subscribers of [`Reach::Work`] get this hint.
@@ -155,54 +146,49 @@ impl Hint {
         self.subjects.contains(&subject) || self.subjects.contains(&Subject::EVERYTHING)
     }
 
-    /// The id of a new message of a topic. Only the store can say whether the message exists.
-    pub fn message_of(&self, topic: &str) -> Option<&str> {
-        let (subject, id) = self.message.as_ref()?;
-        (*subject == Subject::topic(topic)).then_some(id)
+    /// Always `None`.
+    #[deprecated(note = "a hint names no message")]
+    pub fn message_of(&self, _topic: &str) -> Option<&str> {
+        None
     }
 
-    /// The *advance notice* of this hint, which may be sent before the commit. It has only the message.
+    /// Always `None`.
+    #[deprecated(note = "a hint follows its commit")]
     pub fn advance_notice(&self) -> Option<Self> {
-        self.message.is_some().then(|| Self { message: self.message.clone(), ..Self::default() })
+        None
     }
 
-    /// Whether this is only an [advance notice](Self::advance_notice), so that a look would find nothing yet.
+    /// Always `false`.
+    #[deprecated(note = "a hint follows its commit")]
     pub fn is_advance_notice(&self) -> bool {
-        self.message.is_some() && !self.has_work()
+        false
     }
 
-    /// Makes one hint of two. An advance notice gives way, because its own hint follows.
+    /// Makes one hint of two.
     pub fn merge(&mut self, mut other: Self) {
-        if self.is_advance_notice() {
-            *self = other;
-        } else if !other.is_advance_notice() {
-            self.subjects.append(&mut other.subjects);
-            self.message = self.message.take().or(other.message);
-        }
+        self.subjects.append(&mut other.subjects);
         if self.subjects.len() > SUBJECTS_MAX {
             *self = Self::everything();
         }
     }
 
-    /// The text of the hint: the number of the sending process, the subjects, and the message behind a semicolon.
+    /// The text of the hint: the number of the sending process, and the subjects.
     pub fn encode(&self, sender: u64) -> String {
         let mut text = format!("{sender:x}");
         // Writing to a string cannot fail.
         self.subjects.iter().for_each(|subject| _ = write!(text, " {:x}", subject.0));
-        self.message.iter().for_each(|(topic, id)| _ = write!(text, ";{:x} {id}", topic.0));
         text
     }
 
     /// The hint in a text. `None` if the process `receiver` has sent it itself, or if the text is no hint.
     pub fn decode(text: &str, receiver: u64) -> Option<Self> {
         let number = |word| u64::from_str_radix(word, 16).ok();
-        let (text, message) = text.split_once(';').unwrap_or((text, ""));
-        let message = message.split_once(' ').filter(|(_, id)| is_plain_id(id));
-        let message = message.and_then(|(topic, id)| Some((Subject(number(topic)?), id.into())));
+        // Sidecars of 0.5.0 name a message behind a semicolon.
+        let text = text.split_once(';').map_or(text, |(subjects, _)| subjects);
         let mut numbers = text.split(' ').map(number);
         numbers.next()?.filter(|sender| *sender != receiver)?;
         let subjects = numbers.take(SUBJECTS_MAX).map(|number| number.map(Subject));
-        Some(Self { subjects: subjects.collect::<Option<_>>()?, message })
+        Some(Self { subjects: subjects.collect::<Option<_>>()? })
     }
 }
 
@@ -229,6 +215,7 @@ mod tests {
             (&[("_aft.messages/t.delayed/1", false)][..], Subject::topic("t")),
             (&[(CANCELLED, true)], Subject::topic("t")),
             (&[acknowledgement], Subject::pools("t", "g")),
+            (&[consumer, ("_aft.acknowledged/t/1/g.deliveries", true)], Subject::pools("t", "g")),
             (&[consumer, ("_aft.acknowledged/t/1/g.deliveries", false)], Subject::group("t", "g")),
             (&[consumer, ("_aft.groups/.state/t/g/k/YQ", true)], Subject::group("t", "g")),
             (&[("_aft.groups/.state/t/g", false)], Subject::group("t", "g")),
@@ -239,34 +226,9 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_names_only_a_single_message_without_text_of_its_user() {
-        let id = "01798740000000000000-123456-89abcdef";
-        let plain = format!("_aft.messages/t/{id}");
-        let text = hint(&[(&plain, false), ("order/17", false)]).encode(7);
-        let received = Hint::decode(&text, 8).unwrap();
-        assert_eq!((received.message_of("t"), received.message_of("u")), (Some(id), None));
-        let keyed = "_aft.messages/t/01798740000000000000-123456~kYQ~89abcdef";
-        assert_eq!(hint(&[(keyed, false)]).message, None);
-        assert_eq!(hint(&[(keyed, false), (&plain, false)]).message, None);
-        assert_eq!(Hint::decode(&text.replace('-', "/"), 8).unwrap().message, None);
-    }
-
-    #[test]
-    fn an_advance_notice_wakes_nobody_and_hides_no_commit() {
-        let whole = hint(&[("_aft.messages/t/01798740000000000000-123456-89abcdef", false)]);
-        let mut notice = Hint::decode(&whole.advance_notice().unwrap().encode(7), 8).unwrap();
-        assert!(notice.is_advance_notice() && !notice.concerns(Subject::topic("t")));
-        assert_eq!(notice.message_of("t"), whole.message_of("t"));
-        notice.merge(notice.clone());
-        assert!(notice.is_advance_notice(), "a new subscriber gets it on two channels");
-        for other in [hint(&[("order/17", false)]), hint(&[(CANCELLED, true)]), whole] {
-            for (mut first, second) in
-                [(notice.clone(), other.clone()), (other.clone(), notice.clone())]
-            {
-                first.merge(second);
-                assert_eq!(first, other);
-            }
-        }
+    fn the_message_in_the_hint_of_an_older_sidecar_is_passed_over() {
+        let whole = hint(&[("_aft.messages/t/1", false)]);
+        assert_eq!(Hint::decode(&(whole.encode(7) + ";ab 1"), 8), Some(whole));
     }
 
     #[test]

@@ -281,6 +281,11 @@ impl Sockets {
         self.unix_server.as_mut().map(UnixServer::take_closed).unwrap_or_default()
     }
 
+    /// The number of the process that has opened a connection to the plain Unix socket. `None` if this process cannot see it.
+    pub fn process_of(&self, request: RequestHandle) -> Option<u32> {
+        self.unix_server.as_ref()?.process_of(request)
+    }
+
     /// The number of clients of the plain Unix socket.
     pub fn unix_clients(&self) -> usize {
         self.unix_server.as_ref().map_or(0, UnixServer::clients)

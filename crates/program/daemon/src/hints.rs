@@ -13,8 +13,8 @@ use aft_storage::{Storage, StorageError};
 
 /// Pause before a subscription that has ended or failed is made again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// First pause after no hint has arrived. The process may have been frozen during its probe, or the user may get the missing right.
-/// Each further pause is four times as long, because behind a pooler the probe never succeeds.
+/// First pause after the store has refused a subscription. The user may get the missing right.
+/// Each further pause is four times as long, because a pooler never gets a subscription.
 const UNSUITABLE_PAUSE: Duration = Duration::from_secs(5);
 /// Hints that follow each other within this time become one. Each may cost a call to the store.
 const WORK_PAUSE: Duration = Duration::from_millis(1);
@@ -68,12 +68,8 @@ async fn pass_on(hints: Hints, reach: Reach, worker: &Handle) {
     while let Some(mut hint) = hints.next().await {
         let waiting = std::iter::from_fn(|| hints.next().now_or_never().flatten());
         waiting.take(MERGED_MAX).for_each(|other| hint.merge(other));
-        // The hint itself follows its advance notice at once.
-        let pauses = !hint.is_advance_notice();
         worker.send(Command::Hint(hint));
-        if pauses {
-            sleep(if reach == Reach::Work { WORK_PAUSE } else { COMMITS_PAUSE }).await;
-        }
+        sleep(if reach == Reach::Work { WORK_PAUSE } else { COMMITS_PAUSE }).await;
     }
     worker.send(Command::HintsArrive(None));
 }

@@ -34,6 +34,8 @@ pub struct Caller {
     pub rights: Option<Arc<Rights>>,
     /// Whether the sender may be on another machine. Its attempts then name their node.
     pub is_remote: bool,
+    /// The number of the sender's process, if that is on this machine and the request needs it.
+    pub process: Option<u32>,
 }
 
 /// The keys that a caller may use, and whether it may change them.

@@ -21,8 +21,10 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest time for which work may ask to be remembered.
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// The fields of a request that some releases ignore.
-const FEATURES: &[&str] =
-    &["confirm", "fresh", "locks", "queue", "ranges", "remember", "tokens", "watch", "workers"];
+const FEATURES: &[&str] = &[
+    "confirm", "fresh", "jobs", "locks", "queue", "ranges", "remember", "tokens", "watch",
+    "workers",
+];
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]
@@ -47,6 +49,8 @@ pub struct Config {
     /// Fills a buffer with bytes that no program can guess, for the secrets of tokens, and returns whether it could. `None`
     /// takes them from the seed, which only a simulation may do.
     pub entropy: Option<fn(&mut [u8]) -> bool>,
+    /// Whether the process of a [caller](crate::Caller::process) runs, and is not stopped. `None` if it has ended.
+    pub is_running: fn(u32) -> Option<bool>,
 }
 
 impl Default for Config {
@@ -61,6 +65,7 @@ impl Default for Config {
             partial_loss_within: Duration::ZERO,
             node_address: |text| Ok(text.to_owned()),
             entropy: None,
+            is_running: |_| None,
         }
     }
 }

@@ -73,10 +73,6 @@ impl State {
     }
 
     pub(crate) fn hinted(&mut self, hint: &Hint) {
-        self.note_hinted_message(hint);
-        if hint.is_advance_notice() {
-            return;
-        }
         let has_woken = self.wake_hinted_consumers(hint) | self.wake_hinted_waiters(hint);
         self.want_tail();
         // The log brings the commit into the index, from which those who have woken will read.

@@ -31,8 +31,6 @@ pub(crate) struct LogScans {
     in_flight: BTreeMap<AttemptId, u64>,
     /// A client waits for the next scan, and the driver does not know that yet.
     pub(crate) is_urgent: bool,
-    /// A round looks a hinted commit up by itself. The scan for that hint can wait until the first such round has ended.
-    pub(crate) is_put_off: bool,
 }
 
 impl LogScans {
@@ -41,7 +39,7 @@ impl LogScans {
     }
 
     pub(crate) fn take_urgent(&mut self) -> bool {
-        !(self.is_put_off && self.waiting.is_empty()) && std::mem::take(&mut self.is_urgent)
+        std::mem::take(&mut self.is_urgent)
     }
 
     /// Whether a scan is under way or about to begin, as after a hint.

@@ -187,6 +187,10 @@ impl UnixServer {
         Ok(server)
     }
 
+    pub(super) fn process_of(&self, request: RequestHandle) -> Option<u32> {
+        self.connections.get(&request.connection_id)?.process()
+    }
+
     /// Creates the socket file again if somebody has removed it. Returns whether the file was missing.
     pub(super) fn restore_file(&mut self) -> Result<bool, TransportError> {
         let Some(listener) = self.file.restore(listen)? else { return Ok(false) };

@@ -9,6 +9,7 @@ use super::{Command, Worker};
 use crate::work;
 use aft_api::ErrorCode;
 use aft_api::TraceParent;
+use aft_api::v1::step::Step;
 use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_core::Map;
 use aft_door::{CallId, Caller, Output};
@@ -122,7 +123,11 @@ impl Worker {
         request: TransactRequest,
     ) {
         let connection = client_number(&ReplyTo::Connection(handle));
-        let caller = Caller { connection, ..Caller::default() };
+        let renews = |step: &Step| matches!(step, Step::Consume(it) if it.renews_while_running);
+        let wants_process =
+            request.steps.first().and_then(|one| one.step.as_ref()).is_some_and(renews);
+        let process = wants_process.then(|| self.sockets.process_of(handle)).flatten();
+        let caller = Caller { connection, process, ..Caller::default() };
         // Only Cloudburst's executors send these, and they keep copies.
         if request.view.is_some() || request.seal.is_some_and(|seal| seal.insists) {
             self.change_note.begin(self.node.versions_learned());

@@ -57,22 +57,11 @@ pub(super) struct Tries {
     attempt: Option<Attempt>,
     /// What that attempt has [read](Self::read). `None` for a large value, which is not kept here.
     reads: BTreeMap<Key, Option<ReadValue>>,
-    /// Whether a node that follows the log reads in that attempt, too.
-    keeps_reads: bool,
     conflicts: usize,
     aborts: usize,
 }
 
 impl Tries {
-    /// Tries whose commits guard the very versions that the decision has read, and not only their values.
-    pub(super) fn keeping_reads() -> Self {
-        Self { keeps_reads: true, ..Self::default() }
-    }
-
-    pub(super) fn keeps_reads(&self, task: &Task) -> bool {
-        self.keeps_reads || task.shared.node.mode().looks_up_each_read()
-    }
-
     /// Prepares the reads of the next try. After conflicts, a busy node must not keep this one from its turn.
     pub(super) async fn prepare(&mut self, task: &Task) -> Result<(), Failure> {
         if self.conflicts < 2 {
@@ -103,7 +92,7 @@ impl Tries {
         task: &Task,
         keys: Vec<Key>,
     ) -> Result<Vec<ReadValue>, Failure> {
-        if keys.is_empty() || !self.keeps_reads(task) {
+        if keys.is_empty() || !task.shared.node.mode().looks_up_each_read() {
             return partial_loss::read(task, keys).await;
         }
         let attempt = match self.attempt.take() {

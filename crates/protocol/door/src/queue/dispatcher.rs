@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::MESSAGES_MAX;
+use super::batch::{Batch, Outcome, Pending, Reply};
 use super::change::{Tries, unconfirmed};
 use super::group::Group;
-use super::idle::{Idle, RARE_LOOK};
-use super::picks::Picks;
-use super::prefetch::SHORT_JOB;
+use super::idle::{Idle, RARE_POLL};
 use super::registry::{Binding, Departure, Queue, Waiting};
 use super::request::{Call, LOOP};
-use super::round::{self, Batch, Finder, Outcome, Reply, Ticket};
+use super::round::Round;
+use super::source::Source;
 use crate::failure::refused;
 use crate::log_scans::STUCK_AFTER;
 use crate::task::{State, Task};
@@ -40,53 +40,35 @@ pub(super) async fn ask(task: &Task, group: &Group, call: &Call) -> Result<StepR
 
 /// Runs rounds until no request waits.
 pub(super) async fn run(mut task: Task, group: Group) {
-    let mut finder = {
-        let mut state = task.state();
-        let queue = state.queues.of(&group);
-        queue.dispatcher = Some(task.id);
-        queue.finder.take().unwrap_or_default()
-    };
+    let kept = task.state().queues.of(&group).source.take();
+    let mut kept = kept.unwrap_or_else(|| Box::new((Source::new(&task), None)));
+    task.state().queues.of(&group).dispatcher = Some(task.id);
+    let (source, idle) = &mut *kept;
     loop {
         let Some(batch) = next_batch(task.state().queues.of(&group)) else { break };
         task.restart_deadline();
-        finder.picks.prefetch.begin_batch(task.now().elapsed);
-        let outcome = serve(&task, &group, &mut finder, &batch).await;
-        let has_looked = outcome.is_ok() && batch.has_taker();
+        source.begin_batch(task.now().elapsed);
+        let outcome = serve(&task, &group, source, idle, &batch).await;
+        let has_polled = outcome.is_ok() && batch.has_taker();
+        let is_idle = outcome.iter().flat_map(|it| &it.replies).all(|it| it.messages.is_empty());
         let next_round = match outcome {
             Ok(outcome) => task.state().settle(&group, &batch, outcome),
             Err(failure) => task.state().fail(&group, &batch, &failure),
         };
         task.restart_deadline();
-        if task.shared.node.has_ready_lists() {
-            end_picks(&task, &group, &mut finder.picks, has_looked && next_round.is_none()).await;
-        } else if has_looked && second_pass(&task, &group, &mut finder).await {
-            continue;
-        }
-        if let Some(until) = next_round {
-            let rare =
-                finder.idle.as_ref().map_or(RARE_LOOK, |idle| idle.pause_at(task.now().elapsed));
+        source.end_batch(&task, &group, has_polled && next_round.is_none()).await;
+        if has_polled && audit(&task, &group, source, is_idle).await {
+            *idle = None;
+        } else if let Some(until) = next_round {
+            let rare = idle.as_ref().map_or(RARE_POLL, |idle| idle.pause_at(task.now().elapsed));
             wait(&task, &group, until, rare).await;
         }
     }
     let mut state = task.state();
     let queue = state.queues.of(&group);
-    queue.finder = Some(finder);
+    queue.source = Some(kept);
     queue.dispatcher = None;
     queue.is_served = false;
-}
-
-/// Gives back what a batch has not used. If all its consumers have their answers, prefetched messages wait for the next request.
-async fn end_picks(task: &Task, group: &Group, picks: &mut Picks, has_served_all: bool) {
-    if has_served_all {
-        picks.end_batch(task, group).await;
-        let until = task.now().elapsed + SHORT_JOB;
-        if picks.prefetch.is_empty() || task.wait(until, |state| state.queues.has_work(group)).await
-        {
-            return;
-        }
-    }
-    picks.cancel_prefetch();
-    picks.end_batch(task, group).await;
 }
 
 /// Waits for a reason for the next round. A store that is away is one: the consumers must learn of that.
@@ -108,7 +90,7 @@ async fn wait(task: &Task, group: &Group, until: Duration, rare: Duration) {
 /// The work of the next round. `None` if there is none.
 fn next_batch(queue: &mut Queue) -> Option<Batch> {
     queue.has_news = false;
-    let mut tickets = Vec::new();
+    let mut requests = Vec::new();
     let mut ends = 0;
     for (task, waiting) in &queue.waiting {
         let is_new = waiting.reported_at.is_none();
@@ -119,7 +101,7 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
         }
         ends += if is_new { waiting.call.reports.ends() } else { 0 };
         let takes = waiting.call.limit > 0 && !waiting.is_abandoned;
-        tickets.push(Ticket {
+        requests.push(Pending {
             task: *task,
             call: waiting.call.clone(),
             is_new,
@@ -128,46 +110,40 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
         });
     }
     let departures = std::mem::take(&mut queue.departures);
-    if tickets.is_empty() && departures.is_empty() {
+    if requests.is_empty() && departures.is_empty() {
         return None;
     }
-    let is_stirred = std::mem::take(&mut queue.is_stirred);
-    Some(Batch { tickets, departures, is_stirred, offer: queue.offers.take() })
+    Some(Batch { requests, departures, has_changed: std::mem::take(&mut queue.has_changed) })
 }
 
 async fn serve(
     task: &Task,
     group: &Group,
-    finder: &mut Finder,
+    source: &mut Source,
+    idle: &mut Option<Idle>,
     batch: &Batch,
 ) -> Result<Outcome, Failure> {
-    if let Some(idle) = &mut finder.idle
+    if let Some(idle) = idle
         && !task.state().is_log_stuck()
-        && let Some(outcome) = idle.serve(task, group, &mut finder.picks, batch).await
+        && let Some(outcome) = idle.serve(task, group, source, batch).await
     {
         return Ok(outcome);
     }
-    let earlier = finder.idle.take();
-    if let Some(outcome) = round::take_offer(task, group, batch).await? {
-        return Ok(outcome);
-    }
+    let earlier = idle.take();
     let mut tries = Tries::default();
     loop {
-        let outcome = round::run(task, group, finder, batch, &mut tries).await;
+        let outcome = Round::new(task, group, source, batch, &mut tries).run().await;
         if let Some(outcome) = tries.end(task, outcome).await? {
-            finder.idle = Idle::after(task, batch, &outcome, earlier);
+            *idle = Idle::after(task, batch, &outcome, earlier);
             return Ok(outcome);
         }
     }
 }
 
-/// Returns whether the pass has found a message.
-async fn second_pass(task: &Task, group: &Group, finder: &mut Finder) -> bool {
-    if task.state().is_draining {
-        return false;
-    }
-    finder.reader.second_pass(task, group).await.unwrap_or_else(|failure| {
-        tracing::debug!(group = group.name, "no look at old messages: {}", failure.detail);
+/// Returns whether a round may find more now.
+async fn audit(task: &Task, group: &Group, source: &mut Source, is_idle: bool) -> bool {
+    source.audit(task, group, is_idle).await.unwrap_or_else(|failure| {
+        tracing::debug!(group = group.name, "no audit of old messages: {}", failure.detail);
         false
     })
 }
@@ -182,13 +158,10 @@ impl State {
             outcome.consumers.contains(name) || is_unknown && !binding.is_receive
         });
         queue.has_pool = outcome.has_pool;
-        if outcome.looked_for.is_some() {
-            outcome.replies.iter().for_each(|reply| queue.offers.note_delivered(&reply.messages));
-        }
         let mut next_round = None;
-        for (ticket, reply) in batch.tickets.iter().zip(outcome.replies) {
-            let is_known = outcome.consumers.contains(&ticket.call.consumer);
-            let until = self.settle_one(group, ticket, reply, is_known);
+        for (request, reply) in batch.requests.iter().zip(outcome.replies) {
+            let is_known = outcome.consumers.contains(&request.call.consumer);
+            let until = self.settle_one(group, request, reply, is_known);
             next_round = next_round.into_iter().chain(until).min();
         }
         next_round.map(|until| outcome.next_change.map_or(until, |at| at.min(until)))
@@ -198,34 +171,34 @@ impl State {
     fn settle_one(
         &mut self,
         group: &Group,
-        ticket: &Ticket,
+        request: &Pending,
         mut reply: Reply,
         is_known: bool,
     ) -> Option<Duration> {
         let now = self.now.elapsed;
         let queue = self.queues.of(group);
-        let Some(mut waiting) = queue.waiting.remove(&ticket.task) else {
-            queue.abandon(&ticket.call, &mut reply, false);
+        let Some(mut waiting) = queue.waiting.remove(&request.task) else {
+            queue.abandon(&request.call, &mut reply, false);
             return None;
         };
         if waiting.is_abandoned {
-            queue.abandon(&ticket.call, &mut reply, waiting.is_disconnected && is_known);
-        } else if is_known && ticket.is_new || !reply.messages.is_empty() {
-            queue.bind(&ticket.call);
+            queue.abandon(&request.call, &mut reply, waiting.is_disconnected && is_known);
+        } else if is_known && request.is_new || !reply.messages.is_empty() {
+            queue.bind(&request.call);
         }
         waiting.reported_at.get_or_insert(now);
         waiting.lost.append(&mut reply.lost);
         let Some(until) = waits_until(&waiting, &reply).filter(|until| now < *until) else {
             // Only the wait has kept this consumer active, if its lease is over.
-            queue.has_news |= is_known && !ticket.is_new && reply.messages.is_empty();
-            self.answer(ticket, Ok(result_of(waiting, reply, is_known)));
+            queue.has_news |= is_known && !request.is_new && reply.messages.is_empty();
+            self.answer(request, Ok(result_of(waiting, reply, is_known)));
             return None;
         };
         if self.is_draining {
-            self.answer(ticket, Err(refused(&Refusal::Draining)));
+            self.answer(request, Err(refused(&Refusal::Draining)));
             return None;
         }
-        self.queues.of(group).waiting.insert(ticket.task, waiting);
+        self.queues.of(group).waiting.insert(request.task, waiting);
         Some(until)
     }
 
@@ -239,17 +212,17 @@ impl State {
                 failure.detail
             );
         }
-        for ticket in &batch.tickets {
-            if self.queues.of(group).waiting.remove(&ticket.task).is_some() {
-                self.answer(ticket, Err(failure.clone()));
+        for request in &batch.requests {
+            if self.queues.of(group).waiting.remove(&request.task).is_some() {
+                self.answer(request, Err(failure.clone()));
             }
         }
         None
     }
 
-    fn answer(&mut self, ticket: &Ticket, result: Result<StepResult, Failure>) {
-        self.queues.results.insert(ticket.task, result);
-        self.ready.push_back(ticket.task);
+    fn answer(&mut self, request: &Pending, result: Result<StepResult, Failure>) {
+        self.queues.results.insert(request.task, result);
+        self.ready.push_back(request.task);
     }
 }
 
@@ -292,6 +265,9 @@ fn waits_until(waiting: &Waiting, reply: &Reply) -> Option<Duration> {
 fn result_of(waiting: Waiting, reply: Reply, is_known: bool) -> StepResult {
     let Waiting { call, lost, .. } = waiting;
     let is_pending = reply.messages.is_empty() && (reply.is_blocked || reply.is_unfinished);
+    if call.is_from_keeper {
+        return StepResult { is_pending: is_known, ..StepResult::default() };
+    }
     if !call.is_receive {
         let Reply { messages, ended, is_held_up, .. } = reply;
         let is_held_up = is_held_up && messages.is_empty();

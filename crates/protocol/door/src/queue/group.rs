@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{NS_PER_MS, ids, key, list_up_to, record_in, split_by_value};
 use crate::Caller;
 use crate::failure::invalid;
-use crate::records::{Declaration, History};
+use crate::records::{Declaration, Delivery, History};
 use crate::task::Task;
 use aft_api::ids::escaped;
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
@@ -23,6 +23,8 @@ pub(super) use aft_storage::ready::{DELAYED, STATES};
 pub(super) const GROUP_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// Follows the topic in the keys of declarations.
 pub(super) const DECLARED: &str = ".declared";
+/// Follows the topic in the key of a pause.
+pub(super) const PAUSED: &str = ".paused/";
 /// The folder of the groups' lost receipts, below [`GROUPS`].
 const LOST: &str = ".lost/";
 
@@ -45,6 +47,12 @@ pub(crate) struct Group {
 pub(super) struct Receipt {
     pub(super) id: String,
     pub(super) number: u32,
+}
+
+impl Receipt {
+    pub(super) fn names(&self, delivery: &Delivery) -> bool {
+        delivery.message_id == self.id && delivery.number == self.number
+    }
 }
 
 /// A part of a topic's messages, as one group sees it.
@@ -75,6 +83,11 @@ impl Group {
 
     pub(super) fn state_key(&self) -> Result<Key, Failure> {
         key(&[GROUPS, STATES, &self.topic, "/", &self.name])
+    }
+
+    /// The group is paused while this key has a value. No declaration and no round writes the key.
+    pub(super) fn pause_key(&self) -> Result<Key, Failure> {
+        key(&[GROUPS, STATES, &self.topic, PAUSED, &self.name])
     }
 
     /// The prefix of the parts of the lost receipts.
@@ -113,6 +126,24 @@ impl Group {
         !id.is_empty() && !id.contains('/') && self.history_key(id).is_ok()
     }
 
+    /// Those of these ids whose messages are stored for this group, and not handled.
+    pub(super) async fn unhandled(
+        &self,
+        task: &Task,
+        mut ids: Vec<String>,
+    ) -> Result<Vec<String>, Failure> {
+        ids.retain(|id| self.is_id(id) && self.gets(id));
+        let (_, open) = split_by_value(task, ids, |id| self.acknowledgement_key(id)).await?;
+        let mut stored = Vec::new();
+        // The reads bring the payloads.
+        for ids in open.chunks(16) {
+            stored.extend(
+                split_by_value(task, ids.to_vec(), |id| message_key(&self.topic, id)).await?.0,
+            );
+        }
+        Ok(stored)
+    }
+
     /// Lists messages of one folder of the topic, and looks up which of them the group has handled.
     pub(super) async fn page(
         &self,
@@ -142,6 +173,11 @@ pub(super) fn messages_of(topic: &str, folder: &str) -> String {
 
 pub(super) fn message_key(topic: &str, id: &str) -> Result<Key, Failure> {
     key(&[MESSAGES, topic, folder_of(id), "/", id])
+}
+
+/// The key of the history that a dead letter has brought along. It is that of a group without a name.
+pub(super) fn causes_key(topic: &str, id: &str) -> Result<Key, Failure> {
+    key(&[ACKNOWLEDGED, topic, "/", id, "/", HISTORY])
 }
 
 /// Escapes a topic. The right to write the keys of its messages is the right to emit and to consume.

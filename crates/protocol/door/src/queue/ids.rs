@@ -9,6 +9,7 @@
 //! | `kTEXT` | the key of the emit, in Base64 for URLs |
 //! | `fDIGEST`, `nCOUNT` | a dead letter: its group, and its deliveries there |
 //! | `oDIGEST` | only this group gets the message |
+//! | `iID` | a dead letter or a redriven message: the id that consumers see, with dots in place of `~` |
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -24,11 +25,13 @@ const TIME_DIGITS: usize = 20;
 pub(super) struct Tags<'a> {
     /// The end of the delay.
     pub(super) due_ns: Option<u64>,
-    /// The result of [`lane_of`] or [`lane`].
-    pub(super) lane: Option<&'a str>,
+    /// The result of [`encoded_key`] or [`ordering_key`].
+    pub(super) ordering_key: Option<&'a str>,
     /// The digest of a dead letter's group, and the deliveries there.
     pub(super) failed_in: Option<(&'a str, u32)>,
     pub(super) only_for: Option<&'a str>,
+    /// The id under which the message was stored before.
+    pub(super) moved_from: Option<&'a str>,
 }
 
 /// Makes the id of a new message.
@@ -48,9 +51,10 @@ pub(super) async fn new_id(task: &Task, tags: &Tags<'_>) -> String {
         None => format!("{at:020}-{:06}", state.random.u32(..1_000_000)),
     };
     let more = [
-        tags.lane.map(|lane| format!("~k{lane}")),
+        tags.ordering_key.map(|key| format!("~k{key}")),
         tags.failed_in.map(|(digest, count)| format!("~f{digest}~n{count}")),
         tags.only_for.map(|digest| format!("~o{digest}")),
+        tags.moved_from.map(|id| format!("~i{}", origin(id).replace('~', "."))),
     ];
     let id: String = std::iter::once(start).chain(more.into_iter().flatten()).collect();
     let separator = if id.contains('~') { '~' } else { '-' };
@@ -70,18 +74,34 @@ pub(super) fn is_delayed(id: &str) -> bool {
     tag(id, 'd').is_some()
 }
 
-/// The key of a message, as its id has it. Messages of one lane come in order.
-pub(super) fn lane(id: &str) -> Option<&str> {
+/// The id that the emit has returned.
+pub(super) fn origin(id: &str) -> String {
+    tag(id, 'i').map_or_else(|| id.to_owned(), |origin| origin.replace('.', "~"))
+}
+
+/// Whether an operator means a message with one of these ids.
+pub(super) fn is_among(id: &str, wanted: &[String]) -> bool {
+    let origin = origin(id);
+    wanted.iter().any(|one| one == id || *one == origin)
+}
+
+/// When the message was sent.
+pub(super) fn sent_ns(id: &str) -> u64 {
+    due_ns(id.get(TIME_DIGITS + 1..).filter(|_| is_delayed(id)).unwrap_or(id))
+}
+
+/// The key of a message, as its id has it. Messages with one key come in order.
+pub(super) fn ordering_key(id: &str) -> Option<&str> {
     tag(id, 'k')
 }
 
-pub(super) fn lane_of(key: &str) -> Option<String> {
+pub(super) fn encoded_key(key: &str) -> Option<String> {
     (!key.is_empty()).then(|| URL_SAFE_NO_PAD.encode(key))
 }
 
 /// The key of the emit. Empty if the message has none.
 pub(super) fn emit_key(id: &str) -> String {
-    let bytes = lane(id).and_then(|lane| URL_SAFE_NO_PAD.decode(lane).ok());
+    let bytes = ordering_key(id).and_then(|key| URL_SAFE_NO_PAD.decode(key).ok());
     bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
 }
 

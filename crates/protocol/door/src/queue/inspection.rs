@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use super::group::{DECLARED, DELAYED, Group, hiding_topic, message_key, messages_of, unescaped};
+use super::group::{
+    DECLARED, DELAYED, Group, causes_key, hiding_topic, message_key, messages_of, unescaped,
+};
 use super::ids::{self, position};
-use super::{MESSAGES_MAX, NS_PER_MS, list, partial_loss, record_in, time, topics};
+use super::{MESSAGES_MAX, NS_PER_MS, list, partial_loss, record_in, source, time, topics};
 use crate::config::PAGE_BYTES;
 use crate::failure::{invalid, mismatch};
 use crate::records::{Consumer, Declaration, Delivery, GroupState, History};
@@ -31,7 +33,10 @@ struct View<'a> {
     group: &'a Group,
     declaration: Option<Declaration>,
     state: GroupState,
+    is_paused: bool,
     now_ns: u64,
+    /// A peek shows only the message with this id, if there is one.
+    wanted: Vec<String>,
 }
 
 /// A walk through the messages of one folder that a group has not handled.
@@ -129,26 +134,33 @@ pub(super) async fn peek(
         None if peek.start_after.is_empty() => (IN_PLAIN, ""),
         _ => return Err(invalid("start_after", "start_after is not the next of a peek")),
     };
-    let view = View::read(task, group).await?;
-    if peek.dead_letters {
-        return view.peek_dead_letters(after, limit).await;
-    }
+    let wanted = Vec::from_iter(Some(peek.message_id.clone()).filter(|id| !id.is_empty()));
+    let view = View { wanted, ..View::read(task, group).await? };
     let mut result = StepResult::default();
-    if mark == IN_PLAIN {
-        view.peek_folder("", after, limit, &mut result).await?;
+    if peek.dead_letters {
+        view.peek_dead_letters(after, limit, &mut result).await?;
+    } else if !view.peek_by_key(&mut result).await? {
+        if mark == IN_PLAIN {
+            view.peek_folder("", after, limit, &mut result).await?;
+        }
+        // A redriven message has no delay.
+        if result.next.is_empty() && view.wanted.is_empty() {
+            let after = if mark == IN_DELAYED { after } else { "" };
+            view.peek_folder(DELAYED, after, limit, &mut result).await?;
+        }
     }
-    if result.next.is_empty() {
-        let after = if mark == IN_DELAYED { after } else { "" };
-        view.peek_folder(DELAYED, after, limit, &mut result).await?;
-    }
+    result.messages.iter_mut().for_each(|message| message.id = ids::origin(&message.id));
     Ok(result)
 }
 
 impl<'a> View<'a> {
     async fn read(task: &'a Task, group: &'a Group) -> Result<Self, Failure> {
-        let reads =
-            partial_loss::read(task, vec![group.declaration_key()?, group.state_key()?]).await?;
-        let [declared, state] = &reads[..] else { return Err(mismatch()) };
+        let reads = partial_loss::read(
+            task,
+            vec![group.declaration_key()?, group.state_key()?, group.pause_key()?],
+        )
+        .await?;
+        let [declared, state, pause] = &reads[..] else { return Err(mismatch()) };
         let declaration = declared.value.as_ref().map(|value| record_in(Some(value)));
         // An operator may look at the queue just because a clock is wrong.
         let now_ns = time(task).await.unwrap_or_else(|_| task.now().wall_ns);
@@ -156,11 +168,22 @@ impl<'a> View<'a> {
         state.consumers.extend(group.holders(task).await?);
         // A floor from a clock that was ahead must not hide messages.
         state.floor_ns = state.floor_ns.min(task.shared.node.superseded_before(now_ns).0);
-        // Rounds keep no position if the store has a ready list, which knows the exact one.
-        if let Some(head_ns) = group.head_ns(task).await {
-            (state.floor_ns, state.head_ns) = (head_ns, head_ns);
-        }
-        Ok(Self { task, group, declaration, state, now_ns })
+        // Rounds keep no position if the store has a ready list. The list is only an index, so it gives no floor.
+        state.head_ns = source::head_ns(task, group).await.unwrap_or(state.head_ns);
+        let is_paused = pause.value.is_some();
+        Ok(Self { task, group, declaration, state, is_paused, now_ns, wanted: Vec::new() })
+    }
+
+    fn is_wanted(&self, id: &str) -> bool {
+        self.wanted.is_empty() || ids::is_among(id, &self.wanted)
+    }
+
+    /// Shows the wanted message, if it waits under its own id. Returns whether it does.
+    async fn peek_by_key(&self, result: &mut StepResult) -> Result<bool, Failure> {
+        let ids = self.group.unhandled(self.task, self.wanted.clone()).await?;
+        self.show(&self.group.topic, &ids, 1, result).await?;
+        self.add_progress(&mut result.messages).await?;
+        Ok(!result.messages.is_empty())
     }
 
     fn walk(&self, folder: &'static str, after: &str, up_to: Option<String>) -> Walk {
@@ -204,6 +227,8 @@ impl<'a> View<'a> {
             }),
             pause_ms: settings.first_pause_ms(),
             pause_max_ms: settings.longest_pause_ms(),
+            limit: settings.limit,
+            is_paused: self.is_paused,
             ..GroupStatus::default()
         };
         let due = position(self.now_ns + 1);
@@ -253,7 +278,8 @@ impl<'a> View<'a> {
         // One more than wanted shows whether a further page exists.
         for _ in 0..2 * HANDLED_PAGES_MAX {
             if ids.len() <= wanted {
-                ids.extend(self.next_page(&mut walk, MESSAGES_MAX.min(wanted + 256)).await?);
+                let page = self.next_page(&mut walk, MESSAGES_MAX.min(wanted + 256)).await?;
+                ids.extend(page.into_iter().filter(|id| self.is_wanted(id)));
             }
         }
         let cut = self.show(&self.group.topic, &ids, wanted, result).await?;
@@ -263,20 +289,28 @@ impl<'a> View<'a> {
         self.add_progress(&mut result.messages).await
     }
 
-    async fn peek_dead_letters(&self, after: &str, limit: usize) -> Result<StepResult, Failure> {
-        let mut result = StepResult::default();
+    async fn peek_dead_letters(
+        &self,
+        after: &str,
+        limit: usize,
+        result: &mut StepResult,
+    ) -> Result<(), Failure> {
         let topic = self.declaration.as_ref().map(|declared| &declared.dead_letter_topic);
-        let Some(topic) = topic.filter(|topic| !topic.is_empty()) else { return Ok(result) };
+        let Some(topic) = topic.filter(|topic| !topic.is_empty()) else { return Ok(()) };
         hiding_topic(self.task.caller.may_read(&messages_of(topic, "")))?;
-        let (ids, next) =
+        let (mut ids, next) =
             self.group.dead_letters(self.task, topic, (after, None), MESSAGES_MAX).await?;
-        let cut = self.show(topic, &ids, limit, &mut result).await?;
+        ids.retain(|id| self.is_wanted(id));
+        let cut = self.show(topic, &ids, limit, result).await?;
         let next = cut.map(|shown| shown.unwrap_or(after).to_owned()).or(next);
         result.next = next.map(|next| format!("{IN_PLAIN}{next}")).unwrap_or_default();
-        for message in &mut result.messages {
+        let keys = result.messages.iter().map(|message| causes_key(topic, &message.id));
+        let reads = partial_loss::read(self.task, keys.collect::<Result<_, _>>()?).await?;
+        for (message, read) in result.messages.iter_mut().zip(reads) {
             message.deliveries = ids::failed_deliveries(&message.id);
+            message.history = History::of(read.value.as_ref()).past;
         }
-        Ok(result)
+        Ok(())
     }
 
     /// Adds up to `limit` messages to a result. If some are left out, returns the last id before them, if there is one.
@@ -320,6 +354,7 @@ impl<'a> View<'a> {
             if history.pause_ms > 0 {
                 message.due_ms = history.failed_ns / NS_PER_MS + u64::from(history.pause_ms);
             }
+            message.history = history.past;
             for consumer in &self.state.consumers {
                 if let Some(held) = consumer.held.iter().find(|one| one.message_id == message.id) {
                     message.deliveries = held.count;

@@ -8,45 +8,47 @@
 //! | `_aft.groups/TOPIC/GROUP` | none; the group exists while the key does |
 //! | `_aft.groups/TOPIC.declared/GROUP` | the [`Declaration`](crate::records::Declaration) |
 //! | `_aft.groups/.state/TOPIC/GROUP` | the [`GroupState`](crate::records::GroupState): consumers, and the messages that they hold |
-//! | `_aft.groups/.state/TOPIC/GROUP/c/NAME` | a [`Consumer`](crate::records::Consumer) with a [record of its own](holds) |
-//! | `_aft.groups/.state/TOPIC/GROUP/m/ID`, `…/k/LANE` | a hold: the name of such a consumer |
+//! | `_aft.groups/.state/TOPIC/GROUP/c/NAME` | a [`Consumer`](crate::records::Consumer) with a [record of its own](leases) |
+//! | `_aft.groups/.state/TOPIC/GROUP/m/ID`, `…/k/KEY` | a lease record: the name of such a consumer |
+//! | `_aft.groups/.state/TOPIC.paused/GROUP` | none; the group is paused while the key exists |
 //! | `_aft.groups/.lost/TOPIC/GROUP/NUMBER` | a part of the [`LostReceipts`](crate::records::LostReceipts) |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP` | none; the group has handled the message |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP.deliveries` | the [`History`](crate::records::History) of a message that has come back |
+//! | `_aft.acknowledged/TOPIC/ID/.deliveries` | the history that a dead letter has brought along |
 //!
 //! Topics and groups are escaped, so they have neither a dot nor a slash. The keys of a delayed message have `TOPIC.delayed` in
 //! place of `TOPIC`.
 //!
 //! - `request` checks the steps of consumers and operators. `steps` has those of transactions.
-//! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves all of them in a `round`, which
-//!   ends in one guarded `change`.
-//! - The round chooses among the messages in a `window`. They are `picks` from the store's ready list, if the store has one.
-//!   Then `idle` spares rounds, and `prefetch` and `offers` spare picks. Otherwise the `reader` finds them.
+//! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves a `batch` of them in a `round`.
+//! - The round reads `records`, and takes candidates from the group's `source`. The `rules` decide, and the round commits one guarded
+//!   `change`. `idle` spares the rounds of consumers that only wait, and the `keeper` renews leases for local processes.
 //! - `removal` deletes the messages that all groups have handled. `partial_loss` has what a Redis cluster needs beyond that.
 //! - `receipts` tells why a receipt is outdated.
-//! - `inspection`, `topics` and `dead_letters` serve operators.
+//! - `inspection`, `topics`, `manage` and `dead_letters` serve operators.
 
+mod batch;
 mod change;
 mod dead_letters;
 mod dispatcher;
 mod group;
-mod holds;
 mod idle;
 mod ids;
 mod inspection;
-mod offers;
+mod keeper;
+mod leases;
+mod manage;
 mod partial_loss;
-mod picks;
-mod prefetch;
-mod reader;
 mod receipts;
+mod records;
 mod registry;
 mod removal;
 mod request;
 mod round;
+mod rules;
+mod source;
 mod steps;
 mod topics;
-mod window;
 
 use bytes::Bytes;
 use prost::Message;
@@ -71,6 +73,7 @@ const NS_PER_MS: u64 = 1_000_000;
 pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResult, Failure> {
     match request {
         Request::Consume(group, call) => {
+            keeper::note_request(task, group, call);
             let result = dispatcher::ask(task, group, call).await?;
             if call.is_by_receipt() {
                 task.restart_deadline();
@@ -88,6 +91,7 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
         Request::Redrive(group, redrive) => {
             return dead_letters::redrive(task, group, redrive).await;
         }
+        Request::Manage(group, manage) => return manage::serve(task, group, manage).await,
         Request::Declare(group, declaration) => {
             let own = (group.key()?, Bytes::new().into());
             let declared = (group.declaration_key()?, value_of(declaration).into());
@@ -95,7 +99,8 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
             task.state().queues.untidy.walk(&group.topic);
         }
         Request::Remove(group) => {
-            let keys = [group.key()?, group.declaration_key()?, group.state_key()?];
+            let keys =
+                [group.key()?, group.declaration_key()?, group.state_key()?, group.pause_key()?];
             task.put(None, keys.map(|key| (key, NewValue::DELETION)).into()).await?;
             removal::forget_group(task, group).await?;
         }
@@ -108,6 +113,7 @@ pub(crate) async fn run(task: Task, job: Job) {
     match job {
         Job::Dispatch(group) => dispatcher::run(task, group).await,
         Job::Tidy(topic) => removal::tidy(task, topic).await,
+        Job::Keep(group, consumer) => keeper::run(task, group, consumer).await,
     }
 }
 

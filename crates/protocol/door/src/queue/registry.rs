@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::group::{DECLARED, DELAYED, Group, Receipt, STATES};
+use super::group::{DELAYED, Group, PAUSED, Receipt, STATES};
+use super::idle::Idle;
 use super::ids;
-use super::offers::Offers;
+use super::keeper::Kept;
 use super::removal::Untidy;
 use super::request::Call;
-use super::round::Finder;
+use super::source::Source;
 use crate::task::{State, TaskId};
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
 use aft_api::v1::{Failure, StepResult};
@@ -30,6 +31,8 @@ const GROUPS_MAX: usize = 1_024;
 pub(crate) enum Job {
     Dispatch(Group),
     Tidy(String),
+    /// Renews the lease of the consumer with this name.
+    Keep(Group, String),
 }
 
 pub(crate) struct Queues {
@@ -38,7 +41,8 @@ pub(crate) struct Queues {
     /// The time of the last emit.
     pub(super) last_emit_ns: u64,
     groups: BTreeMap<Group, Queue>,
-    without_dispatcher: Vec<Group>,
+    /// The jobs that have no task yet, but for tidying.
+    pub(super) jobs: Vec<Job>,
     /// The results that their requests have not fetched yet.
     pub(super) results: BTreeMap<TaskId, Result<StepResult, Failure>>,
     pub(super) untidy: Untidy,
@@ -56,17 +60,19 @@ pub(super) struct Queue {
     /// Whether another round may have another result.
     pub(super) has_news: bool,
     /// Whether the reason is a commit or a hint, and not only a request.
-    pub(super) is_stirred: bool,
+    pub(super) has_changed: bool,
     /// Whether a dispatcher runs or is about to.
     pub(super) is_served: bool,
     pub(super) dispatcher: Option<TaskId>,
-    /// The dispatcher has the finder while it runs.
-    pub(super) finder: Option<Box<Finder>>,
+    /// The dispatcher has the source while it runs, and what its last round has left if that found nothing.
+    pub(super) source: Option<Box<(Source, Option<Idle>)>>,
     /// The messages that transactions have acknowledged, until a round takes them from their consumers.
     pub(super) committed: BTreeSet<String>,
     /// Whether the last round has seen a pool, whose room and keys an acknowledgement frees.
     pub(super) has_pool: bool,
-    pub(super) offers: Offers,
+    /// Whether the group has a limit, and a round has moved all consumers into its state.
+    pub(super) has_only_state: bool,
+    pub(super) kept: BTreeMap<String, Kept>,
     arrivals: Arrivals,
     used_at: Duration,
 }
@@ -119,8 +125,8 @@ impl Arrivals {
 }
 
 impl Queue {
-    fn stir(&mut self, ready: &mut VecDeque<TaskId>) {
-        self.is_stirred = true;
+    fn note_change(&mut self, ready: &mut VecDeque<TaskId>) {
+        self.has_changed = true;
         self.wake(ready);
     }
 
@@ -137,7 +143,7 @@ impl Queues {
             door: seed.max(1),
             last_emit_ns: 0,
             groups: BTreeMap::new(),
-            without_dispatcher: Vec::new(),
+            jobs: Vec::new(),
             results: BTreeMap::new(),
             untidy: Untidy::default(),
             next_cleaning: Duration::ZERO,
@@ -158,8 +164,7 @@ impl Queues {
     }
 
     pub(crate) fn next_job(&mut self) -> Option<Job> {
-        let dispatch = self.without_dispatcher.pop().map(Job::Dispatch);
-        dispatch.or_else(|| self.untidy.next_topic().map(Job::Tidy))
+        self.jobs.pop().or_else(|| self.untidy.next_topic().map(Job::Tidy))
     }
 
     pub(super) fn of(&mut self, group: &Group) -> &mut Queue {
@@ -168,10 +173,6 @@ impl Queues {
 
     pub(super) fn has_news(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|queue| queue.has_news)
-    }
-
-    pub(super) fn has_pending_offer(&self, group: &Group) -> bool {
-        self.groups.get(group).is_some_and(|queue| queue.offers.is_pending)
     }
 
     pub(super) fn has_work(&self, group: &Group) -> bool {
@@ -199,7 +200,7 @@ impl Queues {
         }
         self.next_cleaning = now + Duration::from_secs(1);
         self.groups.retain(|_, queue| {
-            let is_needed = queue.is_served || !queue.bound.is_empty();
+            let is_needed = queue.is_served || !queue.bound.is_empty() || !queue.kept.is_empty();
             is_needed || !is_full && now < queue.used_at + IDLE_MAX
         });
     }
@@ -235,7 +236,7 @@ impl State {
         queue.has_news = true;
         self.ready.extend(queue.dispatcher);
         if !std::mem::replace(&mut queue.is_served, true) {
-            self.queues.without_dispatcher.push(group.clone());
+            self.queues.jobs.push(Job::Dispatch(group.clone()));
         }
     }
 
@@ -272,7 +273,7 @@ impl State {
             if is_concerned {
                 queue.wake(&mut self.ready);
                 if !std::mem::replace(&mut queue.is_served, true) {
-                    self.queues.without_dispatcher.push(group.clone());
+                    self.queues.jobs.push(Job::Dispatch(group.clone()));
                 }
             }
         }
@@ -296,23 +297,6 @@ impl State {
         }
     }
 
-    /// Wakes the groups that can take the message of a hint at once.
-    pub(crate) fn note_hinted_message(&mut self, hint: &Hint) {
-        for (group, queue) in &mut self.queues.groups {
-            // A merged hint may have lost the id.
-            if queue.offers.is_pending && hint.concerns(Subject::topic(&group.topic)) {
-                queue.offers.is_pending = false;
-                self.ready.extend(queue.dispatcher);
-            }
-            let Some(id) = hint.message_of(&group.topic) else { continue };
-            if queue.offers.note_hinted(id, hint.is_advance_notice())
-                && queue.waiting.values().all(|waiting| waiting.call.can_take_offer())
-            {
-                queue.stir(&mut self.ready);
-            }
-        }
-    }
-
     /// Returns whether the hint concerns a consumer that waits.
     pub(crate) fn wake_hinted_consumers(&mut self, hint: &Hint) -> bool {
         let mut has_woken = false;
@@ -323,7 +307,7 @@ impl State {
                 || hint.concerns(Subject::group(topic, name))
                 || queue.has_pool && hint.concerns(Subject::pools(topic, name));
             if is_concerned {
-                queue.stir(&mut self.ready);
+                queue.note_change(&mut self.ready);
                 has_woken |= !queue.waiting.is_empty();
             }
         }
@@ -343,7 +327,7 @@ impl State {
             } else if let Some(rest) = key.strip_prefix(GROUPS) {
                 match rest.strip_prefix(STATES) {
                     // The dispatcher knows what its own rounds have written.
-                    Some(_) if *commit.replica == *own_address => {}
+                    Some(names) if *commit.replica == *own_address && !names.contains(PAUSED) => {}
                     Some(names) => self.note_group(names, false),
                     None => self.note_group(rest, is_deleted),
                 }
@@ -356,7 +340,7 @@ impl State {
         let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
         for (_, queue) in self.queues.of_topic(topic).filter(|(group, _)| group.gets(id)) {
             queue.arrivals.push(id);
-            queue.stir(&mut self.ready);
+            queue.note_change(&mut self.ready);
         }
     }
 
@@ -373,20 +357,20 @@ impl State {
         }
         queue.committed.insert(id.to_owned());
         if queue.has_pool {
-            queue.stir(&mut self.ready);
+            queue.note_change(&mut self.ready);
         }
     }
 
     fn note_group(&mut self, names: &str, is_removed: bool) {
         let Some((folder, name)) = names.split_once('/') else { return };
-        let topic = folder.strip_suffix(DECLARED).unwrap_or(folder);
+        let topic = folder.split('.').next().unwrap_or(folder);
         if let Some(queue) = self.queues.groups.get_mut(&Group::new(topic, name)) {
             queue.arrivals.has_gap |= is_removed;
-            queue.stir(&mut self.ready);
+            queue.note_change(&mut self.ready);
         }
     }
 
     pub(crate) fn wake_consumers(&mut self) {
-        self.queues.groups.values_mut().for_each(|queue| queue.stir(&mut self.ready));
+        self.queues.groups.values_mut().for_each(|queue| queue.note_change(&mut self.ready));
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::change::{Change, Tries, has_guards};
-use super::group::{DECLARED, DELAYED, Group, message_key};
-use super::{MESSAGES_MAX, key, list, partial_loss, split_by_value};
+use super::group::{DECLARED, DELAYED, Group, causes_key, message_key};
+use super::{MESSAGES_MAX, ids, key, list, partial_loss, source, split_by_value};
 use crate::task::Task;
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS};
 use aft_api::v1::Failure;
@@ -329,7 +329,7 @@ async fn delete_handled(
     }
 }
 
-async fn delete(task: &Task, keys: Vec<Key>) -> Result<(), Failure> {
+pub(super) async fn delete(task: &Task, keys: Vec<Key>) -> Result<(), Failure> {
     task.put(None, keys.into_iter().map(|key| (key, NewValue::DELETION)).collect()).await.map(drop)
 }
 
@@ -403,6 +403,7 @@ fn deletions(
     let mut keys = Vec::new();
     for Removal { id, is_handled } in removals {
         keys.extend(is_handled.then(|| message_key(topic, id)));
+        keys.extend(ids::failed_in(id).filter(|_| *is_handled).map(|_| causes_key(topic, id)));
         keys.extend(groups.iter().map(|group| group.acknowledgement_key(id)));
     }
     keys.into_iter().collect()
@@ -422,7 +423,7 @@ pub(super) async fn forget_group(task: &mut Task, group: &Group) -> Result<(), F
     }
     task.state().queues.untidy.walk(&group.topic);
     task.restart_deadline();
-    group.drop_list(task).await
+    source::drop_list(task, group).await
 }
 
 /// Deletes those keys with a prefix whose rest fulfils a condition.

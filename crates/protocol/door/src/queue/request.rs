@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::MESSAGES_MAX;
 use super::group::{Group, Receipt, checked, readable, writable};
 use crate::failure::{invalid, too_large};
-use crate::records::Declaration;
+use crate::records::{Declaration, Delivery};
 use crate::{Caller, plan};
 use aft_api::ErrorCode;
 use aft_api::v1::step::Step as Sent;
@@ -15,6 +15,10 @@ use aft_api::v1::{self, Failure};
 use aft_storage::GuardSupport;
 
 const CONSUMER_BYTES_MAX: usize = 64;
+const ERROR_BYTES_MAX: usize = 1_000;
+const HOST_BYTES_MAX: usize = 100;
+/// The most messages that the consumers in a group's state hold together. Each round writes all their ids.
+pub(super) const HELD_MAX: usize = 4_096;
 const LEASE_MS: RangeInclusive<u32> = 100..=43_200_000;
 const DEFAULT_LEASE_MS: u32 = 30_000;
 const PAUSE_MS_MAX: u32 = 86_400_000;
@@ -38,6 +42,8 @@ pub(crate) enum Request {
     },
     Peek(Group, v1::Peek),
     Redrive(Group, v1::Redrive),
+    /// The name of the group is empty in the purge of a topic.
+    Manage(Group, v1::Manage),
 }
 
 /// A Consume or a Receive.
@@ -62,6 +68,14 @@ pub(crate) struct Call {
     pub(super) job_timeout_ms: u32,
     /// The pause of the failed messages, in place of the group's.
     pub(super) delay_ms: Option<u32>,
+    /// Why those have failed, and where the consumer runs.
+    pub(super) error: String,
+    pub(super) host: String,
+    pub(super) counts_overdue: bool,
+    /// The process for which the [keeper](super::keeper) renews the lease.
+    pub(super) process: Option<u32>,
+    /// The request is such a renewal, and says nothing else.
+    pub(super) is_from_keeper: bool,
 }
 
 impl Call {
@@ -78,13 +92,19 @@ pub(super) struct Reports {
     pub(super) failed: Vec<Receipt>,
     pub(super) returned: Vec<Receipt>,
     pub(super) holding: Vec<Receipt>,
-    /// The ids of a Receive.
+    /// The ids of a Receive, or of dropped messages.
     pub(super) acknowledged: Vec<String>,
 }
 
 impl Reports {
     pub(super) fn receipts(&self) -> impl Iterator<Item = &Receipt> {
         [&self.handled, &self.failed, &self.returned, &self.holding].into_iter().flatten()
+    }
+
+    /// Whether the consumer still works on a delivery. `holding` is sorted.
+    pub(super) fn is_holding(&self, delivery: &Delivery) -> bool {
+        let wanted = (&delivery.message_id, delivery.number);
+        self.holding.binary_search_by(|one| (&one.id, one.number).cmp(&wanted)).is_ok()
     }
 
     /// The number of messages whose deliveries end.
@@ -101,10 +121,18 @@ impl Request {
         guards: GuardSupport,
     ) -> Result<Option<Self>, Failure> {
         let is_ours = |step: &v1::Step| {
-            use Sent::{Consume, Declare, Groups, Peek, Receive, Redrive};
+            use Sent::{Consume, Declare, Groups, Manage, Peek, Receive, Redrive};
             matches!(
                 step.step,
-                Some(Receive(_) | Declare(_) | Consume(_) | Groups(_) | Peek(_) | Redrive(_))
+                Some(
+                    Receive(_)
+                        | Declare(_)
+                        | Consume(_)
+                        | Groups(_)
+                        | Peek(_)
+                        | Redrive(_)
+                        | Manage(_)
+                )
             )
         };
         if !steps.iter().any(is_ours) {
@@ -117,9 +145,10 @@ impl Request {
             Some(Sent::Groups(groups)) => Self::groups(groups, caller),
             Some(Sent::Peek(peek)) => Self::peek(peek, caller),
             Some(Sent::Redrive(redrive)) => Self::redrive(redrive, caller),
+            Some(Sent::Manage(manage)) => Self::manage(manage, caller),
             _ => Err(invalid(
                 "request",
-                "consume, receive, declare, groups, peek and redrive are the only step of their request",
+                "consume, receive, declare, groups, peek, manage and redrive are the only step of their request",
             )),
         };
         request.map(Some)
@@ -176,16 +205,22 @@ impl Request {
         let receipts = |texts: &[String]| -> Result<Vec<Receipt>, Failure> {
             texts.iter().map(|text| group.receipt(text)).collect()
         };
-        let reports = Reports {
+        let mut reports = Reports {
             handled: receipts(handled)?,
             failed: receipts(failed)?,
             returned: receipts(returned)?,
             holding: receipts(holding)?,
             acknowledged: Vec::new(),
         };
+        reports.holding.sort_unstable();
         let call = Call {
             is_receive: false,
             begins_loop: false,
+            error: shortened(&consume.error, ERROR_BYTES_MAX),
+            host: shortened(&consume.host, HOST_BYTES_MAX),
+            counts_overdue: consume.counts_overdue,
+            process: caller.process.filter(|_| consume.renews_while_running),
+            is_from_keeper: false,
             limit,
             wait: plan::wait(consume.wait_ms)?,
             lease_ms,
@@ -207,10 +242,16 @@ impl Request {
         guards: GuardSupport,
     ) -> Result<Self, Failure> {
         let group = Group::writable(&declare.topic, &declare.group, caller)?;
-        let v1::Declare { deliveries_max, shared, pause_ms, pause_max_ms, .. } = *declare;
+        let v1::Declare { deliveries_max, shared, pause_ms, pause_max_ms, limit, .. } = *declare;
         let dead_letter_topic = declare.dead_letter_topic.clone();
-        let mut declaration =
-            Declaration { deliveries_max, dead_letter_topic, shared, pause_ms, pause_max_ms };
+        let mut declaration = Declaration {
+            deliveries_max,
+            dead_letter_topic,
+            shared,
+            pause_ms,
+            pause_max_ms,
+            limit,
+        };
         if declare.removes {
             return match declaration == Declaration::default() {
                 true => Ok(Self::Remove(group)),
@@ -219,6 +260,10 @@ impl Request {
         }
         declaration.dead_letter_topic = dead_letter_topic_of(declare, caller)?;
         check_pauses(pause_ms, pause_max_ms)?;
+        if limit as usize > HELD_MAX || limit > 0 && !shared {
+            let why = format!("only a shared group has a limit, of at most {HELD_MAX} messages");
+            return Err(invalid("limit", why));
+        }
         if let (true, GuardSupport::Nothing(why)) = (shared, guards) {
             let why = format!("a shared group needs a store with isolation levels: {why}");
             return Err(Failure::new(ErrorCode::Unsupported, "not_guarded", why));
@@ -249,6 +294,34 @@ impl Request {
         }
         Ok(Self::Redrive(group, redrive))
     }
+
+    fn manage(manage: v1::Manage, caller: &Caller) -> Result<Self, Failure> {
+        counted(0, &[&manage.message_ids])?;
+        let (action, ids) = (manage.action(), &manage.message_ids);
+        let group =
+            match manage.group.is_empty() && action == v1::Action::Purge && !manage.dead_letters {
+                true => Group::new(&writable(&manage.topic, caller)?, ""),
+                false => Group::writable(&manage.topic, &manage.group, caller)?,
+            };
+        if action == v1::Action::Unspecified || manage.dead_letters && action != v1::Action::Purge {
+            return Err(invalid(
+                "action",
+                "the action is pause, resume, purge or drop; only a purge takes dead_letters",
+            ));
+        }
+        if ids.is_empty() == (action == v1::Action::Drop) || !ids.iter().all(|id| group.is_id(id)) {
+            return Err(invalid(
+                "message_id",
+                "a drop takes the ids of messages, and no other action does",
+            ));
+        }
+        Ok(Self::Manage(group, manage))
+    }
+}
+
+fn shortened(text: &str, bytes_max: usize) -> String {
+    let end = (0..=bytes_max.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+    text.get(..end.unwrap_or(0)).unwrap_or_default().to_owned()
 }
 
 /// Checks the numbers of messages in a step, and returns its limit.

@@ -27,7 +27,7 @@ pub(crate) enum Step {
 pub(crate) struct Emit {
     topic: String,
     payload: Bytes,
-    lane: Option<String>,
+    ordering_key: Option<String>,
     delay_ms: u64,
     at_ms: u64,
 }
@@ -49,7 +49,13 @@ impl Step {
             return Err(invalid("delay", "a message has delay_ms or at_ms, and not both"));
         }
         check_delay(delay_ms)?;
-        Ok(Self::Emit(Emit { topic, payload, lane: ids::lane_of(&key), delay_ms, at_ms }))
+        Ok(Self::Emit(Emit {
+            topic,
+            payload,
+            ordering_key: ids::encoded_key(&key),
+            delay_ms,
+            at_ms,
+        }))
     }
 
     pub(crate) fn cancel(cancel: &v1::Cancel, caller: &Caller) -> Result<Self, Failure> {
@@ -98,7 +104,8 @@ impl Step {
         match self {
             Self::Emit(emit) => {
                 let due_ns = emit.due_ns(task).await?;
-                let tags = Tags { due_ns, lane: emit.lane.as_deref(), ..Tags::default() };
+                let tags =
+                    Tags { due_ns, ordering_key: emit.ordering_key.as_deref(), ..Tags::default() };
                 result.message_id = ids::new_id(task, &tags).await;
                 let key = message_key(&emit.topic, &result.message_id)?;
                 let new = key.clone();

@@ -2,14 +2,15 @@
 
 mod advice;
 mod allocations;
+mod bad_days;
 mod contention;
 mod driver;
 mod first_reads;
 mod fresh;
 mod idle;
 mod ids;
+mod jobs;
 mod locks;
-mod offers;
 mod queue;
 mod quotas;
 mod ranges;

@@ -13,6 +13,12 @@ use aft_core::{AttemptId, Key, WriteBuffer};
 /// Most keys that one transaction may write. A commit is one step, and other requests wait until it is done.
 pub const TXN_KEYS_MAX: usize = 65_536;
 
+/// A dead letter must move also on a node with lower limits than its sender had, or it would stop its group. The door moves
+/// large messages one at a time.
+fn is_moved(key: &Key) -> bool {
+    aft_storage::ready::is_moved_message(key.as_str())
+}
+
 impl Attempts {
     pub(crate) fn put(
         &mut self,
@@ -74,6 +80,9 @@ impl Attempts {
         txn: Option<&AttemptId>,
         writes: &[(Key, NewValue)],
     ) -> Result<(), (Key, Refusal)> {
+        if writes.iter().any(|(key, _)| is_moved(key)) {
+            return Ok(());
+        }
         let empty = WriteBuffer::default();
         let buffer = txn.and_then(|txn| self.running.get(txn)).map_or(&empty, |one| &one.writes);
         let (mut bytes, mut keys) = (buffer.bytes(), buffer.key_count());
@@ -101,14 +110,19 @@ impl Attempts {
         key: &Key,
         value: &Bytes,
     ) -> Result<(), Refusal> {
-        self.check_value(value)?;
+        if !is_moved(key) {
+            self.check_value(value)?;
+        }
         let Some(attempt) = self.running.get(txn) else {
             return Err(Refusal::Unknown);
         };
         if attempt.writes.key_count() >= TXN_KEYS_MAX && attempt.writes.get(key).is_none() {
             return Err(Refusal::TooManyKeys { max: TXN_KEYS_MAX });
         }
-        self.check_bytes(attempt.writes.bytes(), attempt.writes.bytes_after(key, value))
+        match self.check_bytes(attempt.writes.bytes(), attempt.writes.bytes_after(key, value)) {
+            Err(_) if is_moved(key) || attempt.writes.keys().any(is_moved) => Ok(()),
+            checked => checked,
+        }
     }
 
     /// Whether a value is small enough. The limit also holds for values that come from other nodes.

@@ -1,7 +1,7 @@
 //! Who holds a message of a shared group, on a store with ready lists.
 //!
-//! There, each consumer has a record of its own, so consumers on different nodes change no common key. A *hold* names the consumer
-//! that has a message, or the lane of a message with a key. It exists exactly while that consumer's record has the delivery,
+//! There, each consumer has a record of its own, so consumers on different nodes change no common key. A *lease record* names the
+//! consumer that has a message, or its ordering key. It exists exactly while that consumer's record has the delivery,
 //! because one commit changes both.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::group::Group;
+use super::source::has_lease_records;
 use super::{MESSAGES_MAX, ids, key, record_in};
 use crate::records::Consumer;
 use crate::task::Task;
@@ -24,7 +25,7 @@ const CONSUMER: &str = "c/";
 const PAGES_MAX: usize = 8;
 
 impl Group {
-    /// The prefix of the records and the holds.
+    /// The prefix of the records of consumers and leases.
     pub(super) fn holders_prefix(&self) -> String {
         [GROUPS, STATES, &self.topic, "/", &self.name, "/"].concat()
     }
@@ -33,38 +34,38 @@ impl Group {
         key(&[&self.holders_prefix(), CONSUMER, &escaped(name)])
     }
 
-    /// All messages of a lane have one hold. So no consumer gets a message that commits late, while a later one is held.
-    pub(super) fn hold_key(&self, id: &str) -> Result<Key, Failure> {
-        let (kind, name) = ids::lane(id).map_or((MESSAGE_HOLD, id), |lane| (LANE_HOLD, lane));
+    /// All messages with one key have one lease record. So no consumer gets a message that commits late, while a later one is held.
+    pub(super) fn lease_key(&self, id: &str) -> Result<Key, Failure> {
+        let (kind, name) = ids::ordering_key(id).map_or((MESSAGE_HOLD, id), |key| (LANE_HOLD, key));
         key(&[&self.holders_prefix(), kind, name])
     }
 
-    /// The holds that these consumers have, each with the consumer's name and the message.
-    pub(super) fn holds_of<'a>(
+    /// The lease records that these consumers have, each with the consumer's name and the message.
+    pub(super) fn leases_of<'a>(
         &self,
-        consumers: impl Iterator<Item = &'a Consumer>,
+        consumers: &'a [Consumer],
     ) -> Result<BTreeMap<Key, (&'a str, &'a str)>, Failure> {
-        let mut holds = BTreeMap::new();
+        let mut leases = BTreeMap::new();
         for consumer in consumers {
             for held in &consumer.held {
                 let id = held.message_id.as_str();
-                holds.insert(self.hold_key(id)?, (consumer.name.as_str(), id));
+                leases.insert(self.lease_key(id)?, (consumer.name.as_str(), id));
             }
         }
-        Ok(holds)
+        Ok(leases)
     }
 
-    /// The consumer with a record of its own that holds a message, or its lane.
+    /// The consumer with a record of its own that holds a message, or its ordering key.
     pub(super) async fn holder_of(
         &self,
         task: &Task,
         id: &str,
     ) -> Result<Option<Consumer>, Failure> {
-        if !task.shared.node.has_ready_lists() {
+        if !has_lease_records(task) {
             return Ok(None);
         }
-        let hold = task.get_one(None, self.hold_key(id)?).await?;
-        let Some(name) = hold.value.as_ref().map(holder_in) else { return Ok(None) };
+        let lease = task.get_one(None, self.lease_key(id)?).await?;
+        let Some(name) = lease.value.as_ref().map(holder_in) else { return Ok(None) };
         let record = task.get_one(None, self.consumer_key(&name)?).await?;
         Ok(record.value.map(|value| record_in(Some(&value))))
     }
@@ -72,7 +73,7 @@ impl Group {
     /// The consumers that have records of their own.
     pub(super) async fn holders(&self, task: &Task) -> Result<Vec<Consumer>, Failure> {
         let mut consumers = Vec::new();
-        if !task.shared.node.has_ready_lists() {
+        if !has_lease_records(task) {
             return Ok(consumers);
         }
         let mut range =
@@ -90,7 +91,7 @@ impl Group {
     }
 }
 
-/// The name of the consumer in the value of a hold.
-pub(super) fn holder_in(hold: &Bytes) -> String {
-    String::from_utf8_lossy(hold).into_owned()
+/// The name of the consumer in the value of a lease record.
+pub(super) fn holder_in(lease: &Bytes) -> String {
+    String::from_utf8_lossy(lease).into_owned()
 }

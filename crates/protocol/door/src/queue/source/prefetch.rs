@@ -1,13 +1,13 @@
-//! Picks messages ahead for consumers that work through a backlog of short jobs, so that a message costs only its round's commit.
+//! Fetches messages ahead for consumers that work through a backlog of short jobs, so that a message costs only its round's commit.
 //!
 //! Such a message is only reserved. A later round guards its keys like those of any other. A message with a key is never
-//! kept: an earlier one of its lane could come back meanwhile.
+//! kept: an earlier one with that key could come back meanwhile.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::ids;
-use super::picks::RESERVED_MS;
+use super::RESERVED_MS;
+use crate::queue::ids;
 use crate::task::Task;
 use aft_node::EarlyLookUp;
 use aft_storage::ready::Picked;
@@ -23,11 +23,11 @@ type Reserved = (String, u64);
 #[derive(Default)]
 pub(super) struct Prefetch {
     messages: VecDeque<Reserved>,
-    /// The keys of the group and of these messages, as the pick has brought them along.
+    /// The keys of the group and of these messages, as the fetch has brought them along.
     look_up: Option<EarlyLookUp>,
     /// The number of batches in a row that have followed a short job.
     streak: usize,
-    /// Whether the last pick has left messages, and has found none with a key.
+    /// Whether the last fetch has left messages, and has found none with a key.
     has_backlog: bool,
     served_at: Duration,
 }
@@ -37,7 +37,7 @@ impl Prefetch {
         self.messages.is_empty()
     }
 
-    /// The number of messages that the next pick brings beyond the wanted ones.
+    /// The number of messages that the next fetch brings beyond the wanted ones.
     pub(super) fn size(&self) -> usize {
         (self.streak / 2).min(MESSAGES_MAX)
     }
@@ -54,18 +54,18 @@ impl Prefetch {
     /// Takes the messages behind the `wanted` ones out of an answer.
     pub(super) fn keep(
         &mut self,
-        picked: &mut Picked,
+        answer: &mut Picked,
         early: Option<&EarlyLookUp>,
         wanted: usize,
-        ticket: u64,
+        until_ms: u64,
     ) {
-        let has_key = picked.ids.iter().any(|id| ids::lane(id).is_some());
+        let has_key = answer.ids.iter().any(|id| ids::ordering_key(id).is_some());
         self.look_up = None;
-        self.has_backlog = picked.has_more && !has_key;
-        if !has_key && picked.ids.len() > wanted {
-            picked.has_more = true;
+        self.has_backlog = answer.has_more && !has_key;
+        if !has_key && answer.ids.len() > wanted {
+            answer.has_more = true;
             self.look_up = early.cloned();
-            self.messages.extend(picked.ids.drain(wanted..).map(|id| (id, ticket)));
+            self.messages.extend(answer.ids.drain(wanted..).map(|id| (id, until_ms)));
         }
     }
 

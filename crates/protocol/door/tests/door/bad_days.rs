@@ -1,0 +1,95 @@
+//! A queue with messages that keep failing, a list that is wrong, and nodes that are behind.
+
+use aft_api::reserved::MESSAGES;
+use aft_api::v1::{self, step::Step};
+use aft_door::Config;
+
+use crate::driver::{Driver, alone};
+use crate::queue::{
+    TOPIC, consumer, declare, drain, emit, failed, handled, next, pass, shared, take, text,
+};
+
+/// One node for each source of messages.
+pub fn both_sources() -> [Driver; 2] {
+    let mut with_list = Driver::ephemeral();
+    with_list.scan_log();
+    [Driver::new(), with_list]
+}
+
+#[test]
+fn a_message_that_comes_again_goes_behind_those_that_have_waited() {
+    for delay_ms in [0, 1] {
+        for mut driver in both_sources() {
+            declare(&mut driver, shared());
+            emit(&mut driver, &["a bad", "a later", "b bad", "c good"]);
+            let (mut request, mut seen) = (consumer("ada"), Vec::new());
+            for _ in 0..3 {
+                let message = next(&mut driver, request).expect("a message");
+                seen.push(text(&message).to_owned());
+                pass(&mut driver, 1);
+                request = v1::Consume { delay_ms: Some(delay_ms), ..failed("ada", &message) };
+            }
+            assert_eq!(seen, ["a bad", "b bad", "c good"]);
+            let again = next(&mut driver, request).expect("a message");
+            assert_eq!((text(&again), again.deliveries), ("a bad", 2), "a key keeps its order");
+        }
+    }
+}
+
+#[test]
+fn the_order_of_commits_decides_and_not_the_clocks_of_the_senders() {
+    for settings in [shared(), v1::Declare::default()] {
+        let mut behind = Driver::ephemeral();
+        let mut ahead = behind.beside();
+        ahead.ahead = std::time::Duration::from_secs(2);
+        behind.scan_log();
+        ahead.scan_log();
+        declare(&mut behind, settings);
+        emit(&mut ahead, &["a paid"]);
+        emit(&mut behind, &["a shipped"]);
+        assert_eq!(drain(&mut behind, "ada"), ["a paid", "a shipped"]);
+    }
+}
+
+#[test]
+fn a_message_with_a_key_waits_for_a_log_scan_that_follows_the_last_acknowledgement() {
+    let mut driver = Driver::with(true, Config::default());
+    declare(&mut driver, shared());
+    emit(&mut driver, &["a1", "a2"]);
+    let mut request = consumer("ada");
+    for expected in ["a1", "a2"] {
+        let call = driver.send(1, alone(Step::Consume(request)));
+        (0..100).for_each(|_| driver.round());
+        assert_eq!(driver.responses.get(&call), None);
+        while !driver.responses.contains_key(&call) {
+            driver.scan_log();
+            driver.round();
+        }
+        let message = driver.response(call).results.remove(0).messages.remove(0);
+        assert_eq!(text(&message), expected);
+        request = handled("ada", &message);
+    }
+}
+
+#[test]
+fn an_audit_removes_the_handled_messages_that_a_short_lived_node_has_left() {
+    let [_, mut script] = both_sources();
+    let mut worker = script.beside();
+    worker.scan_log();
+    declare(&mut script, shared());
+    pass(&mut script, 5);
+    emit(&mut script, &["a", "b", "c"]);
+    let mut request = consumer("script");
+    while let Some(message) = next(&mut script, request) {
+        request = handled("script", &message);
+    }
+    let stored = |driver: &mut Driver| {
+        let scan = v1::Scan { prefix: format!("{MESSAGES}{TOPIC}/"), ..Default::default() };
+        take(driver, Step::Scan(scan)).entries.len()
+    };
+    worker.elapsed = script.elapsed;
+    worker.scan_log();
+    assert!(stored(&mut worker) > 0);
+    next(&mut worker, v1::Consume { wait_ms: 3_000, ..consumer("worker") });
+    assert_eq!(stored(&mut worker), 0);
+}
