@@ -20,7 +20,9 @@ nav:
       - Python: python/README.md
       - TypeScript: docs/typescript.md
       - Rust: docs/rust.md
+      - Jobs: docs/jobs.md
       - Messages: docs/messages.md
+      - Messages from SQL: docs/sql.md
       - Watch: docs/watch.md
       - Locks: docs/locks.md
       - DAGs: docs/dags.md

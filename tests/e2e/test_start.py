@@ -7,6 +7,7 @@ import contextlib
 import os
 import pickle
 import signal
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -122,6 +123,45 @@ def test_an_asyncio_client_starts_its_child_again(place: Path) -> None:
             assert await asyncio.gather(*(client.get("key") for _ in range(8))) == [b"value"] * 8
 
     asyncio.run(use())
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_request_that_a_dying_child_has_not_read_goes_to_the_next(place: Path, is_async: bool) -> None:
+    def doom(client: Any) -> None:
+        child = server_of(directory_of(client))
+        os.kill(child, signal.SIGSTOP)
+        until(lambda: "T (stopped)" in Path(f"/proc/{child}/status").read_text())
+        threading.Timer(0.2, os.kill, (child, signal.SIGKILL)).start()
+
+    async def use() -> None:
+        async with await aft.aio.start(place / "data") as client:
+            await client.put("key", b"value")
+            doom(client)
+            async with client.step() as txn:
+                assert await txn.get("key") == b"value"
+
+    if is_async:
+        asyncio.run(use())
+        return
+    with aft.start(place / "data") as client:
+        client.put("key", b"value")
+        doom(client)
+        with client.step() as txn:
+            assert txn.get("key") == b"value"
+
+
+def test_the_error_of_a_child_advises_no_daemon(place: Path) -> None:
+    with aft.start(place / "data") as client:
+        client.put("key", b"value")
+        child = server_of(directory_of(client))
+        client._settings.deadline_s = 0.1
+        os.kill(child, signal.SIGSTOP)
+        until(lambda: "T (stopped)" in Path(f"/proc/{child}/status").read_text())
+        try:
+            with pytest.raises(aft.SidecarAway, match="the next request starts it"):
+                client.get("key")
+        finally:
+            os.kill(child, signal.SIGCONT)
 
 
 def test_the_child_outlives_an_interrupt_and_ends_with_a_killed_parent(place: Path) -> None:

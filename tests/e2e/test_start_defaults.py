@@ -49,6 +49,22 @@ def test_orders(aft_sidecar):
 """
 
 
+WAITS = """
+import asyncio, pickle
+import aft, shop
+
+def test_waits(aft_sidecar):
+    shop.client.run(lambda txn: [txn.emit("jobs", b"%d" % n, delay=n * 3600) for n in (1, 4)])
+    assert [one.payload for one in shop.client.consume("jobs", "all", wait=2 * 3600)] == [b"1"]
+
+    async def rest():
+        return [one.payload async for one in shop.other.consume("jobs", "all", wait=2 * 3600)]
+
+    assert asyncio.run(rest()) == [b"4"]
+    pickle.dumps(shop.client.with_codec(aft.TEXT))
+"""
+
+
 def python(place: Path, *arguments: str, **variables: str) -> str:
     inherited = {
         name: text for name, text in os.environ.items() if not name.startswith(("AFT", "PYTEST"))
@@ -118,6 +134,20 @@ shop.order()
 """
     python(stocked, "-c", code)
     assert stock_in(stocked) == b"99"
+
+
+def test_the_started_clients_have_the_clock_of_the_fake(place: Path) -> None:
+    (place / "test_waits.py").write_text(WAITS)
+    plugin = [
+        "-p",
+        "aft.testing.plugin",
+        "-p",
+        "pytest_timeout",
+        "--timeout=60",
+        "-p",
+        "no:cacheprovider",
+    ]
+    assert "1 passed" in python(place, "-m", "pytest", *plugin, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
 
 
 def test_a_test_with_the_fixture_reaches_no_real_store(stocked: Path) -> None:

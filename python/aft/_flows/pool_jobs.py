@@ -32,7 +32,7 @@ PROBE_PAUSE_MAX_S = 60.0
 """The longest pause between two messages for a pool without room, unless ``job_timeout`` is longer."""
 
 FREE_PROBES = 10
-"""If so many of these messages have not ended either, a pool's jobs may be failing without a sign."""
+"""After this number of such messages without an end, a pool's jobs may be failing without a sign."""
 
 
 @dataclass

@@ -157,7 +157,7 @@ class TimedPool(Pool):
                 self._jobs.note_end(receipt)
 
     def forget(self, receipt: str, is_confirmed: bool) -> None:
-        """Also learn that a job is over, whatever the sidecar answers."""
+        """Also learn that a job is over, even if its report fails."""
         self._jobs.note_end(receipt)
         super().forget(receipt, is_confirmed)
 

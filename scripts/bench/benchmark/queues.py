@@ -222,6 +222,39 @@ def queue_redis(rig: Rig) -> list[Figure]:
     ]
 
 
+def _by_loop(client: aft.Client, topic: str, handle: Callable[[aft.Message], None]) -> None:
+    for message in client.consume(topic, GROUP):
+        handle(message)
+
+
+def _by_worker(client: aft.Client, topic: str, handle: Callable[[aft.Message], None]) -> None:
+    jobs = aft.Worker(client, GROUP)
+    jobs.on(topic, timeout=WAIT_MAX_S)(handle)
+    jobs.drain()
+
+
+def _worked_off_per_s(client: aft.Client, count: int, consume: Callable[..., None]) -> float:
+    """Measure one consumer alone with a backlog. Producers would hide a part of its cost."""
+    topic, handled_s = f"topic_{work.new_id()}", list[float]()
+    client.declare_group(topic, GROUP, shared=True)
+    client.run(lambda txn: [txn.emit(topic, PAYLOAD) for _ in range(count)])
+    consume(client, topic, lambda _: handled_s.append(time.perf_counter()))
+    if len(handled_s) != count:
+        raise RuntimeError(f"{len(handled_s)} of {count} messages were handled")
+    return (count - 1) / (handled_s[-1] - handled_s[0])
+
+
+def worker(rig: Rig) -> list[Figure]:
+    """A thread of `aft.Worker`, beside a plain loop."""
+    client, count = rig.on_redis(rig.redis()), BATCH if rig.effort == FULL else 20
+    rounds = [
+        [_worked_off_per_s(client, count, consume) for consume in (_by_worker, _by_loop)]
+        for _ in range(rig.effort.rounds)
+    ]
+    own, peer = (statistics.median(rates) for rates in zip(*rounds, strict=True))
+    return [Figure("messages of a worker, on Redis", RATE, own, "a plain loop", peer, at_least=0.9)]
+
+
 def _pile_up(port: int, count: int) -> None:
     """Leave this many handled messages in the topic, and as many delayed ones. HTTP takes batches."""
     connection = HTTPConnection("127.0.0.1", port, timeout=WAIT_MAX_S)

@@ -11,7 +11,7 @@ from benchmark.distant_calls import distant_postgres, distant_redis
 from benchmark.distant_workers import workers_postgres, workers_redis
 from benchmark.figure import Figure
 from benchmark.garbage import child_garbage
-from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis
+from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis, worker
 from benchmark.rig import Rig
 from benchmark.timing import FORK, Effort
 
@@ -42,6 +42,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         ways_in.grpc,
         queue_postgres,
         queue_redis,
+        worker,
         distant_redis,
         distant_postgres,
         workers_postgres,

@@ -1,0 +1,59 @@
+"""A local sidecar renews the lease of a Python process that works, and of no loop that has stopped."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import aft
+import pytest
+
+from children import line_of, python
+from daemon import BINARY, until
+
+BEGINNING = """
+import ctypes, signal, sys, aft
+client = aft.start(sys.argv[1])
+def loop(**options):
+    return client.consume("jobs", "all", lease=0.3, **options)
+"""
+
+KEEPS_THE_LOCK = """
+for message in client.consume("jobs", "all", lease=1):
+    print("held")
+    ctypes.PyDLL(None).sleep(2)
+"""
+
+STOPS = {
+    "a pool is left": "for message in loop(auto_ack=False): break",
+    "the client's block ends": "with client: next(messages := loop(auto_ack=False))",
+    "the body hangs after its end": "client.ack(next(messages := loop()))",
+    "the process is paused": "next(kept := loop()); print('held'); signal.raise_signal(signal.SIGSTOP)",
+}
+
+
+@pytest.fixture
+def client(place: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[aft.Client[bytes]]:
+    monkeypatch.setenv("AFT_BIN", BINARY)
+    with aft.start(place / "data") as client:
+        client.run(lambda txn: [txn.emit("jobs", b"1") for _ in range(2)])
+        yield client
+
+
+def test_a_job_that_keeps_the_interpreter_lock_keeps_its_lease(client, place: Path) -> None:
+    client.declare_group("jobs", "all")
+    client.drop("jobs", "all", [next(client.peek("jobs", "all")).id])
+    with python(BEGINNING + KEEPS_THE_LOCK, str(place / "data")) as worker:
+        assert line_of(worker) == "held"
+        until(lambda: list(client.consume("jobs", "all", wait=0.1)) or worker.poll() is not None)
+        assert (worker.poll(), client.groups("jobs")[0].backlog) == (0, 0)
+
+
+@pytest.mark.parametrize("way", STOPS)
+def test_a_loop_that_stops_renewing_loses_its_lease(client, place: Path, way: str) -> None:
+    code = f"{BEGINNING}{STOPS[way]}\nprint('held'); sys.stdin.read()"
+    with python(code, str(place / "data")) as worker:
+        assert line_of(worker) == "held"
+        with contextlib.closing(client.consume("jobs", "all", wait=30)) as other:
+            assert next(other).payload == b"1"
