@@ -1,7 +1,6 @@
 """Many transactions at once in one event loop.
 
-Run a sidecar first:   aft sidecar --ipc-dir /tmp/aft --storage memory
-Then:                  AFT_IPC_DIR=/tmp/aft python examples/async_.py
+python examples/async_.py    # keeps its data in the directory shop-data
 """
 
 import asyncio
@@ -18,7 +17,7 @@ async def register(client: aft.aio.AsyncClient, number: int) -> str:
 
 
 async def main() -> None:
-    async with aft.aio.AsyncClient() as client:
+    async with await aft.aio.start("shop-data") as client:
         names = await asyncio.gather(*(register(client, number) for number in range(100)))
         values = await client.get_many(names)
         print(sum(value == b"on" for value in values.values()), "sensors are on")

@@ -16,8 +16,7 @@ The bank runs twice: with transactions, and with each key written on its own.
 
 Read atomicity does not prevent lost updates, so each pair has one transfer at a time.
 
-Run a sidecar first:   aft sidecar --ipc-dir /tmp/aft --data-dir /tmp/aft-data
-Then:                  AFT_IPC_DIR=/tmp/aft python examples/bank.py
+python examples/bank.py    # uses the directory bank-data, or the daemon in AFT_IPC_DIR
 """
 
 from __future__ import annotations
@@ -108,6 +107,11 @@ def move(store: Store, transfer: Transfer, reached: Reached) -> None:
     reached("before the commit")
 
 
+def connect() -> aft.Client:
+    """All processes of the bank share one sidecar: a daemon, or the child of the first process."""
+    return aft.Client() if os.environ.get("AFT_IPC_DIR") else aft.start("bank-data")
+
+
 @aft.transactional
 def move_in_one_transaction(txn: aft.Transaction, transfer: Transfer, reached: Reached) -> None:
     """The function, decorated for aft."""
@@ -116,12 +120,13 @@ def move_in_one_transaction(txn: aft.Transaction, transfer: Transfer, reached: R
 
 def with_aft(transfer: Transfer, reached: Reached) -> bool:
     """Runs the function under the transfer's id. Returns whether an earlier try has committed."""
-    return move_in_one_transaction.once(transfer.id, transfer, reached).replayed
+    with connect() as client, aft.use(client):
+        return move_in_one_transaction.once(transfer.id, transfer, reached).replayed
 
 
 def without_aft(transfer: Transfer, reached: Reached) -> bool:
     """Runs the same function without a transaction."""
-    with aft.Client() as client:
+    with connect() as client:
         move(client, transfer, reached)
     return False
 
@@ -253,7 +258,7 @@ def deliver_all(
 def read_pairs(mode: Mode, run: str, pairs: int, stop: Any, reads: Any, fractured: Any) -> None:
     """Reads random pairs until ``stop`` is set."""
     dice = random.Random(os.getpid())
-    with aft.Client() as client:
+    with connect() as client:
         while not stop.is_set():
             sides = dice.sample(SIDES, 2)
             keys = [f"{run}/pair/{dice.randrange(pairs)}/{side}" for side in sides[:1]]
@@ -306,7 +311,7 @@ def plan(run: str, options: argparse.Namespace) -> list[Transfer]:
 
 def check_books(run: str, transfers: Sequence[Transfer], counts: Counts) -> None:
     """Counts transfers that took effect twice or not at all, and accounts with a wrong balance."""
-    with aft.Client() as client:
+    with connect() as client:
         for pair in sorted({transfer.pair for transfer in transfers}):
             own = [transfer for transfer in transfers if transfer.pair == pair]
             logged = Counter((client.get(own[0].key("log")) or b"").decode().split())
@@ -401,8 +406,9 @@ def main() -> int:
         f"{options.kill_share:.0%} of the functions are killed and started again",
         file=sys.stderr,
     )
-    seen_with = run_bank(WITH, options)
-    seen_without = run_bank(WITHOUT, options)
+    with connect():  # A child lives as long as this block.
+        seen_with = run_bank(WITH, options)
+        seen_without = run_bank(WITHOUT, options)
     print()
     print(table(seen_with, seen_without))
     if not seen_with.is_faultless():

@@ -1,8 +1,7 @@
 """Forward the messages of committed transactions to a Redis stream, each of them once.
 
-Run a sidecar first:   aft sidecar --ipc-dir /tmp/aft --storage memory
-And Redis:             redis-server
-Then:                  AFT_IPC_DIR=/tmp/aft python examples/outbox.py
+Run Redis first:   redis-server
+Then:              python examples/outbox.py    # keeps its data in the directory shop-data
 """
 
 import functools
@@ -48,7 +47,7 @@ def place_order(txn: aft.Transaction, order: str) -> None:
 
 
 def forward(client: aft.Client, redis: Redis) -> int:
-    """Forward all messages that wait. A service gives `poll`, and runs for ever."""
+    """Forward all messages that wait. A service gives `wait=math.inf`, and runs for ever."""
     forwarded = 0
     for message in client.consume("orders", "redis"):
         keys = ("orders", f"orders/seen/{message.id}")
@@ -58,7 +57,7 @@ def forward(client: aft.Client, redis: Redis) -> int:
 
 def main() -> None:
     redis = Redis(os.environ.get("REDIS_HOST", "localhost"), int(os.environ.get("REDIS_PORT", "6379")))
-    with aft.Client() as client, redis.stream:
+    with aft.start("shop-data") as client, redis.stream:
         for number in range(3):
             client.run(functools.partial(place_order, order=str(number)))
         print("forwarded:", forward(client, redis))

@@ -1,14 +1,13 @@
 """Two writes in one transaction: other transactions see both or none.
 
-Run a sidecar first:   aft sidecar --ipc-dir /tmp/aft --storage memory
-Then:                  AFT_IPC_DIR=/tmp/aft python examples/quickstart.py
+python examples/quickstart.py    # keeps its data in the directory shop-data
 """
 
 import aft
 
 
 def main() -> None:
-    with aft.Client() as client:
+    with aft.start("shop-data") as client:
         with client.transaction() as txn:
             txn.put("user/7/name", b"Ada")
             txn.put("user/7/email", b"ada@example.com")

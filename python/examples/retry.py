@@ -1,7 +1,6 @@
 """A function that its platform starts several times, and that takes effect once.
 
-Run a sidecar first:   aft sidecar --ipc-dir /tmp/aft --storage memory
-Then:                  AFT_IPC_DIR=/tmp/aft python examples/retry.py
+python examples/retry.py    # keeps its data in the directory shop-data
 """
 
 import aft
@@ -29,8 +28,9 @@ def handler(event: dict[str, str]) -> str:
 
 def main() -> None:
     event = {"id": aft.new_id(), "order": "17", "item": "lamp"}
-    for delivery in range(1, 4):
-        print(f"delivery {delivery}:", handler(event))
+    with aft.start("shop-data") as client, aft.use(client):
+        for delivery in range(1, 4):
+            print(f"delivery {delivery}:", handler(event))
 
 
 if __name__ == "__main__":

@@ -14,18 +14,26 @@ from pathlib import Path
 import pytest
 import reservations
 
+import aft
 from tests.responder import until
-from tests.world import World
+from tests.sidecar import BINARY
 
 RECIPES = Path(__file__).parents[1] / "examples/recipes"
 
-pytestmark = pytest.mark.parametrize("world", ["call"], indirect=True)
+pytestmark = pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
+
+
+@pytest.fixture
+def client(tmp_path: Path) -> Iterator[aft.Client]:
+    """The recipes share the child of this client."""
+    with aft.start(tmp_path, program=BINARY) as client:
+        yield client
 
 
 @contextlib.contextmanager
-def running(ipc_dir: Path, recipe: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+def running(store: Path, recipe: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     command = [sys.executable, str(RECIPES / recipe), *arguments]
-    environment = {**os.environ, "AFT_IPC_DIR": str(ipc_dir)}
+    environment = {**os.environ, "AFT_BIN": str(BINARY), "STORE_URL": str(store)}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
@@ -33,26 +41,26 @@ def running(ipc_dir: Path, recipe: str, *arguments: str) -> Iterator[subprocess.
             process.kill()
 
 
-def test_a_paused_leader_is_replaced(world: World, ipc_dir: Path) -> None:
-    with running(ipc_dir, "leader.py", "old", "1") as old:
+def test_a_paused_leader_is_replaced(client: aft.Client, tmp_path: Path) -> None:
+    with running(tmp_path, "leader.py", "old", "1") as old:
         old_token = int(old.stdout.readline().split()[-1])
         old.send_signal(signal.SIGSTOP)
-        with running(ipc_dir, "leader.py", "new", "600") as new:
+        with running(tmp_path, "leader.py", "new", "600") as new:
             assert int(new.stdout.readline().split()[-1]) > old_token
-            until(lambda: world.client.get("leader") == b"new")
+            until(lambda: client.get("leader") == b"new")
             old.send_signal(signal.SIGCONT)
             assert old.stdout.readline() == "was replaced\n"
-            assert world.client.get("leader") == b"new"
+            assert client.get("leader") == b"new"
 
 
-def test_reservations_time_out_once_while_mailers_are_killed(world: World, ipc_dir: Path) -> None:
-    client, mails = world.client, {}
+def test_reservations_time_out_once_while_mailers_are_killed(client: aft.Client, tmp_path: Path) -> None:
+    mails = {}
     reservations.declare(client)
     client.put("stock", b"20")
     client.run(functools.partial(reservations.reserve, order="paid", seconds=900))
     client.run(functools.partial(reservations.pay, order="paid"))
     for batch in ("abcdef", "ghijkl"):
-        with running(ipc_dir, "reservations.py") as one, running(ipc_dir, "reservations.py") as two:
+        with running(tmp_path, "reservations.py") as one, running(tmp_path, "reservations.py") as two:
             for order in batch:
                 client.run(functools.partial(reservations.reserve, order=order, seconds=0.1))
             # The mailers die while the later orders time out.

@@ -100,7 +100,7 @@ def deliver(*messages: tuple[str, int | None, str | None], left_ms: int = 60_000
 
 
 def test_only_failed_messages_come_again(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_consumer, "client", world.client)
+    monkeypatch.setattr(queue_consumer, "client", lambda: world.client)
     assert deliver(("a", 1, None), ("bad", None, None), ("b", 10, None), ("a", 1, None)) == ["bad"]
     assert deliver(("bad", None, "x"), ("c", 100, "x"), ("d", 1000, "y")) == ["bad", "c"]
     assert deliver(("c", 100, "x"), left_ms=100) == ["c"]
@@ -109,7 +109,7 @@ def test_only_failed_messages_come_again(world: World, monkeypatch: pytest.Monke
 
 def test_a_message_with_an_unknown_outcome_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
     fake = FakeAft()
-    monkeypatch.setattr(queue_consumer, "client", fake.client())
+    monkeypatch.setattr(queue_consumer, "client", fake.client)
     fake.lose_next_commit_answer(times=2)
     assert deliver(("a", 1, None)) == ["a"]
     fake.advance(4 * 86_400)

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from daemon import Daemon, until
+from daemon import BINARY, Daemon, until
 
 BANK = Path(__file__).parents[2] / "python/examples/bank.py"
 FAULTS = ("fractured reads", "transfers logged twice", "transfers lost", "accounts wrong at the end")
@@ -38,6 +38,13 @@ def test_nothing_is_done_by_half_or_twice(start: Callable[..., Daemon]) -> None:
     assert {name: with_ for name, (with_, _) in faults.items()} == dict.fromkeys(FAULTS, 0)
     assert faults["fractured reads"][1] > 0, "the example finds fractured reads without aft"
     assert faults["accounts wrong at the end"][1] > 0
+
+
+def test_the_bank_needs_no_daemon(place: Path) -> None:
+    variables = os.environ | {"AFT_IPC_DIR": "", "AFT_BIN": str(BINARY)}
+    command = [sys.executable, str(BANK), "--transfers", "8"]
+    subprocess.run(command, cwd=place, env=variables, timeout=120, check=True)
+    assert (place / "bank-data").is_dir()
 
 
 def test_it_notices_when_reads_are_not_atomic(start: Callable[..., Daemon]) -> None:

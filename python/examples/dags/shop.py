@@ -1,15 +1,18 @@
 """A checkout as a DAG. The other files in this folder run it on different platforms.
 
-Run a sidecar first:   aft sidecar --ipc-dir /tmp/aft --storage memory &
-Then:                  AFT_IPC_DIR=/tmp/aft python python/examples/dags/on_processes.py
+python python/examples/dags/on_processes.py
+
+The store is the directory shop-data. On several machines, set STORE_URL, or AFT_IPC_DIR for a daemon.
 """
 
+import os
 from concurrent.futures import Executor
 
 import aft
 from aft import dag
 
-client = aft.Client()  # In each process, this is a client of the sidecar on that machine.
+STORE = os.environ.get("STORE_URL", "shop-data")
+client = aft.Client() if os.environ.get("AFT_IPC_DIR") else aft.start(STORE)
 
 PRICES = {"lamp": 30, "desk": 120}
 

@@ -4,10 +4,12 @@ In the crontab of any number of machines:   5 0 * * *  python cron_job.py
 """
 
 import functools
+import os
 from datetime import date, datetime, timedelta, timezone
 
 import aft
 
+STORE = os.environ.get("STORE_URL", "shop-data")
 LAST_DAY = "rent/last-day"
 
 
@@ -31,4 +33,4 @@ def catch_up(client: aft.Client, today: date) -> list[date]:
 
 
 if __name__ == "__main__":
-    print("days charged:", len(catch_up(aft.Client(), datetime.now(timezone.utc).date())))
+    print("days charged:", len(catch_up(aft.start(STORE), datetime.now(timezone.utc).date())))

@@ -1,5 +1,8 @@
 """A handler of FastAPI that commits before it answers. Run: uvicorn --factory fastapi_app:create_app"""
 
+import contextlib
+import os
+from collections.abc import AsyncIterator
 from typing import Annotated
 
 from fastapi import FastAPI, Header, HTTPException, Request
@@ -8,9 +11,17 @@ from fastapi.responses import JSONResponse
 import aft
 import aft.aio
 
+STORE = os.environ.get("STORE_URL", "shop-data")
+
 
 def create_app(client: aft.aio.AsyncClient | None = None) -> FastAPI:
-    app, sidecar = FastAPI(), client or aft.aio.AsyncClient()
+    @contextlib.asynccontextmanager
+    async def with_sidecar(app: FastAPI) -> AsyncIterator[None]:
+        async with await aft.aio.start(STORE) as app.state.client:
+            yield
+
+    app = FastAPI(lifespan=None if client else with_sidecar)
+    app.state.client = client
 
     @app.post("/orders/{item}", status_code=201)
     async def order(item: str, idempotency_key: Annotated[str, Header()]) -> dict[str, int] | None:
@@ -22,6 +33,7 @@ def create_app(client: aft.aio.AsyncClient | None = None) -> FastAPI:
             await txn.put(f"order/{idempotency_key}", item.encode())
             return {"left": stock - 1}
 
+        sidecar: aft.aio.AsyncClient = app.state.client
         # `run` returns after the commit. A repeated request gets the stored value of the first one.
         result = await sidecar.run(
             take_one,

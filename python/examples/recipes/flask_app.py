@@ -1,13 +1,17 @@
 """A handler of Flask that commits before it answers. Run: flask --app flask_app run"""
 
+import os
+
 from flask import Flask, abort, request
 from flask.typing import ResponseReturnValue
 
 import aft
 
+STORE = os.environ.get("STORE_URL", "shop-data")
+
 
 def create_app(client: aft.Client | None = None) -> Flask:
-    app, sidecar = Flask(__name__), client or aft.Client()
+    app, sidecar = Flask(__name__), client or aft.start(STORE)
 
     @app.post("/orders/<item>")
     def order(item: str) -> ResponseReturnValue:

@@ -3,10 +3,13 @@
 python leader.py NAME TTL
 """
 
+import os
 import sys
 import time
 
 import aft
+
+STORE = os.environ.get("STORE_URL", "shop-data")
 
 
 def lead(client: aft.Client, name: str, ttl: float) -> None:
@@ -27,4 +30,4 @@ def lead(client: aft.Client, name: str, ttl: float) -> None:
 
 
 if __name__ == "__main__":
-    lead(aft.Client(), sys.argv[1], float(sys.argv[2]))
+    lead(aft.start(STORE), sys.argv[1], float(sys.argv[2]))

@@ -6,6 +6,7 @@ Each message is a transaction of its own, so one bad message does not hold up th
 import functools
 import json
 import logging
+import os
 from typing import Any
 
 import aft
@@ -16,7 +17,11 @@ RETENTION_S = 14 * 86_400
 RESERVE_MS = 20_000
 """No message begins with less time than this: 5 seconds for retries, and 15 for the commit."""
 
-client = aft.Client()
+
+@functools.cache
+def client() -> aft.Client:
+    """Starts the sidecar with the first message, and keeps it for later calls."""
+    return aft.start(os.environ.get("STORE_URL", "shop-data"))
 
 
 def deposit(record: dict[str, Any], txn: aft.Transaction) -> None:
@@ -41,7 +46,7 @@ def handler(event: dict[str, Any], context: Any) -> dict[str, list[dict[str, str
 def process(record: dict[str, Any]) -> bool:
     """Returns whether the message has surely taken effect."""
     try:
-        client.run(
+        client().run(
             functools.partial(deposit, record),
             id=record["messageId"],
             scope="deposit",

@@ -5,10 +5,13 @@ Run any number of copies of this program. They share the time-outs and the mails
 
 import functools
 import math
+import os
 import threading
 from collections.abc import Callable
 
 import aft
+
+STORE = os.environ.get("STORE_URL", "shop-data")
 
 
 def declare(client: aft.Client) -> None:
@@ -53,7 +56,7 @@ def send_mails(client: aft.Client, send: Callable[[str, str], None], wait: float
 
 
 if __name__ == "__main__":
-    shop = aft.Client()
+    shop = aft.start(STORE)
     declare(shop)
     threading.Thread(target=end_reservations, args=(shop,), daemon=True).start()
     send_mails(shop, functools.partial(print, flush=True))
