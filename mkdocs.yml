@@ -14,24 +14,28 @@ nav:
       - Install: docs/install.md
       - Tutorial: docs/tutorial.md
       - Guarantees: docs/guarantees.md
-  - Use:
-      - The clients: docs/clients.md
+  - Chains:
+      - Chains and DAGs: docs/dags.md
       - Without a daemon: docs/library.md
+  - Jobs:
+      - Jobs: docs/jobs.md
+      - Beside your tables: docs/sql.md
+      - Messages: docs/messages.md
+  - Cloudburst:
+      - Cloudburst: docs/cloudburst.md
+      - Anna: docs/stores/anna.md
+      - Move over from the original AFT: docs/from-the-original.md
+  - Clients:
       - Python: python/README.md
       - TypeScript: docs/typescript.md
       - Rust: docs/rust.md
-      - Jobs: docs/jobs.md
-      - Messages: docs/messages.md
-      - Messages from SQL: docs/sql.md
+      - Side by side: docs/clients.md
+      - Recipes: docs/recipes.md
       - Watch: docs/watch.md
       - Locks: docs/locks.md
-      - DAGs: docs/dags.md
-      - Recipes: docs/recipes.md
-      - The API: docs/api.md
       - HTTP: docs/http.md
+      - The API: docs/api.md
       - Examples of gRPC: examples/grpc/README.md
-      - Cloudburst: docs/cloudburst.md
-      - Move over from the original AFT: docs/from-the-original.md
   - Operate:
       - Operations: docs/operations.md
       - Stores:
@@ -41,7 +45,6 @@ nav:
           - PostgreSQL: docs/stores/postgres.md
           - DynamoDB: docs/stores/dynamodb.md
           - S3: docs/stores/s3.md
-          - Anna: docs/stores/anna.md
       - Monitoring: docs/observability.md
       - Load, back up and move: docs/data.md
       - Run a cluster: docs/cluster.md

@@ -1,6 +1,6 @@
 """What the pages presuppose, and what must hold after a page whose blocks show no output.
 
-Each page begins with a running sidecar on the embedded store, and with a server for each store that its
+Most pages begin with a daemon on the embedded store. Each page has a server for each store that its
 commands name. A page that needs more has a function here. The page runs at the function's `yield`.
 """
 
@@ -23,6 +23,11 @@ from tls import authority, certify
 REDIS = "redis://10.0.0.7"
 Setup = Callable[[Terminal], Iterator[None]]
 _SETUPS: dict[str, Setup] = {}
+#: The pages whose readers have only `aft.start`.
+_WITHOUT_DAEMON = {
+    "README.md",
+    *(f"docs/{name}.md" for name in ("tutorial", "recipes", "jobs", "messages", "locks", "watch")),
+}
 
 
 @contextlib.contextmanager
@@ -31,7 +36,9 @@ def prepared(terminal: Terminal, page: str, commands: str) -> Iterator[None]:
     for sign, serve in _STORES.items():
         if sign in commands:
             serve(terminal)
-    terminal.type("aft sidecar")
+    terminal.type(
+        "unset AFT_IPC_DIR AFT_DATA_DIR AFT_ADMIN" if page in _WITHOUT_DAEMON else "aft sidecar"
+    )
     setup = _SETUPS.get(page)
     with contextlib.contextmanager(setup)(terminal) if setup else contextlib.nullcontext():
         yield
@@ -128,8 +135,7 @@ def _dags(terminal: Terminal) -> Iterator[None]:
 @_page("README.md")
 def _readme(terminal: Terminal) -> Iterator[None]:
     yield
-    terminal.python("assert client.get('invoices') == b'1'")
-    assert terminal.succeed("aft get bob").split() == ["5"]
+    terminal.python("assert [value for _, value in client.items(order)] == ['lamp', 30, 'confirmed']")
 
 
 @_page("docs/python-api.md")
@@ -159,7 +165,6 @@ from unittest.mock import Mock
 event_id, other_id = aft.new_id(), aft.new_id()
 photo, counter, price = b"photo", Mock(), lambda order: b"30"
 executor, other_client = ThreadPoolExecutor(), aft.Client()
-send_mail = globals().get("send_mail") or Mock()
 
 def function(txn):
     txn.put("stock", b"9")
@@ -171,9 +176,6 @@ assert left == 9
 assert client.get_many(["visits", "leader", "price/lamp"]) == {
     "visits": b"11", "leader": b"you", "price/lamp": b"30"
 }
-assert [call.args for call in send_mail.call_args_list] == [(b"17",)]
-last("desk", second("desk", first("desk")))
-assert client.get("bill/desk")
 for one in (near, remote):
     one.put("greeting", b"hello")
 

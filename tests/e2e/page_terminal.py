@@ -51,8 +51,6 @@ class Terminal:
         self.replacements: dict[str, str] = {}
         #: Code that runs before each Python block. It defines the names that the page leaves open.
         self.given = ""
-        #: Whether the terminal waits after a start with `&`, as a reader would. A script does not.
-        self.waits_for_daemons = True
         #: Resources that end with the terminal, after its processes.
         self.resources = contextlib.ExitStack()
         self._subnet = f"127.{random.randrange(1, 255)}.{random.randrange(256)}"
@@ -197,8 +195,6 @@ class Terminal:
         process, output = self._background(command)
         if has_default_admin:
             self._daemons[role] = process
-        if not self.waits_for_daemons:
-            return
 
         def ready_line() -> re.Match[str] | None:
             _assert_running(process, command, output)

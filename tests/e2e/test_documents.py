@@ -28,19 +28,6 @@ def test_the_blocks_of_a_page_work(place: Path, page: str) -> None:
     follow(place, page, followed(blocks_of(page)))
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md"])
-def test_the_first_pages_work_as_a_script_if_the_sidecar_starts_slowly(place: Path, page: str) -> None:
-    with contextlib.closing(Terminal(place)) as terminal:
-        terminal.waits_for_daemons = False
-        program = place / "bin/aft"
-        slowly = f'#!/bin/sh\ncase $1 in dev | sidecar) sleep 2 ;; esac\nexec {program.resolve()} "$@"\n'
-        program.unlink()
-        program.write_text(slowly)
-        program.chmod(0o755)
-        for block in followed(blocks_of(page)):
-            terminal.follow(block)
-
-
 def test_each_block_is_run_or_marked() -> None:
     assert {"README.md", "docs/tutorial.md", "python/README.md"} <= set(PAGES)
     blocks = [block for page in PAGES for block in blocks_of(page)]

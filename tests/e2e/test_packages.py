@@ -96,7 +96,7 @@ def check_first_example(target: Path) -> None:
     example = next(block.text for block in blocks_of("README.md") if block.language == "python")
     command = [sys.executable, "-c", example]
     said = subprocess.check_output(command, env={"PYTHONPATH": str(target)}, cwd=target, text=True)
-    assert said == "{'order/17': b'lamp', 'invoices': b'1'}\n"
+    assert said == "None\n30\n"
 
 
 def check_layer(out: Path) -> None:

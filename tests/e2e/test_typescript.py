@@ -76,16 +76,6 @@ def test_the_later_examples_print_what_their_comments_say(daemon, example):
     assert printed.splitlines() == said.split(", then ")
 
 
-def test_the_lines_of_the_readme_commit(daemon, place):
-    (block,) = (block for block in blocks_of("README.md") if block.text.startswith("npm ci"))
-    # `scripts/typescript` has run the first line, which needs a registry.
-    _, script = block.text.split("\n", 1)
-    (place / "clients").mkdir()
-    (place / "clients/typescript").symlink_to(BUILT)
-    printed = [run("bash", "-ec", script, cwd=place, AFT_IPC_DIR=str(daemon.ipc)) for _ in "12"]
-    assert printed == ["5", "5"]
-
-
 def test_start_reaches_redis_and_shows_no_password(place):
     script = """
         const { start } = require("./"), fs = require("node:fs");
@@ -154,6 +144,28 @@ def test_python_and_node_replay_each_other(daemon):
         assert (first, count) == ({"by": ["python"]}, 5)
         second = client.run(lambda txn: None, id="second", after=aft.Token.parse(token))
         assert (second.value, second.replayed) == ({"by": ["node"]}, True)
+
+
+def test_workers_of_python_and_node_share_a_schedule(daemon):
+    schedule = {"zone": "Asia/Kolkata", "name": "new yéar"}
+    body = f"""
+        const worker = new (require({json.dumps(str(BUILT))}).Worker)(client, "shop");
+        const print = ({{ payload }}) => console.log(String(payload));
+        await worker.cron("0  0 1 1 *", print, {json.dumps(schedule)}).drain();
+    """
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        worker, times = aft.Worker(client, "shop"), []
+        worker.cron("0 0 1 1 *", **schedule)(lambda message: times.append(message.payload.decode()))
+        worker.drain()
+        (key,) = client.run(lambda txn: list(txn.scan("_aft.cron/"))).value
+        missed = json.dumps(json.loads(client.get(key)) | {"last": 0}).encode()
+        client.put(key, missed)
+        printed = run(*program(daemon, body))
+        worker.drain()
+        assert (printed[4:], times) == ("-01-01T00:00:00+05:30", [])
+        client.put(key, missed)
+        worker.drain()
+        assert (run(*program(daemon, body)), times) == ("", [printed])
 
 
 def test_the_session_of_a_client_follows_its_transaction_to_another_node(cluster_of):

@@ -17,7 +17,11 @@ PAGE = "docs/performance.md"
 PICTURE = "docs/pictures/performance.svg"
 
 HEADLINES = (
-    ("distant-redis", 0, "A transfer that takes effect once, on Redis: {}, and {} with `WATCH`."),
+    (
+        "distant-redis",
+        0,
+        "A transfer that takes effect once, on Redis: {}. Without `aft`, in Redis's transaction: {}.",
+    ),
     ("distant-postgres", 0, "The same on PostgreSQL: {}, and {} in pipelined SQL."),
     ("distant-postgres", 4, "One get on PostgreSQL: {}, and {} in SQL."),
 )
