@@ -1,6 +1,7 @@
 """The example for AWS Step Functions, on AWS's runtime client. Idle instances are frozen."""
 
 import contextlib
+import copy
 import itertools
 import json
 
@@ -71,6 +72,15 @@ class Execution:
         return next((one for one in rules if {str(error), "States.ALL"} & {*one["ErrorEquals"]}), None)
 
 
+def with_parallel_charges():
+    """The example's machine with a mistake: two branches charge the customer."""
+    machine = copy.deepcopy(MACHINE)
+    states = machine["States"]["Transaction"]["Branches"][0]["States"]
+    branch = {"StartAt": "Charge", "States": {"Charge": {**states["Charge"], "Next": None}}}
+    states["Charge"] = {"Type": "Parallel", "Branches": [branch, branch], "Next": "Confirm"}
+    return machine
+
+
 def test_each_order_is_charged_once_however_its_functions_are_repeated(stores):
     url, stack = stores.url("postgres"), stores.stack
     shop = stack.enter_context(aft.start(url, program=BINARY, codec=aft.JSON))
@@ -113,6 +123,10 @@ def test_each_order_is_charged_once_however_its_functions_are_repeated(stores):
 
     chain = ["Reserve", "Charge", "Confirm"]
     twice = [name for name in chain for _ in range(2)]
+    mistaken = Execution(instances)
+    with pytest.raises(Failed, match="ParallelWritesError"):
+        mistaken.run({"order": 0, "item": "lamp", "customer": "ada"}, with_parallel_charges())
+    assert mistaken.invoked == ["Reserve", "Charge", "Charge", "Confirm"]
     assert order(1) == chain
     assert order(1) == ["Reserve"]
     assert order(2, lose_first_answer) == twice

@@ -18,6 +18,10 @@ class SoldOutError(Exception):
     """The state machine fails with this name."""
 
 
+class ParallelWritesError(Exception):
+    """Two branches have changed one key. Each retry would end in the same way."""
+
+
 def reserve(event: Event, _context: object) -> Event:
     # The id makes the order take effect once, also if the whole state machine runs twice.
     with client.step(id=f"order-{event['order']}") as txn:
@@ -36,7 +40,16 @@ def charge(event: Event, _context: object) -> Event:
     return {**event, "token": str(txn.token)}
 
 
-def confirm(event: Event, _context: object) -> Event:
-    with client.join(aft.Token.parse(event["token"]), abort_on_error=False) as txn:
-        txn.put(f"order/{event['order']}", {"item": event["item"], "price": event["price"]})
+def confirm(given: Event | list[Event], _context: object) -> Event:
+    # After a Parallel state, the input has one event for each branch.
+    branches = given if isinstance(given, list) else [given]
+    event, tokens = branches[0], [aft.Token.parse(branch["token"]) for branch in branches]
+    try:
+        with client.join(tokens, abort_on_error=False) as txn:
+            txn.put(f"order/{event['order']}", {"item": event["item"], "price": event["price"]})
+    except aft.Conflict as conflict:
+        # Step Functions sees only the name of an error, and retries each Conflict.
+        if conflict.reason == "parallel_writes":
+            raise ParallelWritesError(conflict.message) from conflict
+        raise
     return {"order": event["order"]}
