@@ -1,8 +1,12 @@
-//! The queue: delivery, order, exclusion and due times.
+//! The queue: delivery, order, exclusion, due times, progress, handlers' reads and operators' steps.
 
 use aft_sim::{Feature, Flaw, Options, StoreKind};
 
-use super::{assert_flaw_is_caught, assert_happens, on};
+use super::{assert_caught, assert_flaw_is_caught, assert_happens, on};
+
+fn assert_flaw_is_caught_on(store: StoreKind, flaw: Flaw, promise: &str) {
+    assert_caught(promise, &Options { flaw: Some(flaw), ..on(store, Feature::Queue) });
+}
 
 #[test]
 fn consumers_share_renew_fail_and_take_over_under_faults() {
@@ -16,7 +20,14 @@ fn consumers_share_renew_fail_and_take_over_under_faults() {
         "queue: consumer: goes on after a refusal",
         "queue: consumer: takes a message over",
         "queue: consumer: acknowledges in a transaction",
+        "queue: consumer: reads",
+        "queue: consumer: gets a message under a limit",
+        "queue: consumer: gets past failing messages",
+        "queue: consumer: gets a redriven message",
         "queue: sender: cancels",
+        "queue: operator: pauses",
+        "queue: operator: drops",
+        "queue: operator: purges",
         "queue: group: is drained",
         "queue: node: crashes",
         "queue: node: freezes",
@@ -43,11 +54,17 @@ fn consumers_on_ephemeral_and_permanent_nodes_need_no_hint() {
         "queue: store: a hint comes",
         "queue: store: a hint is late",
         "queue: store: a hint is lost",
-        "queue: store: sends an advance notice",
+        "queue: store: a ready list loses an entry",
     ];
     for store in [StoreKind::Postgres, StoreKind::Redis] {
         assert_happens(&Options { ephemeral: true, ..on(store, Feature::Queue) }, &kinds);
     }
+}
+
+#[test]
+fn messages_from_sql_arrive() {
+    let kinds = ["queue: consumer: gets a message from SQL", "queue: sql: rolls back"];
+    assert_happens(&on(StoreKind::Postgres, Feature::Queue), &kinds);
 }
 
 #[test]
@@ -97,4 +114,57 @@ fn a_transaction_that_commits_without_its_acknowledgement_is_caught() {
 #[test]
 fn a_cancelled_message_that_comes_is_caught() {
     assert_flaw_is_caught(Flaw::IgnoresCancels, "a cancelled message does not come");
+}
+
+#[test]
+fn failing_messages_that_keep_their_places_are_caught() {
+    for promise in ["failing messages starve no other", "a message that comes again goes behind"] {
+        assert_flaw_is_caught(Flaw::KeepsPlaces, promise);
+    }
+}
+
+#[test]
+fn a_ready_list_that_does_not_heal_is_caught() {
+    for store in [StoreKind::Postgres, StoreKind::Redis] {
+        assert_flaw_is_caught_on(store, Flaw::HealsNoList, "each group gets each message");
+    }
+}
+
+#[test]
+fn an_order_by_the_clocks_of_nodes_is_caught() {
+    assert_flaw_is_caught_on(StoreKind::Postgres, Flaw::OrdersByIds, "messages come in order");
+}
+
+#[test]
+fn a_handler_that_misses_an_earlier_commit_is_caught() {
+    assert_flaw_is_caught(Flaw::ReadsElsewhere, "a handler sees what came before its message");
+}
+
+#[test]
+fn a_group_beyond_its_limit_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresLimits, "consumers hold no more than the limit");
+}
+
+#[test]
+fn a_delivery_in_a_pause_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresPausedGroups, "a paused group gets no message");
+}
+
+#[test]
+fn a_dropped_or_purged_message_that_comes_is_caught() {
+    for flaw in [Flaw::IgnoresDrops, Flaw::IgnoresPurges] {
+        assert_flaw_is_caught(flaw, "a dropped message does not come");
+    }
+}
+
+#[test]
+fn a_redriven_message_with_another_id_is_caught() {
+    assert_flaw_is_caught(Flaw::ShowsStoredIds, "a message keeps its id");
+}
+
+#[test]
+fn a_message_from_sql_that_does_not_follow_its_transaction_is_caught() {
+    let store = StoreKind::Postgres;
+    assert_flaw_is_caught_on(store, Flaw::IgnoresRollbacks, "no message without its commit");
+    assert_flaw_is_caught_on(store, Flaw::LosesSqlCommits, "each group gets each message");
 }

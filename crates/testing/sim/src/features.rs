@@ -78,6 +78,17 @@ impl Flaw {
             | Self::IgnoresAcks
             | Self::AcceptsOutdatedReceipts
             | Self::LosesWakeUps
+            | Self::KeepsPlaces
+            | Self::HealsNoList
+            | Self::OrdersByIds
+            | Self::ReadsElsewhere
+            | Self::IgnoresLimits
+            | Self::IgnoresPausedGroups
+            | Self::IgnoresDrops
+            | Self::IgnoresPurges
+            | Self::ShowsStoredIds
+            | Self::IgnoresRollbacks
+            | Self::LosesSqlCommits
             | Self::IgnoresCancels => Some(Feature::Queue),
             _ => None,
         }

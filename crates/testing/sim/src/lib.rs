@@ -352,6 +352,28 @@ pub enum Flaw {
     UnpacksNoGuard,
     /// The second run of a function begins with the writes of its first run.
     RepeatsAfterWrites,
+    /// A message that has failed keeps its place in a shared group.
+    KeepsPlaces,
+    /// On PostgreSQL and Redis, a ready list is not compared with the stored messages.
+    HealsNoList,
+    /// On PostgreSQL and Redis, messages come in the order of their ids, and not in that of their commits.
+    OrdersByIds,
+    /// The reads of a handler reach another node than the one that has delivered its message.
+    ReadsElsewhere,
+    /// Groups lose their limits.
+    IgnoresLimits,
+    /// A paused group still gets messages.
+    IgnoresPausedGroups,
+    /// Dropped messages stay.
+    IgnoresDrops,
+    /// Purged messages stay.
+    IgnoresPurges,
+    /// A message has another id after a redrive.
+    ShowsStoredIds,
+    /// On PostgreSQL, a message from SQL is stored although its transaction rolls back.
+    IgnoresRollbacks,
+    /// On PostgreSQL, a message from SQL is not stored although its transaction commits.
+    LosesSqlCommits,
 }
 
 /// The kinds of stores in a simulation.

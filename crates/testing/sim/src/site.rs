@@ -505,8 +505,8 @@ impl World<'_> {
             Effect::Store { op, mut request } => {
                 self.spoil_chain(&mut request);
                 self.spoil_guards(&mut request);
+                self.disturb_list(&mut request);
                 self.note(number, op.0, &request);
-                self.send_advance_notice(&request);
                 self.store_is_asked(number, op, request);
             }
             Effect::Send { to, message } => {

@@ -26,7 +26,7 @@ use super::history::{History, LogicalTime, Value};
 use super::judge::Violation;
 use super::manager::Manager;
 use super::network::Network;
-use super::site::{Due, SITES_MAX, Site};
+use super::site::{Due, Site};
 use super::storage::{CommitWaiters, ReportMode};
 use super::work::Steps;
 use super::{Options, Report};
@@ -199,7 +199,7 @@ impl<'a> World<'a> {
             clients: Clients::new(&options, ephemerals.first),
             ephemerals,
             workload,
-            doors: DoorRun::new(seed, options.nodes.clamp(1, SITES_MAX)),
+            doors: DoorRun::new(seed, &options),
             lull: Lull::draw(seed, &options),
             absence: None,
             history: History::default(),

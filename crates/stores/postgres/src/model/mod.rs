@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use aft_core::reserved::MESSAGES;
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::horizon::Horizon;
 use aft_storage::ready::Lists;
@@ -171,6 +172,7 @@ impl Tables {
             Call::Forget { settled_before, late_before, outcomes_max } => Reply::Forgotten(
                 self.forget(*settled_before, *late_before, *outcomes_max as usize, now_ns),
             ),
+            Call::ForgetMarks => Reply::Done,
             Call::ForgetFloors { .. } => {
                 if self.late_before <= now_ns {
                     self.floors.forget(self.late_before);
@@ -199,7 +201,6 @@ impl Tables {
             }
             Call::ReplaceHorizon { old, new } => self.replace_horizon(old, new),
             Call::Pick(pick) => self.pick(pick),
-            Call::Probe(_) => Reply::Done,
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {
                 let wall_ns = now_ns.cast_unsigned();
@@ -301,6 +302,9 @@ impl Tables {
         let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
         let made = made.filter(|made| *made <= recorded.saturating_add(DAY_NS));
         self.note_ready_changes(decision);
+        // The numbers order messages, and a real transaction gets no number before it is sent.
+        let is_message = |written: &NewValue| written.whole_key().starts_with(MESSAGES.as_bytes());
+        let choice = choice.filter(|_| !decision.values().iter().any(is_message));
         let live = commit.filter(|commit| !commit.values.is_empty()).map(|commit| {
             for NewValue { key, long_key, value, expires } in commit.values.iter().cloned() {
                 let place = (commit.timestamp, commit.attempt.clone());

@@ -1,5 +1,7 @@
 //! The model of `ready.sql`.
 
+use std::collections::BTreeSet;
+
 use aft_core::Key;
 use aft_storage::ready::Pick;
 
@@ -11,6 +13,11 @@ impl Tables {
     /// Makes these the tables of an owner who has not amended them.
     pub fn drop_ready_lists(&mut self) {
         self.ready_lists = None;
+    }
+
+    /// Lets the lists of shared groups forget a message. Returns whether the tables have lists.
+    pub fn lose_ready_entry(&mut self, id: &str) -> bool {
+        self.ready_lists.as_mut().map(|lists| lists.lose(id)).is_some()
     }
 
     /// What the trigger does.
@@ -25,10 +32,14 @@ impl Tables {
         let versions = &self.versions;
         if lists.lacks(pick) {
             let keys = versions.iter().filter_map(|(name, of_key)| {
-                let (_, latest) = of_key.last_key_value()?;
-                std::str::from_utf8(latest.long_key.as_ref().unwrap_or(name)).ok()
+                let ((_, attempt), latest) = of_key.last_key_value()?;
+                let commit = self.outcomes.get(&attempt.transaction_id());
+                let entry = commit.and_then(|row| row.live.as_ref()).map(|live| live.entry);
+                Some((entry, std::str::from_utf8(latest.long_key.as_ref().unwrap_or(name)).ok()?))
             });
-            lists.build(pick, keys);
+            // The order of the log gives the messages their ranks.
+            let keys: BTreeSet<_> = keys.collect();
+            lists.build(pick, keys.into_iter().map(|(_, key)| key));
         }
         let has_value = |key: &str| {
             let of_key = Key::parse(key).ok().and_then(|key| versions.get(&names::key(&key)));

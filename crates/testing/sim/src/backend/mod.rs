@@ -43,6 +43,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use aft_core::{Commit, Key, Outcome, TransactionId};
+use aft_storage::ready::ListName;
 use aft_storage::runtime::Runtime;
 use aft_storage::{Storage, StorageError, Usage};
 use bytes::Bytes;
@@ -175,6 +176,21 @@ pub(crate) trait SimulatedStore: Send + Sync + 'static {
     /// The value that a sidecar has published under a user's key, if the service still has that value.
     fn published(&self, _key: &Key) -> Option<Bytes> {
         None
+    }
+
+    /// Whether the store has ready lists for the queue.
+    fn has_ready_lists(&self) -> bool {
+        false
+    }
+
+    /// The ready list of a shared group loses the entry of a message. Returns `false` if the service keeps no lists.
+    fn lose_entry(&self, _list: &ListName, _id: &str) -> bool {
+        false
+    }
+
+    /// A transaction of SQL stores a commit at its timestamp, past all sidecars. Returns whether the service confirms that.
+    fn commit_from_sql(&self, _commit: &Commit, _values: Vec<Bytes>) -> bool {
+        false
     }
 
     /// Draws whether this run ends with a loss of data.

@@ -7,12 +7,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 
 use aft_core::{Commit, Outcome, TransactionId};
-use aft_storage::codec;
-use aft_store_postgres::call::{Call, Failure, Reply, Server};
-use aft_store_postgres::names::StoredVersion;
+use aft_storage::ready::ListName;
+use aft_storage::{codec, remains};
+use aft_store_postgres::call::{Call, Decision, Failure, NewCommit, NewValue, Reply, Server};
+use aft_store_postgres::names::{self, StoredVersion};
 use aft_store_postgres::{PostgresOptions, PostgresStore};
+use aft_wire::TransactionRecord;
 
 use super::wire::{Request, Wire, WireFault};
 use super::{Incarnation, News, Opening, Restore, SimulatedStore};
@@ -24,6 +27,8 @@ mod servers;
 
 /// Time limit for a statement, as it is configured.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The writer of the commits from SQL. No process has this number.
+const SQL_WRITER: i64 = -1;
 
 pub(super) struct Postgres {
     servers: Arc<Mutex<Servers>>,
@@ -65,6 +70,21 @@ impl SimulatedStore for Postgres {
         versions.map(|version| servers.durable().value(&version)).collect()
     }
 
+    fn has_ready_lists(&self) -> bool {
+        true
+    }
+
+    fn lose_entry(&self, _: &ListName, id: &str) -> bool {
+        self.servers.lock().lose_entry(id)
+    }
+
+    fn commit_from_sql(&self, commit: &Commit, values: Vec<Bytes>) -> bool {
+        let call = Call::Decide(Arc::new(decision_of_sql(commit, values)));
+        let mut servers = self.servers.lock();
+        let generation = servers.generation();
+        servers.run(&call, generation, commit.version.timestamp.0) == Ok(Reply::Outcome(None))
+    }
+
     fn snapshot(&self) -> Option<Restore> {
         let (servers, standby) =
             (self.servers.clone(), self.servers.lock().asynchronous_standby()?);
@@ -77,6 +97,31 @@ impl SimulatedStore for Postgres {
 
     fn end_faults(&self) {
         self.servers.lock().end_faults();
+    }
+}
+
+/// The rows that `jobs.sql` writes for the messages of a transaction.
+fn decision_of_sql(commit: &Commit, values: Vec<Bytes>) -> Decision {
+    let TransactionRecord { write_set, fresh, .. } = codec::record_of(commit);
+    let write_set = TransactionRecord { write_set, fresh, ..TransactionRecord::default() };
+    let values = commit.keys.iter().zip(values).map(|(written, value)| NewValue {
+        key: names::key(&written.key),
+        long_key: None,
+        value,
+        expires: None,
+    });
+    let new = NewCommit {
+        timestamp: commit.version.timestamp.0.cast_signed(),
+        attempt: commit.version.writer.clone(),
+        writer: SQL_WRITER,
+        write_set: write_set.encode_to_vec().into(),
+        values: values.collect(),
+        guards: None,
+    };
+    Decision {
+        id: commit.version.writer.transaction_id(),
+        record: codec::encode_commit(&remains::of_commit(commit)).into(),
+        commit: Some(new),
     }
 }
 
@@ -141,7 +186,6 @@ fn described(call: &Call) -> Request {
         Call::Horizon => read("horizon"),
         Call::ReplaceHorizon { .. } => write("horizon"),
         Call::Pick(_) => write("pick"),
-        Call::Probe(_) => write("probe"),
         Call::Usage => read("usage"),
         Call::Status => read("status"),
         Call::Confirm => write("confirm"),
@@ -149,6 +193,7 @@ fn described(call: &Call) -> Request {
         Call::Collect(..) => write("collect"),
         Call::ForgetKeys { .. } | Call::ForgetKeysOf { .. } => write("forget keys"),
         Call::Forget { .. } => write("forget"),
+        Call::ForgetMarks => write("forget marks"),
         Call::ForgetFloors { .. } => write("forget floors"),
     }
 }

@@ -10,7 +10,8 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::hints::Tidings;
-use super::line::{Ticket, Wait};
+use super::line::{Request, Ticket, Wait};
+use super::queue::sql::SqlEnd;
 use crate::site::{OUTCOME_WITHIN, REQUEST_WITHIN};
 use crate::world::{SimEvent, World, digest};
 
@@ -23,6 +24,8 @@ const TIDIES_WITHIN: Duration = Duration::from_secs(20);
 pub(crate) enum DoorEvent {
     /// A request reaches a site. A frozen node takes it later than `at`.
     Call { site: usize, ticket: Ticket, at: Duration, request: Box<TransactRequest> },
+    /// The end of a transaction of SQL reaches the store.
+    Sql { ticket: Ticket, end: SqlEnd },
     /// A client's wait ends, with a reply or without.
     Wake { ticket: Ticket, response: Option<Box<TransactResponse>> },
     /// Something of the subscription with this number reaches a site.
@@ -40,11 +43,16 @@ impl World<'_> {
     fn begin_waits(&mut self, waits: Vec<Wait>) {
         for Wait { ticket, patience, request } in waits {
             self.wake_after(patience, ticket, None);
-            if let Some((site, request)) = request {
-                let delay = self.way_to_client();
-                let (at, request) = (self.elapsed + delay, Box::new(request));
-                self.schedule(delay, SimEvent::Door(DoorEvent::Call { site, ticket, at, request }));
-            }
+            let Some(request) = request else { continue };
+            let delay = self.way_to_client();
+            let event = match request {
+                Request::ToNode(site, request) => {
+                    let site = self.spoil_site(site, &request);
+                    DoorEvent::Call { site, ticket, at: self.elapsed + delay, request }
+                }
+                Request::ToDatabase(end) => DoorEvent::Sql { ticket, end },
+            };
+            self.schedule(delay, SimEvent::Door(event));
         }
     }
 
@@ -61,6 +69,11 @@ impl World<'_> {
         match event {
             DoorEvent::Call { site, ticket, at, request } => self.call(site, ticket, at, *request),
             DoorEvent::Tidings { site, number, tidings } => self.tell_door(site, number, tidings),
+            DoorEvent::Sql { ticket, end } => {
+                let response = self.end_sql(end);
+                let delay = self.way_to_client();
+                self.wake_after(delay, ticket, Some(response));
+            }
             DoorEvent::Wake { ticket, response } => {
                 let waits = self.doors.callers.wake(self.elapsed, ticket, response.map(|one| *one));
                 self.begin_waits(waits);
@@ -111,6 +124,7 @@ impl World<'_> {
         self.note(number, digest(&answer), &answer);
         let mut answer = self.spoil_for_door(answer);
         self.spoil_lifetimes(&mut answer);
+        self.spoil_order(&mut answer);
         if let Some(door) = &mut self.sites[number].door {
             door.answered(request_id, answer);
         }
@@ -119,6 +133,7 @@ impl World<'_> {
     fn respond(&mut self, number: usize, call: CallId, mut response: TransactResponse) {
         self.spoil_response(&mut response);
         self.spoil_states(&mut response);
+        self.spoil_ids(&mut response);
         let ticket = Ticket(call.0);
         self.note(number, xxh3_64(&response.encode_to_vec()), &(ticket, &response));
         self.note_answered(number, RequestId(CALL_BIT | call.0));

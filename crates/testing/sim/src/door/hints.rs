@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aft_core::Commit;
-use aft_node::StoreRequest;
 use aft_storage::hints::{Hint, Reach};
 use fastrand::Rng;
 
@@ -96,20 +95,8 @@ impl World<'_> {
         }
     }
 
-    /// Sends the advance notice of some commits, which may take effect much later or never.
-    pub(crate) fn send_advance_notice(&mut self, request: &StoreRequest) {
-        if let StoreRequest::Commit(batch, _) = request
-            && !self.doors.hints.by_site.is_empty()
-            && let Some(notice) = Hint::of(&batch.commit).advance_notice()
-            && self.doors.hints.rng.bool()
-        {
-            self.report.counts.note("store: sends an advance notice");
-            self.spread(&notice);
-        }
-    }
-
     fn spread(&mut self, hint: &Hint) {
-        let is_for_all = hint.has_work() || hint.is_advance_notice();
+        let is_for_all = hint.has_work();
         let hears =
             |one: &Subscription| one.has_begun && (one.reach == Reach::Commits || is_for_all);
         let hearing = self.doors.hints.by_site.iter().filter(|(_, one)| hears(one));

@@ -9,9 +9,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use aft_api::v1::{TransactRequest, TransactResponse};
+use aft_api::v1::{State, TransactRequest, TransactResponse};
 use fastrand::Rng;
 
+use super::queue::sql::SqlEnd;
 use super::record::{Exchange, Record, Reply};
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
@@ -25,8 +26,15 @@ pub(super) struct Wait {
     pub(super) ticket: Ticket,
     /// The client goes on after this time, if no reply has come.
     pub(super) patience: Duration,
-    /// The request, with the node that gets it. `None` for a pause.
-    pub(super) request: Option<(usize, TransactRequest)>,
+    /// `None` for a pause.
+    pub(super) request: Option<Request>,
+}
+
+/// What a client sends.
+pub(super) enum Request {
+    /// To the node at this site.
+    ToNode(usize, Box<TransactRequest>),
+    ToDatabase(SqlEnd),
 }
 
 struct Shared {
@@ -97,16 +105,19 @@ impl Line {
         request: TransactRequest,
     ) -> Exchange {
         let sent = self.now();
-        let response = self.wait(patience, Some((site, request.clone()))).await;
+        let response =
+            self.wait(patience, Some(Request::ToNode(site, Box::new(request.clone())))).await;
         let reply = response.map(|response| Reply { at: self.now(), response });
         Exchange { site, sent, request, reply }
     }
 
-    async fn wait(
-        &self,
-        patience: Duration,
-        request: Option<(usize, TransactRequest)>,
-    ) -> Option<TransactResponse> {
+    /// Ends a transaction of SQL. Returns whether the database has confirmed a commit.
+    pub(super) async fn end_sql(&self, end: SqlEnd) -> bool {
+        let response = self.wait(Duration::from_secs(1), Some(Request::ToDatabase(end))).await;
+        response.is_some_and(|response| response.state() == State::Committed)
+    }
+
+    async fn wait(&self, patience: Duration, request: Option<Request>) -> Option<TransactResponse> {
         {
             let shared = &mut *self.0.borrow_mut();
             shared.tickets += 1;

@@ -36,7 +36,7 @@ use self::record::{COUNTER, REGISTER};
 use self::writers::Setting;
 use crate::judge::door::{Circumstances, count, judge};
 use crate::world::{Workload, World};
-use crate::{Feature, Options, Report, canary};
+use crate::{Feature, Options, Report, SITES_MAX, canary};
 
 /// A work stands for this number of [`Options::requests`].
 const REQUESTS_PER_WORK: usize = 20;
@@ -45,6 +45,7 @@ const REQUESTS_PER_WORK: usize = 20;
 pub(crate) struct DoorRun {
     callers: Callers,
     hints: hints::Subscriptions,
+    losses: queue::lists::Losses,
     /// The times of the store's failovers.
     pub(crate) failovers: Vec<Duration>,
     /// The sites that were frozen, and when.
@@ -52,10 +53,12 @@ pub(crate) struct DoorRun {
 }
 
 impl DoorRun {
-    pub(crate) fn new(seed: u64, sites: usize) -> Self {
+    pub(crate) fn new(seed: u64, options: &Options) -> Self {
+        let sites = options.nodes.clamp(1, SITES_MAX);
         let callers = Callers::new(Rng::with_seed(!seed), (0..sites).collect());
         let hints = hints::Subscriptions::draw(seed);
-        Self { callers, hints, failovers: Vec::new(), freezes: Vec::new() }
+        let losses = queue::lists::Losses::draw(seed, options);
+        Self { callers, hints, losses, failovers: Vec::new(), freezes: Vec::new() }
     }
 }
 
@@ -81,6 +84,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         feature: options.feature,
         has_exact_clocks: world.faults.has_exact_clocks,
         loses_hints: world.doors.hints.may_be_lost(),
+        has_ready_lists: world.service.as_ref().is_some_and(|service| service.has_ready_lists()),
         hides_time: world.ephemerals.hides_time,
         first_ephemeral: world.ephemerals.first,
         retry_window: world.retry_window(),
@@ -109,7 +113,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
     match options.feature {
         Some(Feature::Locks) => holders::set_out(line),
         Some(Feature::Watch) => watch::set_out(line),
-        Some(Feature::Queue) => queue::set_out(line),
+        Some(Feature::Queue) => queue::set_out(line, options),
         Some(Feature::Chains) => chains::set_out(line, options.flaw),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
@@ -127,7 +131,7 @@ fn finish(options: &Options, audit: Audit) {
     match options.feature {
         Some(Feature::Locks) => line.spawn(holders::finish(audit)),
         Some(Feature::Watch) => line.spawn(watch::finish(audit)),
-        Some(Feature::Queue) => queue::finish(&audit),
+        Some(Feature::Queue) => queue::finish(&audit, options.flaw),
         Some(Feature::Chains) => line.spawn(chains::finish(audit)),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             line.spawn(audit.run())

@@ -9,7 +9,7 @@ use aft_api::ErrorCode;
 use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{
-    Entry, Once, ResultFormat, State, StoredResult, TransactRequest, TransactResponse,
+    Entry, Once, ResultFormat, State, StepResult, StoredResult, TransactRequest, TransactResponse,
 };
 
 /// The number that works add to.
@@ -188,6 +188,11 @@ impl Exchange {
     /// The response, if the request has succeeded.
     pub(crate) fn success(&self) -> Option<&TransactResponse> {
         self.response().filter(|response| response.error.is_none())
+    }
+
+    /// The result of the first step, if the request has succeeded.
+    pub(crate) fn result(&self) -> Option<&StepResult> {
+        self.success()?.results.first()
     }
 
     pub(crate) fn code(&self) -> Option<ErrorCode> {

@@ -84,6 +84,10 @@ impl Servers {
         self.generation
     }
 
+    pub fn lose_entry(&mut self, id: &str) -> bool {
+        self.primary.lose_ready_entry(id)
+    }
+
     pub fn take_news(&mut self) -> News {
         std::mem::take(&mut self.news)
     }

@@ -76,6 +76,22 @@ impl Keyspace {
         self
     }
 
+    pub fn remove_members(&mut self, part: &str, end: &str) {
+        let stays = |member: &Bytes| !member.ends_with(end.as_bytes());
+        self.0.retain(|key, value| match value {
+            _ if !String::from_utf8_lossy(key).contains(part) => true,
+            Value::Text(_) => true,
+            Value::Hash(hash) => {
+                hash.retain(|field, _| stays(field));
+                !hash.is_empty()
+            }
+            Value::SortedSet(set) => {
+                set.retain(|member, _| stays(member));
+                !set.is_empty()
+            }
+        });
+    }
+
     pub fn set(&mut self, key: &[u8], value: Value) {
         self.0.insert(Bytes::copy_from_slice(key), value);
     }

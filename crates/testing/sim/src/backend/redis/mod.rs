@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aft_core::{Commit, Outcome, TransactionId};
+use aft_storage::ready::ListName;
 use aft_storage::{StorageError, Usage};
 use aft_store_redis::{Command, RedisOptions, RedisStore, Reply, StoredData};
 use bytes::Bytes;
@@ -160,6 +161,16 @@ impl SimulatedStore for Redis {
 
     fn further_faults(&self) -> &'static [StoreFault] {
         &[StoreFault::Hangs]
+    }
+
+    fn has_ready_lists(&self) -> bool {
+        !self.is_cluster
+    }
+
+    fn lose_entry(&self, list: &ListName, id: &str) -> bool {
+        let name = format!(":{}/{}", list.topic, list.group);
+        self.service.lock().server.remove_members(&name, id);
+        true
     }
 
     fn take_news(&self) -> News {

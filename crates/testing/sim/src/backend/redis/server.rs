@@ -117,6 +117,11 @@ impl Server {
         self.scripts.flush();
     }
 
+    /// Removes the fields and members that end with `end` from all keys whose names contain `part`.
+    pub(super) fn remove_members(&mut self, part: &str, end: &str) {
+        self.data.keys.remove_members(part, end);
+    }
+
     /// A copy of all data.
     pub(super) fn backup(&self) -> Keyspace {
         self.data.keys.clone()

@@ -1,14 +1,21 @@
 //! The clients of the queue's run. One topic has an ordered group and a shared one, each with several consumers.
 //!
 //! - `senders` emit and cancel messages. The payload of a message is its place in the record.
-//! - `workers` consume them. They are slow, fail, pause for longer than their lease, and die.
-//! - `sleeper` waits for a message on a topic of its own.
+//! - `workers` consume them. They are slow, fail, pause for longer than their lease, and die. `reads` has what they read.
+//! - `sql` sends messages without a node, `operator` pauses groups and drops messages, and in `lists` the store loses entries.
+//! - `sleeper`, `poison` and `letter` have topics of their own, and begin when the faults have ended.
 //! - `record` is what they saw. `flawed` has the canaries.
 
 mod flawed;
+mod letter;
+pub(super) mod lists;
+mod operator;
+mod poison;
+mod reads;
 pub(crate) mod record;
 mod senders;
 mod sleeper;
+pub(super) mod sql;
 mod workers;
 
 use std::time::Duration;
@@ -24,62 +31,78 @@ use super::audit::Audit;
 use super::line::Line;
 use super::record::Exchange;
 use super::requests::with_steps;
+use crate::{Flaw, Options, StoreKind};
 
 const TOPIC: &str = "jobs";
-const SENDERS: usize = 2;
 const WORKERS_OF_A_GROUP: usize = 2;
 /// Number of tries to declare a group.
 const DECLARATIONS_MAX: usize = 8;
 
-pub(super) fn set_out(line: &Line) {
+pub(super) fn set_out(line: &Line, options: &Options) {
     let line = line.clone();
+    let flaw = options.flaw;
+    let has_sql = options.store == StoreKind::Postgres
+        && has_part(&line, 50, flaw, &[Flaw::IgnoresRollbacks, Flaw::LosesSqlCommits]);
     line.clone().spawn(async move {
-        for is_shared in [false, true] {
-            declare(&line, is_shared).await;
-        }
+        declare(&line, false, 0).await;
+        let has_limit = has_part(&line, 30, flaw, &[Flaw::IgnoresLimits]);
+        let limit = if has_limit { line.rng().u32(1..=3) } else { 0 };
+        declare(&line, true, limit).await;
         let has_backlog = line.chance(25);
         if has_backlog {
             senders::send_backlog(&line).await;
         }
-        let has_trickle = !has_backlog && line.chance(20);
-        if has_trickle {
-            line.spawn(senders::send_trickle(line.clone()));
-        }
         for group in 0..line.record(|record| record.queue.groups.len()) {
-            if has_backlog || has_trickle {
-                let wait_ms = if has_backlog { 100 } else { 1_000 };
-                line.spawn(workers::hurry(line.clone(), group, wait_ms));
+            if has_backlog {
+                line.spawn(workers::hurry(line.clone(), group));
             }
             (0..WORKERS_OF_A_GROUP).for_each(|_| line.spawn(workers::work(line.clone(), group)));
+            set_out_operator(&line, group, flaw);
         }
-        (0..SENDERS).for_each(|_| line.spawn(senders::send(line.clone())));
+        line.spawn(senders::send(line.clone()));
+        match has_sql {
+            true => line.spawn(sql::send(line.clone())),
+            false => line.spawn(senders::send(line.clone())),
+        }
     });
 }
 
-/// Lets each group handle the rest.
-pub(super) fn finish(Audit { line, site, expects_commits }: &Audit) {
-    let groups = line.record(|record| record.queue.groups.len());
-    for group in (0..groups).filter(|_| *expects_commits) {
-        line.spawn(Worker::new(line, group, *site).drain());
+/// Whether a run has a part that only this percentage of the runs has. The canaries of the part always have it.
+fn has_part(line: &Line, percent: u32, flaw: Option<Flaw>, canaries: &[Flaw]) -> bool {
+    line.chance(percent) || flaw.is_some_and(|flaw| canaries.contains(&flaw))
+}
+
+fn set_out_operator(line: &Line, group: usize, flaw: Option<Flaw>) {
+    if has_part(line, 20, flaw, &[Flaw::IgnoresPausedGroups]) {
+        line.spawn(operator::pause_and_resume(line.clone(), group));
     }
-    if *expects_commits {
-        line.spawn(sleeper::sleep_until_woken(line.clone(), *site));
+    if has_part(line, 20, flaw, &[Flaw::IgnoresDrops]) {
+        line.spawn(operator::drop_some(line.clone(), group));
     }
-    if *expects_commits && groups == 2 && line.chance(25) {
-        line.spawn(race_for_offers(line.clone()));
+    if has_part(line, 10, flaw, &[Flaw::IgnoresPurges]) {
+        line.spawn(operator::purge(line.clone(), group));
     }
 }
 
-/// A node gets an offer only after a prompt delivery, which faults make rare. So a rival also joins the last consumer of the
-/// shared group.
-async fn race_for_offers(line: Line) {
-    line.pause(20_000..22_000).await;
-    line.spawn(workers::hurry(line.clone(), 1, 200));
-    senders::send_trickle(line).await;
+/// Lets each group handle the rest, and starts the clients that need a time without faults.
+pub(super) fn finish(Audit { line, site, expects_commits }: &Audit, flaw: Option<Flaw>) {
+    if !*expects_commits {
+        return;
+    }
+    for group in 0..line.record(|record| record.queue.groups.len()) {
+        line.spawn(Worker::new(line, group, *site).drain());
+    }
+    line.spawn(sleeper::sleep_until_woken(line.clone(), *site));
+    if has_part(line, 35, flaw, &[Flaw::KeepsPlaces]) {
+        line.spawn(poison::send_and_consume(line.clone(), *site));
+    }
+    if has_part(line, 25, flaw, &[Flaw::ShowsStoredIds]) {
+        line.spawn(letter::fail_and_redrive(line.clone(), *site));
+    }
 }
 
 /// Adds the group to the record, if a node confirms it.
-async fn declare(line: &Line, is_shared: bool) {
+async fn declare(line: &Line, is_shared: bool, limit: u32) {
     let name = if is_shared { "shared" } else { "ordered" };
     let pause_ms = millis(PAUSE);
     let declare = Declare {
@@ -88,6 +111,7 @@ async fn declare(line: &Line, is_shared: bool) {
         shared: is_shared,
         pause_ms,
         pause_max_ms: 4 * pause_ms,
+        limit,
         ..Declare::default()
     };
     let from = line.now();
@@ -97,7 +121,8 @@ async fn declare(line: &Line, is_shared: bool) {
         let exchange = line.ask(line.any_site(), request).await;
         if exchange.success().is_some() {
             let declared = Span { from, until: line.now() };
-            let group = Group::new(name, is_shared, has_guards(&exchange), declared);
+            let group =
+                Group { limit, ..Group::new(name, is_shared, has_guards(&exchange), declared) };
             return line.record(|record| record.queue.groups.push(group));
         }
         if exchange.code() == Some(ErrorCode::Unsupported) {

@@ -6,6 +6,10 @@ use std::time::Duration;
 pub(crate) const PAUSE: Duration = Duration::from_millis(400);
 /// The delay of a message that is never due in a run.
 pub(crate) const FAR: Duration = Duration::from_secs(300 * 24 * 3_600);
+/// The keys of the messages in [`Poisoned`], by their numbers.
+pub(crate) const POISONED_KEYS: [&str; 7] = ["", "bad", "", "", "good", "good", ""];
+/// This number of the first messages in [`Poisoned`] always fails.
+pub(crate) const POISONS: usize = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
@@ -13,7 +17,35 @@ pub(crate) struct Queue {
     pub(crate) groups: Vec<Group>,
     /// Number of consumers so far.
     pub(crate) consumers: usize,
+    /// The keys that confirmed commits have written beside the messages, in the order of the replies.
+    pub(crate) writes: Vec<(String, Span)>,
+    /// Number of keys so far that have a commit of their own.
+    pub(crate) notes: usize,
     pub(crate) alarm: Alarm,
+    pub(crate) poisoned: Poisoned,
+    pub(crate) letter: Letter,
+}
+
+/// A topic whose first messages always fail, with one consumer and without faults.
+#[derive(Debug, Default)]
+pub(crate) struct Poisoned {
+    /// The numbers of the messages, in the order in which they have come.
+    pub(crate) deliveries: Vec<usize>,
+    /// Whether the consumer has come to its end without a failed request.
+    pub(crate) has_ended: bool,
+}
+
+/// The only message of a topic, which always fails and is redriven.
+#[derive(Debug, Default)]
+pub(crate) struct Letter {
+    /// The id that the emit has returned.
+    pub(crate) id: String,
+    /// The ids in its deliveries.
+    pub(crate) delivered: Vec<String>,
+    /// The ids of its dead letters.
+    pub(crate) peeked: Vec<String>,
+    /// The counts of the redrives, which have named these ids.
+    pub(crate) redriven: Vec<u32>,
 }
 
 /// The only message of a topic, which is sent without faults while a consumer waits.
@@ -42,7 +74,7 @@ pub(crate) enum Fate {
     Confirmed(Span),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Message {
     /// Empty for no key.
     pub(crate) key: &'static str,
@@ -51,8 +83,10 @@ pub(crate) struct Message {
     /// The commit of its transaction. `Unasked` if the transaction aborts.
     pub(crate) emit: Fate,
     pub(crate) cancel: Fate,
-    /// The id that the cancellation names.
-    pub(crate) cancelled_id: String,
+    /// The id that the emit has returned. Empty if no reply has come.
+    pub(crate) id: String,
+    pub(crate) is_of_backlog: bool,
+    pub(crate) is_from_sql: bool,
 }
 
 #[derive(Debug)]
@@ -62,10 +96,31 @@ pub(crate) struct Group {
     /// Whether the store has isolation levels. Otherwise the group only gets each message at least once.
     pub(crate) has_guards: bool,
     pub(crate) declared: Span,
+    /// 0 for no limit.
+    pub(crate) limit: u32,
+    pub(crate) paused: Fate,
+    pub(crate) resumed: Fate,
+    pub(crate) drops: Vec<Dropping>,
     /// In the order in which consumers have got them.
     pub(crate) deliveries: Vec<Delivery>,
     /// How the last consumer has ended: without a message left, or with this reply. `None` if it had no chance.
     pub(crate) end: Option<Result<(), String>>,
+}
+
+/// A drop or a purge.
+#[derive(Debug)]
+pub(crate) struct Dropping {
+    /// `None` for a purge.
+    pub(crate) message: Option<usize>,
+    pub(crate) fate: Fate,
+}
+
+/// The read of a handler, through the node that has delivered its message.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    pub(crate) span: Span,
+    /// The keys without a value.
+    pub(crate) missing: Vec<String>,
 }
 
 /// A message in the hands of a consumer.
@@ -78,6 +133,11 @@ pub(crate) struct Delivery {
     /// The count in the reply.
     pub(crate) count: u32,
     pub(crate) got: Span,
+    /// The same as `got.from`, unless the reply may repeat an earlier one that was lost.
+    pub(crate) began_after: Duration,
+    /// The least pause after a failure.
+    pub(crate) pause: Duration,
+    pub(crate) reading: Option<Reading>,
     pub(crate) lease_ends: Duration,
     /// The end of the last lease, or when the consumer began to give the message up.
     pub(crate) held_until: Duration,
@@ -93,6 +153,28 @@ pub(crate) struct Delivery {
     pub(crate) is_called_acknowledged: bool,
     /// It counts as confirmed only within the lease.
     pub(crate) failed: Fate,
+}
+
+/// The key that the transaction of a message writes, too.
+pub(crate) fn order_key(message: usize) -> String {
+    format!("order/{message}")
+}
+
+/// The key that the transaction with the `Ack` of a delivery writes.
+pub(crate) fn effect_key(group: &str, place: usize) -> String {
+    format!("effect/{group}/{place}")
+}
+
+impl Queue {
+    pub(super) fn note_write(&mut self, key: String, commit: Fate) {
+        self.writes.extend(commit.confirmed().map(|span| (key, span)));
+    }
+}
+
+impl Poisoned {
+    pub(crate) fn has_all_good(&self) -> bool {
+        (POISONS..POISONED_KEYS.len()).all(|number| self.deliveries.contains(&number))
+    }
 }
 
 impl Fate {
@@ -121,7 +203,18 @@ impl Group {
         has_guards: bool,
         declared: Span,
     ) -> Self {
-        Self { name, is_shared, has_guards, declared, deliveries: Vec::new(), end: None }
+        Self {
+            name,
+            is_shared,
+            has_guards,
+            declared,
+            limit: 0,
+            paused: Fate::Unasked,
+            resumed: Fate::Unasked,
+            drops: Vec::new(),
+            deliveries: Vec::new(),
+            end: None,
+        }
     }
 
     pub(crate) fn deliveries_of(&self, message: usize) -> impl Iterator<Item = &Delivery> {

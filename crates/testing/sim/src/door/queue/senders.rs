@@ -6,11 +6,11 @@ use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Begin, Cancel, Commit, Emit, Mark, Once, State, TransactRequest};
 
-use super::TOPIC;
-use super::record::{FAR, Fate, Message};
+use super::record::{FAR, Fate, Message, order_key};
+use super::{TOPIC, reads};
 use crate::door::line::Line;
 use crate::door::record::Exchange;
-use crate::door::requests::with_steps;
+use crate::door::requests::{put, with_steps};
 use crate::world::EPOCH_NS;
 
 const MESSAGES: usize = 6;
@@ -21,6 +21,9 @@ const TRIES: usize = 3;
 pub(super) async fn send(line: Line) {
     for _ in 0..MESSAGES {
         line.pause(if line.chance(60) { 40..100 } else { 100..2_000 }).await;
+        if line.chance(40) {
+            reads::write_note(&line).await;
+        }
         let (number, emit) = draw(&line);
         let is_delayed = emit.delay_ms + emit.at_ms > 0;
         if line.chance(10) {
@@ -29,50 +32,50 @@ pub(super) async fn send(line: Line) {
             line.ask(line.any_site(), request).await;
             continue;
         }
-        let (fate, last) = commit(&line, format!("emit {number}"), [Step::Emit(emit)]).await;
-        line.record(|record| record.queue.messages[number].emit = fate);
-        if let Some(last) = last.filter(|_| is_delayed && line.chance(40)) {
-            line.spawn(cancel(line.clone(), number, last));
+        let steps = [Step::Emit(emit), put(order_key(number), number)];
+        let (fate, last) = commit(&line, format!("emit {number}"), steps).await;
+        note_commit(&line, &[number], fate, last.as_ref());
+        line.record(|record| record.queue.note_write(order_key(number), fate));
+        if last.is_some() && is_delayed && line.chance(40) {
+            line.spawn(cancel(line.clone(), number));
         }
     }
 }
 
 /// Commits many messages without key and delay at once.
 pub(super) async fn send_backlog(line: &Line) {
-    let numbers = [(); BACKLOG].map(|()| add(line, "", None));
+    let message = || Message { is_of_backlog: true, ..Message::default() };
+    let numbers = [(); BACKLOG].map(|()| add(line, message()));
     let emits = numbers.map(|number| {
         let payload = number.to_string().into();
         Step::Emit(Emit { topic: TOPIC.to_owned(), payload, ..Emit::default() })
     });
-    let (fate, _) = commit(line, "backlog".to_owned(), emits).await;
-    for number in numbers {
-        line.record(|record| record.queue.messages[number].emit = fate);
-    }
-}
-
-/// Commits as many such messages one by one, so that their hints name them.
-pub(super) async fn send_trickle(line: Line) {
-    for _ in 0..BACKLOG {
-        line.pause(20..200).await;
-        let number = add(&line, "", None);
-        let emit =
-            Emit { topic: TOPIC.to_owned(), payload: number.to_string().into(), ..Emit::default() };
-        let (fate, _) = commit(&line, format!("emit {number}"), [Step::Emit(emit)]).await;
-        line.record(|record| record.queue.messages[number].emit = fate);
-    }
+    let (fate, last) = commit(line, "backlog".to_owned(), emits).await;
+    note_commit(line, &numbers, fate, last.as_ref());
 }
 
 /// Adds a message to the record, and returns its number.
-fn add(line: &Line, key: &'static str, due: Option<Duration>) -> usize {
+fn add(line: &Line, message: Message) -> usize {
     line.record(|record| {
-        let (emit, cancel) = (Fate::Unasked, Fate::Unasked);
-        record.queue.messages.push(Message { key, due, emit, cancel, cancelled_id: String::new() });
+        record.queue.messages.push(message);
         record.queue.messages.len() - 1
     })
 }
 
+/// Notes the fate and the ids of the messages in the first steps of a commit.
+fn note_commit(line: &Line, numbers: &[usize], fate: Fate, last: Option<&Exchange>) {
+    let results = last.and_then(Exchange::success).map_or(&[][..], |response| &response.results);
+    for (place, number) in numbers.iter().enumerate() {
+        line.record(|record| {
+            let message = &mut record.queue.messages[*number];
+            message.emit = fate;
+            message.id = results.get(place).map(|one| one.message_id.clone()).unwrap_or_default();
+        });
+    }
+}
+
 /// Makes up a message. Returns its number and its step.
-fn draw(line: &Line) -> (usize, Emit) {
+pub(super) fn draw(line: &Line) -> (usize, Emit) {
     let key = line.rng().choice(["", "a", "a", "b"]).unwrap_or_default();
     let dice = line.rng().u32(..100);
     let delay = match dice {
@@ -81,7 +84,7 @@ fn draw(line: &Line) -> (usize, Emit) {
         _ => None,
     };
     let due = delay.map(|delay| line.now() + delay);
-    let number = add(line, key, due);
+    let number = add(line, Message { key, due, ..Message::default() });
     let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or_default();
     let (delay_ms, at_ms) = match line.chance(70) {
         true => (delay.map_or(0, in_ms), 0),
@@ -92,25 +95,20 @@ fn draw(line: &Line) -> (usize, Emit) {
 }
 
 /// Cancels a message on any node, before or after it is due.
-async fn cancel(line: Line, number: usize, emitted: Exchange) {
-    let Some(result) = emitted.success().and_then(|response| response.results.first()) else {
-        return;
-    };
+async fn cancel(line: Line, number: usize) {
     // An early cancellation can reach a node before the news of its message.
     line.pause(if line.chance(50) { 0..2 } else { 0..2_500 }).await;
-    let cancel = Cancel { topic: TOPIC.to_owned(), message_id: result.message_id.clone() };
+    let message_id = line.record(|record| record.queue.messages[number].id.clone());
+    let cancel = Cancel { topic: TOPIC.to_owned(), message_id };
     let (fate, _) = commit(&line, format!("cancel {number}"), [Step::Cancel(cancel)]).await;
-    line.record(|record| {
-        let message = &mut record.queue.messages[number];
-        (message.cancel, message.cancelled_id) = (fate, result.message_id.clone());
-    });
+    line.record(|record| record.queue.messages[number].cancel = fate);
 }
 
 /// Commits steps under an id. Also returns the exchange that has confirmed the commit.
-pub(super) async fn commit<const N: usize>(
+pub(super) async fn commit(
     line: &Line,
     id: String,
-    steps: [Step; N],
+    steps: impl IntoIterator<Item = Step>,
 ) -> (Fate, Option<Exchange>) {
     let request = TransactRequest {
         begin: Some(Begin::default()),

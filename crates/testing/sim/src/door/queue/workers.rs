@@ -7,13 +7,13 @@ use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Ack, Begin, Commit, Consume, State, StepResult, TransactRequest};
 
-use super::record::{Delivery, Fate, Group, Span};
+use super::record::{Delivery, Fate, Group, PAUSE, Span, effect_key};
 use super::senders::BACKLOG;
-use super::{TOPIC, millis};
+use super::{TOPIC, millis, operator, reads};
 use crate::clock::EXACT_TO;
 use crate::door::line::Line;
 use crate::door::record::{Exchange, number_in};
-use crate::door::requests::with_steps;
+use crate::door::requests::{put, with_steps};
 
 /// How often a worker asks for messages while faults happen.
 const ROUNDS: usize = 14;
@@ -34,6 +34,10 @@ pub(super) struct Worker {
     lease: Duration,
     /// The `held_max` of a pool, which reports no message that a transaction has acknowledged. Otherwise 0.
     held_max: u32,
+    /// The `delay_ms` of its failures.
+    delay_ms: Option<u32>,
+    /// When the first request was sent that may have taken messages without a reply.
+    first_lost_take: Option<Duration>,
     /// The messages for which no report is confirmed.
     held: Vec<Held>,
 }
@@ -76,12 +80,12 @@ pub(super) async fn work(line: Line, group: usize) {
     worker.close().await;
 }
 
-/// Does mostly short jobs on one node, which therefore picks messages ahead, or takes hinted ones without a pick.
-pub(super) async fn hurry(line: Line, group: usize, wait_ms: u32) {
+/// Does mostly short jobs on one node, which therefore picks messages ahead.
+pub(super) async fn hurry(line: Line, group: usize) {
     let mut worker = Worker::new(&line, group, line.any_site());
     worker.moves_percent = 8;
     for _ in 0..BACKLOG {
-        if !worker.ask(Consume { limit: 1, wait_ms, ..worker.step() }).await {
+        if !worker.ask(Consume { limit: 1, wait_ms: 100, ..worker.step() }).await {
             worker.site = line.any_site();
             line.pause(50..300).await;
         }
@@ -113,6 +117,8 @@ impl Worker {
             number,
             lease,
             held_max,
+            delay_ms: line.chance(15).then_some(0),
+            first_lost_take: None,
             held: Vec::new(),
         }
     }
@@ -122,6 +128,9 @@ impl Worker {
         let line = self.line.clone();
         let mut idle_since = line.now();
         for _ in 0..LAST_REQUESTS_MAX {
+            if self.held.is_empty() {
+                operator::resume_again(&line, self.group, self.site).await;
+            }
             let step = Consume { limit: 1, wait_ms: 15_000, ..self.step() };
             let request = with_steps([Step::Consume(step)]);
             let exchange = line.ask_within(Duration::from_secs(40), self.site, request).await;
@@ -163,6 +172,7 @@ impl Worker {
             returned: receipts(Report::Returned),
             holding: [receipts(Report::Holding), receipts(Report::Committed)].concat(),
             held_max: self.held_max,
+            delay_ms: self.delay_ms,
             ..Consume::default()
         }
     }
@@ -173,7 +183,12 @@ impl Worker {
             self.site = self.line.any_site();
         }
         let exchange = self.line.ask(self.site, with_steps([Step::Consume(step)])).await;
-        self.note(&exchange)
+        let is_answered = self.note(&exchange);
+        let has_message = exchange.result().is_some_and(|result| !result.messages.is_empty());
+        if let Some(last) = self.held.last().filter(|_| has_message && self.line.chance(60)) {
+            reads::read(&self.line, exchange.site, self.group, last.place).await;
+        }
+        is_answered
     }
 
     async fn close(&mut self) {
@@ -185,7 +200,10 @@ impl Worker {
 
     /// Writes down what a reply says. Returns whether the request has succeeded.
     fn note(&mut self, exchange: &Exchange) -> bool {
-        let Some(result) = exchange.success().and_then(|response| response.results.first()) else {
+        let Some(result) = exchange.result() else {
+            if exchange.steps().any(|step| matches!(step, Step::Consume(one) if one.limit > 0)) {
+                self.first_lost_take.get_or_insert(exchange.sent);
+            }
             return false;
         };
         let span = Span { from: exchange.sent, until: self.line.now() };
@@ -218,6 +236,9 @@ impl Worker {
                 consumer: self.number,
                 count: message.deliveries,
                 got,
+                began_after: self.first_lost_take.unwrap_or(got.from),
+                pause: self.delay_ms.map_or(PAUSE, |delay| Duration::from_millis(delay.into())),
+                reading: None,
                 lease_ends: got.from + self.lease,
                 held_until: got.from + self.lease,
                 is_renewed: false,
@@ -265,6 +286,9 @@ impl Worker {
                     if dice < 70 && self.in_record(|group| group.has_guards) {
                         self.ack(next).await;
                     } else {
+                        if line.chance(40) {
+                            reads::write_note(&line).await;
+                        }
                         self.report(next, Report::Handled);
                     }
                 }
@@ -291,11 +315,11 @@ impl Worker {
     async fn ack(&mut self, index: usize) {
         let (line, place) = (self.line.clone(), self.held[index].place);
         let Consume { topic, group, .. } = self.step();
-        let key = format!("effect/{group}/{place}");
+        let key = effect_key(&group, place);
         let ack = Step::Ack(Ack { topic, group, receipt: self.held[index].receipt.clone() });
         // Without an id, the copy of a request could commit, and the request itself be refused.
         let once = Some(v1::Once { id: key.clone(), ..v1::Once::default() });
-        let put = Step::Put(v1::Put { changes: vec![v1::Change { key, ..Default::default() }] });
+        let put = put(key.clone(), place);
         let site = line.here_or_elsewhere(self.site);
         let mut request =
             TransactRequest { begin: Some(Begin::default()), once, ..with_steps([ack, put]) };
@@ -317,7 +341,12 @@ impl Worker {
             return self.note_refusal(index, &exchange);
         }
         let now = line.now();
-        self.in_record(|group| group.deliveries[place].acked.confirm(now));
+        line.record(|record| {
+            let acked = &mut record.queue.groups[self.group].deliveries[place].acked;
+            acked.confirm(now);
+            let commit = *acked;
+            record.queue.note_write(key, commit);
+        });
         self.report(index, if self.held_max == 0 { Report::Handled } else { Report::Committed });
     }
 

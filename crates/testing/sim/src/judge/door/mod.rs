@@ -30,6 +30,8 @@ pub(crate) struct Circumstances {
     pub(crate) has_exact_clocks: bool,
     /// Hints of the store were lost or late.
     pub(crate) loses_hints: bool,
+    /// The store keeps ready lists, so its order of commits is the order of messages.
+    pub(crate) has_ready_lists: bool,
     /// Whether the elapsed time of a node has stood still while the node was frozen.
     pub(crate) hides_time: bool,
     /// The sites from this number on have ephemeral nodes.

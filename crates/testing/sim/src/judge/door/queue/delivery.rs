@@ -5,12 +5,23 @@ use crate::door::queue::record::{FAR, Group};
 use crate::judge::door::Judge;
 
 const ONCE: &str = "an acknowledged transaction takes effect once";
+pub(super) const ONE_ID: &str = "a message keeps its id";
 
 impl Judge<'_> {
     pub(super) fn deliveries_have_commits(&mut self, group: &Group) {
         for delivery in &group.deliveries {
             if self.message_of(delivery).is_none_or(|message| message.emit.asked().is_none()) {
                 self.broken_in(group, "no message without its commit", format!("{delivery:?}"));
+            }
+        }
+    }
+
+    pub(super) fn ids_are_those_of_the_emits(&mut self, group: &Group) {
+        for delivery in &group.deliveries {
+            let Some(message) = self.message_of(delivery) else { continue };
+            let is_stored = message.emit.confirmed().is_some_and(|emit| self.is_stored(emit));
+            if is_stored && message.id != delivery.id {
+                self.broken_in(group, ONE_ID, format!("{delivery:?} is {message:?}"));
             }
         }
     }
@@ -26,7 +37,7 @@ impl Judge<'_> {
         }
         for (number, message) in self.record.queue.messages.iter().enumerate() {
             let is_committed = message.emit.confirmed().is_some_and(|emit| self.is_stored(emit));
-            let is_due = message.cancel.asked().is_none() && message.due < Some(FAR);
+            let is_due = !self.may_be_withdrawn(group, Some(number)) && message.due < Some(FAR);
             let is_done = group.deliveries_of(number).any(|one| self.done(one).is_some());
             if is_committed && is_due && !is_done {
                 let what = format!("message {number} is not handled: {message:?}");
@@ -59,7 +70,7 @@ impl Judge<'_> {
         for delivery in &group.deliveries {
             // If a failover loses an emit, a duplicate of its request may emit the payload under another id.
             let message = self.message_of(delivery).filter(|message| {
-                message.cancelled_id == delivery.id
+                message.id == delivery.id
                     || message.emit.confirmed().is_some_and(|emit| self.is_stored(emit))
             });
             let cancel = message.and_then(|message| message.cancel.confirmed());

@@ -1,6 +1,10 @@
-//! Judges the queue. `delivery` checks which messages come, and `timing` checks when they do.
+//! Judges the queue. `delivery` checks which messages come, and `timing` checks when they do. `reads` is about handlers,
+//! `operators` about limits, pauses and drops, and `failures` about messages that always fail.
 
 mod delivery;
+mod failures;
+mod operators;
+mod reads;
 mod timing;
 
 use std::time::Duration;
@@ -14,15 +18,23 @@ impl<'a> Judge<'a> {
     pub(super) fn queue(&mut self) {
         for group in &self.record.queue.groups {
             self.deliveries_have_commits(group);
+            self.ids_are_those_of_the_emits(group);
             // Without its declaration, a group begins anew, and with other settings.
             if !self.is_stored(group.declared) {
                 continue;
             }
             self.all_is_handled(group);
+            // A node cannot learn of a commit whose entry in the log is damaged.
+            if !self.circumstances.is_damaged {
+                self.handlers_see_earlier_commits(group);
+            }
             if group.has_guards {
                 self.nothing_comes_back(group);
                 self.effects_are_once(group);
                 self.refusals_name_their_cause(group);
+                self.order(group);
+                self.pause_holds(group);
+                self.dropped_messages_stay_away(group);
             }
             if self.circumstances.has_exact_clocks {
                 self.timing(group);
@@ -30,7 +42,9 @@ impl<'a> Judge<'a> {
         }
         if !self.circumstances.had_wrong_clock {
             self.wake_up();
+            self.good_messages_go_on();
         }
+        self.dead_letter_keeps_its_id();
     }
 
     /// Whether no failover can have lost what has happened in this time.
@@ -75,18 +89,31 @@ fn pairs(group: &Group) -> impl Iterator<Item = (&Delivery, &Delivery)> {
 pub(super) fn count(record: &Record, counts: &mut Counts) {
     let alarm = &record.queue.alarm;
     let is_woken = alarm.waited.is_some() && alarm.emit.confirmed().is_some();
-    let mut kinds = vec![(is_woken, "consumer: is woken")];
+    let mut kinds = vec![
+        (is_woken, "consumer: is woken"),
+        (record.queue.poisoned.has_ended, "consumer: gets past failing messages"),
+        (record.queue.letter.delivered.len() > 1, "consumer: gets a redriven message"),
+    ];
     for message in &record.queue.messages {
         kinds.push((message.cancel.confirmed().is_some(), "sender: cancels"));
     }
     for group in &record.queue.groups {
         kinds.push((group.end == Some(Ok(())), "group: is drained"));
+        kinds.push((group.paused.confirmed().is_some(), "operator: pauses"));
+        for dropping in &group.drops {
+            let kind =
+                if dropping.message.is_some() { "operator: drops" } else { "operator: purges" };
+            kinds.push((dropping.fate.confirmed().is_some(), kind));
+        }
         for delivery in &group.deliveries {
             let message = delivery.message.and_then(|number| record.queue.messages.get(number));
             kinds.extend([
                 (group.is_shared, "consumer: gets a shared message"),
                 (!group.is_shared, "consumer: gets an ordered message"),
                 (message.is_some_and(|one| one.due.is_some()), "consumer: gets a delayed message"),
+                (message.is_some_and(|one| one.is_from_sql), "consumer: gets a message from SQL"),
+                (group.limit > 0, "consumer: gets a message under a limit"),
+                (delivery.reading.is_some(), "consumer: reads"),
                 (delivery.is_renewed, "consumer: renews"),
                 (delivery.is_refused, "consumer: goes on after a refusal"),
                 (delivery.is_lost, "consumer: loses a message"),

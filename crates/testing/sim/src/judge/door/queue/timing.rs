@@ -1,11 +1,12 @@
-//! When a group gets its messages: exclusion, order, due times and pauses. The judge checks these only if all clocks are exact.
+//! When a group gets its messages: exclusion, order, due times and pauses. The judge checks these only if all clocks are exact,
+//! but for the order on a store with ready lists.
 
 use std::time::Duration;
 
 use super::{pairs, repetitions};
 use crate::clock::EXACT_TO;
-use crate::door::queue::record::{Delivery, Group, Message, PAUSE, Span};
-use crate::judge::door::Judge;
+use crate::door::queue::record::{Delivery, Group, Message, Span};
+use crate::judge::door::{Circumstances, Judge};
 
 /// A waiting consumer gets a message within this time, which covers a scan of the log.
 const WOKEN_WITHIN: Duration = Duration::from_secs(4);
@@ -23,8 +24,18 @@ impl Judge<'_> {
         if group.has_guards {
             pairs(group).for_each(|(first, second)| self.exclusion(group, first, second));
             repetitions(group).for_each(|(first, second)| self.pause(group, first, second));
-            (0..group.deliveries.len()).for_each(|place| self.order(group, place));
+            self.limit_holds(group);
         }
+    }
+
+    /// With ready lists, the store's order of commits decides. Otherwise the clocks do.
+    pub(super) fn order(&mut self, group: &Group) {
+        let margin = match self.circumstances {
+            Circumstances { has_ready_lists: true, .. } => Duration::ZERO,
+            Circumstances { has_exact_clocks: true, .. } => EXACT_TO,
+            _ => return,
+        };
+        (0..group.deliveries.len()).for_each(|place| self.overtakes_none(group, place, margin));
     }
 
     pub(super) fn wake_up(&mut self) {
@@ -52,7 +63,7 @@ impl Judge<'_> {
         if !is_later || self.may_be_lost(first.got.from, failed.until) {
             return;
         }
-        if second.got.until + EXACT_TO < failed.from + PAUSE || second.count <= first.count {
+        if second.got.until + EXACT_TO < failed.from + first.pause || second.count <= first.count {
             let what = format!("{second:?} follows {first:?}");
             self.broken_in(group, "a failure counts, and pauses its message", what);
         }
@@ -67,11 +78,12 @@ impl Judge<'_> {
         if both.from + EXACT_TO >= both.until || self.may_be_lost(since, both.until) {
             return;
         }
-        // A cancelled message blocks no other, although its consumer may not know that yet.
-        let is_cancelled = one.cancel.asked().is_some() || other.cancel.asked().is_some();
+        // A message that is cancelled or dropped blocks no other.
+        let is_withdrawn =
+            [first, second].iter().any(|delivery| self.may_be_withdrawn(group, delivery.message));
         let promise = match first.message == second.message {
             true => "one consumer holds a message",
-            false if is_cancelled || !share_a_line(group, one, other) => return,
+            false if is_withdrawn || !share_a_line(group, one, other) => return,
             false if group.is_shared => "messages of a key come one at a time",
             false if first.consumer != second.consumer => "one consumer is active",
             false => return,
@@ -79,8 +91,8 @@ impl Judge<'_> {
         self.broken_in(group, promise, format!("{first:?} beside {second:?}"));
     }
 
-    /// Checks that the delivery at this place overtakes no message.
-    fn order(&mut self, group: &Group, place: usize) {
+    /// Checks that the delivery at this place overtakes no message that had committed this `margin` before it was sent.
+    fn overtakes_none(&mut self, group: &Group, place: usize, margin: Duration) {
         let delivery = &group.deliveries[place];
         let Some(message) = self.message_of(delivery).filter(|one| one.due.is_none()) else {
             return;
@@ -88,7 +100,7 @@ impl Judge<'_> {
         for (number, earlier) in self.record.queue.messages.iter().enumerate() {
             let emit = earlier.emit.confirmed().filter(|emit| self.is_stored(*emit));
             let precedes =
-                emit.is_some_and(|emit| Some(emit.until + EXACT_TO) < message.emit.asked());
+                emit.is_some_and(|emit| Some(emit.until + margin) < message.emit.asked());
             if !precedes || earlier.due.is_some() || !share_a_line(group, earlier, message) {
                 continue;
             }
@@ -99,7 +111,7 @@ impl Judge<'_> {
                     (one.consumer, one.got.from) == (delivery.consumer, delivery.got.from);
                 is_in_batch || self.done(one).is_some_and(|done| done <= delivery.got.until)
             };
-            if !before.any(is_out_of_the_way) {
+            if !before.any(is_out_of_the_way) && !self.may_be_withdrawn(group, Some(number)) {
                 let what = format!("{delivery:?} overtakes message {number}");
                 self.broken_in(group, "messages come in order", what);
             }
