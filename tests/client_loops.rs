@@ -173,3 +173,55 @@ async fn a_loop_that_waits_outlasts_a_restart() {
     let (message, ()) = tokio::join!(messages.next(), restart);
     assert_eq!(message.unwrap().unwrap().payload, "after");
 }
+
+#[tokio::test]
+async fn operators_explain_pause_and_drop_messages() {
+    for (_sidecar, client) in all_ways() {
+        let mail = client.consumer("orders", "mail");
+        let dead = DeadLetters { deliveries_max: 1, topic: "failed".into() };
+        let options = GroupOptions::default().shared().limit(2).dead_letters(dead);
+        mail.declare_with(&options).await.unwrap();
+        for payload in ["a", "b", "c", "d"] {
+            emit(&client, payload).await;
+        }
+        let mut messages = mail.consume(&ConsumeOptions::default()).unwrap();
+        let first = messages.next().await.unwrap().unwrap();
+        messages.fail_with("no stock");
+        let second = messages.next().await.unwrap().unwrap();
+        client.fail_with(&second, None, "é".repeat(100_000)).await.unwrap();
+        mail.pause().await.unwrap();
+        assert_eq!(messages.next().await.unwrap(), None);
+        let status = client.groups(Some("orders")).await.unwrap().remove(0);
+        assert_eq!((status.limit, status.is_paused, status.dead_letters), (2, true, 2));
+
+        for (id, error) in [(&first.id, "no stock".to_owned()), (&second.id, "é".repeat(500))] {
+            let shown = mail.explain(id).await.unwrap().unwrap();
+            assert_eq!((shown.is_dead_letter, &shown.history[0].error), (true, &error));
+            assert!(shown.history[0].host.ends_with(&format!(":{}", std::process::id())));
+        }
+        let ids = [first.id.clone(), mail.peek(1).await.unwrap().remove(0).id];
+        assert_eq!(mail.drop_messages(&ids).await.unwrap(), 2);
+        assert_eq!(mail.explain(&first.id).await.unwrap(), None);
+        assert!(client.consumer("orders", "").purge().await.is_err());
+        assert_eq!(mail.purge_dead_letters().await.unwrap(), 1);
+        mail.resume().await.unwrap();
+        assert_eq!(mail.purge().await.unwrap(), 1);
+        assert_eq!(client.purge_topic("orders").await.unwrap(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_has_timed_out_keeps_its_room_in_a_pool() {
+    for (_sidecar, client) in all_ways() {
+        let mail = client.consumer("orders", "mail");
+        mail.declare_with(&GroupOptions::default().shared()).await.unwrap();
+        emit(&client, "a").await;
+        emit(&client, "b").await;
+        let options = ConsumeOptions::default().auto_ack(false).held(1).wait(HOUR);
+        let mut messages = mail.consume(&options.job_timeout(Duration::from_millis(20))).unwrap();
+        let stalled = messages.next().await.unwrap().unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(400), messages.next()).await.is_err());
+        drop(stalled);
+        assert!(messages.next().await.unwrap().is_some());
+    }
+}

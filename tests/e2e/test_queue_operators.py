@@ -5,6 +5,9 @@ from __future__ import annotations
 import json
 import re
 import time
+import urllib.error
+import urllib.parse
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -36,14 +39,15 @@ def emit(door: Door, *payloads: bytes, topic: str = "orders", **fields: Any) -> 
     door.do(*({"emit": {"topic": topic, "payload": payload, **fields}} for payload in payloads))
 
 
-def give_up(door: Door, *payloads: bytes) -> None:
+def give_up(door: Door, *payloads: bytes, error: str = "") -> None:
     """Make dead letters of the group MAIL."""
     door.do({"declare": MAIL | {"deliveries_max": 1, "dead_letter_topic": "failed"}})
     emit(door, *payloads)
-    consumer = MAIL | {"consumer": "failing"}
+    consumer = MAIL | {"consumer": "failing", "host": "web-1:77"}
     messages = door.do({"consume": consumer | {"limit": len(payloads)}}).results[0].messages
     assert len(messages) == len(payloads)
-    door.do({"consume": consumer | {"failed": [one.receipt for one in messages], "closes": True}})
+    failed = [one.receipt for one in messages]
+    door.do({"consume": consumer | {"failed": failed, "error": error, "closes": True}})
 
 
 def series(daemon: Daemon, name: str) -> dict[str, float]:
@@ -178,3 +182,126 @@ def test_aft_queue_shows_dead_letters_and_sends_them_again(daemon: Daemon, door:
     assert len(as_json(daemon, "show", "orders", "mail", "--limit=2")) == 2
     counts = [(one["group"], one["backlog"], one["dead_letters"]) for one in as_json(daemon)]
     assert counts == [("mail", 3, 0), ("audit", 0, 0)]
+
+
+def test_aft_queue_says_why_a_message_has_failed(daemon: Daemon, door: Door) -> None:
+    error = "no \x1b[2Jstock\nfor lamps"
+    give_up(door, b"lamp", error=error)
+    emit(door, b"chair")
+    (dead,) = as_json(daemon, "peek", "orders", "mail", "--dead-letters")
+    (waiting,) = as_json(daemon, "peek", "orders", "mail")
+    (past,) = dead["history"]
+    assert (past["host"], past["error"], waiting["history"]) == ("web-1:77", error, [])
+    assert 0 < past["began_ms"] <= past["ended_ms"]
+    assert as_json(daemon, "explain", "orders", "mail", dead["id"]) == [dead]
+    explained = queue(daemon, "explain", "orders", "mail", dead["id"])
+    assert re.search("state +dead letter", explained)
+    for shown in (explained, queue(daemon, "peek", "orders", "mail", "--dead-letters")):
+        assert re.search(r"web-1:77 .*Z  no \\u\{1b\}\[2Jstock\\nfor lamps\n", shown)
+    assert re.search("state +waiting", queue(daemon, "explain", "orders", "mail", waiting["id"]))
+    assert as_json(daemon, "purge", "orders", "mail", "--dead-letters") == [{"dropped": 1}]
+    assert queue(daemon, "explain", "orders", "mail", dead["id"], status=3) == ""
+    assert as_json(daemon, "peek", "orders", "mail") == [waiting]
+
+
+def test_aft_queue_pauses_a_group_and_drops_messages(daemon: Daemon, door: Door) -> None:
+    door.do({"declare": MAIL | {"shared": True, "limit": 3}})
+    door.do({"declare": MAIL | {"group": "audit"}})
+    emit(door, b"1", b"2", b"3")
+    queue(daemon, "pause", "orders", "male", status=1)
+    queue(daemon, "pause", "orders", "mail")
+    assert queue(daemon).endswith("shared, limit 3, paused\n")
+    take = {"consume": MAIL | {"consumer": "one", "limit": 1}}
+    assert not door.do(take).results[0].messages
+    first = as_json(daemon, "show", "orders", "mail")[0]["id"]
+    assert as_json(daemon, "drop", "orders", "mail", first, first) == [{"dropped": 1}]
+    assert queue(daemon, "drop", "orders", "mail", first, status=3) == "messages dropped: 0\n"
+    queue(daemon, "resume", "orders", "mail")
+    assert [one.payload for one in door.do(take).results[0].messages] == [b"2"]
+
+    # An empty variable of a script must not purge all groups.
+    queue(daemon, "purge", "orders", "", status=2)
+    assert as_json(daemon, "purge", "orders", "mail") == [{"dropped": 2}]
+    states = [(one["group"], one["backlog"], one["limit"], one["is_paused"]) for one in as_json(daemon)]
+    assert states == [("audit", 3, 0, False), ("mail", 0, 3, False)]
+    emit(door, b"lost", topic="ordres")
+    assert as_json(daemon, "purge", "ordres") == [{"dropped": 1}]
+    queue(daemon, "purge", "orders")
+    assert [one["backlog"] for one in as_json(daemon)] == [0, 0]
+
+
+def fetch(url: str, body: object = None, **headers: str) -> Any:
+    """The JSON of a response, or the status of a refusal."""
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(url, data, {"Content-Type": "application/json", **headers})
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+            return json.load(response)
+    except urllib.error.HTTPError as refusal:
+        with refusal:
+            return refusal.code
+
+
+def tokens_in(place: Path, **rights: str) -> dict[str, str]:
+    """Write the file `tokens`, and return the header of each token."""
+    entry = '[[token]]\nname = "{0}"\ntoken = "{0}-0123456789abcdef"\n{1}\n'
+    (place / "tokens").write_text("".join(entry.format(*one) for one in rights.items()))
+    return {name: f"Bearer {name}-0123456789abcdef" for name in rights}
+
+
+def test_http_has_the_steps_of_operators_within_the_rights_of_a_token(
+    start: Callable[..., Daemon], place: Path
+) -> None:
+    tokens = tokens_in(place, all="", reader="read-only = true", other='prefixes = ["stock/"]')
+    url = start("--storage=memory", "--http=127.0.0.1:0", f"--tokens={place / 'tokens'}").url("http")
+
+    def take(step: str, token: str = "all", **fields: object) -> Any:
+        return fetch(f"{url}/v1/queue/{step}", fields, Authorization=tokens[token])
+
+    take("declare", **MAIL, shared=True, limit=2)
+    sent = take("emit", topic="orders", text="lamp")["message_id"]
+    (held,) = take("consume", **MAIL, consumer="one", limit=1, host="web-1")["messages"]
+    take("consume", **MAIL, failed=[held["receipt"]], error="no stock")
+    (shown,) = take("peek", "reader", **MAIL, message_id=sent)["messages"]
+    assert [(one["host"], one["error"]) for one in shown["history"]] == [("web-1", "no stock")]
+    for action in ("pause", "resume", "purge"):
+        assert [take("manage", token, **MAIL, action=action) for token in ("reader", "other")] == [
+            403
+        ] * 2
+    assert take("manage", "reader", topic="orders", action="purge") == 403
+    assert take("manage", **MAIL, action="delete") == 400
+    steps = [{"manage": MAIL | {"action": "pause"}}]
+    assert fetch(f"{url}/v1/transact", {"steps": steps}, Authorization=tokens["all"])["results"] == [{}]
+    assert [(one["limit"], one["is_paused"]) for one in take("groups")["groups"]] == [(2, True)]
+    assert take("manage", **MAIL, action="drop", message_ids=[sent]) == {"dropped": 1}
+
+
+@pytest.mark.own_network
+def test_the_admin_endpoint_keeps_payloads_and_error_texts_from_strangers(
+    start: Callable[..., Daemon], place: Path
+) -> None:
+    tokens = tokens_in(place, all="admin = true", narrow="admin = true\nprefixes = []", user="")
+    remote = {"Forwarded": "for=10.0.0.7"}
+
+    def viewer_of(name: str, option: str) -> Callable[..., Any]:
+        daemon = start("--storage=memory", "--admin", "0.0.0.0:0", option, name=name)
+        with Door(daemon.ipc) as door:
+            give_up(door, b"hush", error="no stock")
+        query = urllib.parse.urlencode(MAIL | {"dead_letters": "true"})
+        url = f"http://{daemon.admin_address.replace('0.0.0.0', '127.0.0.1')}/messages?{query}"
+
+        def view(**headers: str) -> Any:
+            found = fetch(url, **headers)
+            if isinstance(found, int):
+                return found
+            (message,) = found["messages"]
+            return message["payload"], message["history"][0]["error"]
+
+        return view
+
+    guarded = viewer_of("guarded", f"--tokens={place / 'tokens'}")
+    assert guarded() == (None, "no stock")
+    assert guarded(**remote) == 401
+    seen = {name: guarded(**remote, Authorization=token) for name, token in tokens.items()}
+    assert seen == {"all": ("hush", "no stock"), "narrow": 403, "user": 403}
+    assert viewer_of("open", "--insecure-listen")(**remote) == (None, None)

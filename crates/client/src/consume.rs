@@ -1,5 +1,6 @@
 //! A loop over the messages of a group, with a lease on the present message.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use aft_api::v1::{self, TransactRequest, step::Step};
@@ -13,6 +14,12 @@ use crate::{Client, Consumer, Error, ErrorCode, Message};
 
 /// The most messages that a loop without `auto_ack` holds by default.
 const HELD: u32 = 100;
+/// The pause between two looks for room in a pool whose jobs have all timed out.
+const ROOM_PAUSE: Duration = Duration::from_millis(50);
+/// Such a pool takes one message after this time, because the program may keep messages on which it no longer works.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The sidecar keeps this many bytes of an error's text.
+const ERROR_BYTES_MAX: usize = 1_000;
 
 /// How [`Consumer::consume`] takes messages.
 #[derive(Debug, Clone)]
@@ -60,6 +67,9 @@ impl ConsumeOptions {
     }
 
     /// A message comes again if it has not ended this long after its delivery. By default, its lease is renewed without end.
+    ///
+    /// Without `auto_ack`, such a message keeps its room in `held` until the program ends or drops it. The time includes a job's
+    /// wait for its turn, so hold no more messages than can run at once.
     pub fn job_timeout(self, job_timeout: Duration) -> Self {
         Self { job_timeout: Some(job_timeout), ..self }
     }
@@ -100,9 +110,11 @@ impl Consumer {
             topic: self.topic.clone(),
             group: self.group.clone(),
             consumer: id_without_age()?,
+            host: host(),
             lease_ms: millis(options.lease).max(1),
             held_max: options.held_max()?,
             job_timeout_ms: options.job_timeout.map_or(0, |time| millis(time).max(1)),
+            counts_overdue: options.job_timeout.is_some(),
             // The jobs of a pool outlive its loop.
             ends_with_connection: options.auto_ack && self.client.transport.keeps_connection(),
             ..v1::Consume::default()
@@ -129,8 +141,12 @@ impl Messages {
         let left = || wait.saturating_sub(began.elapsed());
         let mut outage = Outage::default();
         while !self.is_closed {
+            let Some(held_max) = self.room((!wait.is_zero()).then(left)).await else {
+                self.end().await?;
+                break;
+            };
             let wait_ms = millis(left().min(WAIT_MAX));
-            let step = v1::Consume { limit: 1, wait_ms, ..self.step.clone() };
+            let step = v1::Consume { limit: 1, wait_ms, held_max, ..self.step.clone() };
             let mut result = match self.client.try_step(self.request(step)).await {
                 Ok(result) => result,
                 // No outage: other consumers of the group were faster, and the store works.
@@ -144,6 +160,7 @@ impl Messages {
             outage = Outage::default();
             self.step.handled.clear();
             self.step.failed.clear();
+            self.step.error.clear();
             self.pool.iter().for_each(|pool| pool.forget(&result.ended));
             if let Some(message) = result.messages.pop() {
                 return Ok(Some(self.hold(message)));
@@ -159,14 +176,41 @@ impl Messages {
     /// Says with the next request that the present message has failed. It comes again after a pause, or becomes a dead letter.
     pub fn fail(&mut self) {
         let receipt = self.let_go();
-        self.pool.iter().for_each(|pool| pool.forget(receipt.as_slice()));
+        self.pool.iter_mut().for_each(|pool| pool.forget_jobs(receipt.as_slice()));
         self.step.failed.extend(receipt);
+    }
+
+    /// As [`fail`](Self::fail), and notes the cause in the message's history. A sidecar before 0.6.0 keeps no history.
+    pub fn fail_with(&mut self, error: impl Display) {
+        if self.present.is_some() {
+            self.step.error = error_text(&error);
+        }
+        self.fail();
     }
 
     /// Acknowledges the present message, and ends the loop.
     pub async fn close(mut self) -> Result<(), Error> {
         self.acknowledge();
         self.end().await
+    }
+
+    /// Waits until the loop may hold a message, and returns its `held_max`. `None` if the wait is over first.
+    async fn room(&mut self, wait: Option<Duration>) -> Option<u32> {
+        let began = Instant::now();
+        loop {
+            let overdue = self.pool.as_mut().map_or(0, Pool::overdue_jobs);
+            let room = self.step.held_max.saturating_sub(overdue as u32);
+            if overdue == 0 || room > 0 {
+                return Some(room);
+            }
+            if began.elapsed() >= ROOM_WAIT_MAX {
+                return Some(1);
+            }
+            if wait.is_some_and(|wait| began.elapsed() >= wait) {
+                return None;
+            }
+            sleep(ROOM_PAUSE).await;
+        }
     }
 
     fn acknowledge(&mut self) {
@@ -184,8 +228,11 @@ impl Messages {
             self.pool.get_or_insert_with(new).hold(receipt.clone());
             None
         };
+        let mut message = Message::of(message, &self.step.topic, &self.step.group);
+        let timed_pool = self.pool.as_mut().filter(|_| self.step.job_timeout_ms > 0);
+        message.job = timed_pool.map(|pool| pool.begin_job(receipt.clone()));
         self.present = Some((receipt, renewals));
-        Message::of(message, &self.step.topic, &self.step.group)
+        message
     }
 
     fn let_go(&mut self) -> Option<String> {
@@ -213,6 +260,18 @@ impl Messages {
     }
 }
 
+/// Names this process in the histories of messages.
+fn host() -> String {
+    format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id())
+}
+
+/// A long text must not make the report too large to be sent.
+pub(crate) fn error_text(error: &dyn Display) -> String {
+    let text = error.to_string();
+    let kept = text.char_indices().take_while(|(at, _)| *at < ERROR_BYTES_MAX);
+    kept.map(|(_, character)| character).collect()
+}
+
 /// Renews the lease of a message until the consumer has lost it.
 async fn renew(client: Client, step: v1::Consume) {
     let period = Duration::from_millis(step.lease_ms.into()) / 3;
@@ -234,7 +293,7 @@ async fn renew(client: Client, step: v1::Consume) {
     log_release(&step.topic, &why);
 }
 
-pub(crate) fn log_release(topic: &str, why: &dyn std::fmt::Display) {
+pub(crate) fn log_release(topic: &str, why: &dyn Display) {
     tracing::info!(
         event = "client.message_released",
         "the Rust client no longer holds its message of the topic {topic:?}: {why}"

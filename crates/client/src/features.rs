@@ -18,6 +18,9 @@ fn of_step(step: &Step) -> Option<&'static str> {
     match step {
         Step::Scan(it) => (it.reverse || !it.end_before.is_empty()).then_some("ranges"),
         Step::Watch(_) => Some("watch"),
+        Step::Manage(_) => Some("jobs"),
+        Step::Declare(it) if it.limit != 0 => Some("jobs"),
+        Step::Peek(it) if !it.message_id.is_empty() => Some("jobs"),
         Step::Locks(_) => Some("workers"),
         Step::Release(it) if it.token != 0 => Some("workers"),
         Step::Groups(it) if it.without_group => Some("workers"),

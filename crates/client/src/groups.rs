@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use aft_api::v1::{self, GroupStatus, step::Step};
+use aft_api::v1::{self, Action, GroupStatus, step::Step};
 
 use crate::outage::millis;
-use crate::{Client, Consumer, DeadLetters, Error, Message};
+use crate::{Client, Consumer, DeadLetters, Error, ErrorCode, Message};
 
 /// The most messages that one request may name or ask for.
 const MESSAGES_MAX: usize = 1_000;
@@ -19,6 +19,12 @@ impl GroupOptions {
     /// The consumers share the messages. Messages with the same key come in order, one at a time.
     pub fn shared(self) -> Self {
         Self(v1::Declare { shared: true, ..self.0 })
+    }
+
+    /// The most messages that all consumers of a shared group hold together. 0, the default, sets no limit. It needs a sidecar of
+    /// 0.6.0 or newer.
+    pub fn limit(self, limit: u32) -> Self {
+        Self(v1::Declare { limit, ..self.0 })
     }
 
     /// A message that keeps failing moves to another topic.
@@ -51,6 +57,28 @@ impl Client {
         self.list_groups(topic, true).await
     }
 
+    /// Drops the messages of a topic for all its groups, also if it has none. Returns their number.
+    pub async fn purge_topic(&self, topic: &str) -> Result<u64, Error> {
+        let step = v1::Manage {
+            topic: topic.to_owned(),
+            action: Action::Purge.into(),
+            ..v1::Manage::default()
+        };
+        self.manage(step).await
+    }
+
+    async fn manage(&self, mut step: v1::Manage) -> Result<u64, Error> {
+        let mut count = 0;
+        loop {
+            let page = self.queue_step(Step::Manage(step.clone())).await?;
+            count += u64::from(page.dropped);
+            if page.next.is_empty() {
+                return Ok(count);
+            }
+            step.start_after = page.next;
+        }
+    }
+
     async fn list_groups(
         &self,
         topic: Option<&str>,
@@ -80,12 +108,58 @@ impl Consumer {
 
     /// Shows up to `limit` messages that the group has not handled, delayed ones last. This changes nothing.
     pub async fn peek(&self, limit: usize) -> Result<Vec<Message>, Error> {
-        self.show(false, limit).await
+        self.show(v1::Peek::default(), limit).await
     }
 
     /// Shows up to `limit` dead letters of the group. This changes nothing.
     pub async fn dead_letters(&self, limit: usize) -> Result<Vec<Message>, Error> {
-        self.show(true, limit).await
+        self.show(v1::Peek { dead_letters: true, ..v1::Peek::default() }, limit).await
+    }
+
+    /// Shows one message or dead letter with its last deliveries. `None` if the group has handled it, or never had it. This call,
+    /// and those that pause, resume, purge and drop, need a sidecar of 0.6.0 or newer.
+    pub async fn explain(&self, id: &str) -> Result<Option<Message>, Error> {
+        // To the sidecar, an empty id stands for all.
+        if id.is_empty() {
+            return Err(Error::new(ErrorCode::Invalid, "the id of the message is empty"));
+        }
+        for dead_letters in [false, true] {
+            let step = v1::Peek { dead_letters, message_id: id.to_owned(), ..v1::Peek::default() };
+            if let Some(message) = self.show(step, 1).await?.pop() {
+                return Ok(Some(message));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Gives the group's consumers no further message, until [`resume`](Self::resume). They keep those that they hold.
+    pub async fn pause(&self) -> Result<(), Error> {
+        self.manage(self.management(Action::Pause)).await.map(drop)
+    }
+
+    /// Ends the pause of the group.
+    pub async fn resume(&self) -> Result<(), Error> {
+        self.manage(self.management(Action::Resume)).await.map(drop)
+    }
+
+    /// Drops all messages that the group has not handled, also delayed and held ones. Returns their number.
+    pub async fn purge(&self) -> Result<u64, Error> {
+        self.manage(self.management(Action::Purge)).await
+    }
+
+    /// Drops all dead letters of the group. Returns their number.
+    pub async fn purge_dead_letters(&self) -> Result<u64, Error> {
+        self.manage(v1::Manage { dead_letters: true, ..self.management(Action::Purge) }).await
+    }
+
+    /// Drops the group's messages and dead letters with these ids. Returns their number.
+    pub async fn drop_messages(&self, ids: &[String]) -> Result<u64, Error> {
+        let mut count = 0;
+        for some in ids.chunks(MESSAGES_MAX) {
+            let step = v1::Manage { message_ids: some.to_vec(), ..self.management(Action::Drop) };
+            count += self.manage(step).await?;
+        }
+        Ok(count)
     }
 
     /// Sends the dead letters with these ids to the group again, or all with `None`. Returns their number.
@@ -113,14 +187,34 @@ impl Consumer {
         }
     }
 
-    async fn show(&self, dead_letters: bool, limit: usize) -> Result<Vec<Message>, Error> {
-        let (topic, group) = (self.topic.clone(), self.group.clone());
-        let mut step = v1::Peek { topic, group, dead_letters, ..v1::Peek::default() };
+    fn management(&self, action: Action) -> v1::Manage {
+        v1::Manage {
+            topic: self.topic.clone(),
+            group: self.group.clone(),
+            action: action.into(),
+            ..v1::Manage::default()
+        }
+    }
+
+    async fn manage(&self, step: v1::Manage) -> Result<u64, Error> {
+        // An empty name must not purge the other groups, which is what it means to the sidecar.
+        if step.group.is_empty() {
+            return Err(Error::new(ErrorCode::Invalid, "the name of the group is empty"));
+        }
+        self.client.manage(step).await
+    }
+
+    async fn show(&self, wanted: v1::Peek, limit: usize) -> Result<Vec<Message>, Error> {
+        let mut step = v1::Peek { topic: self.topic.clone(), group: self.group.clone(), ..wanted };
         let mut found = Vec::new();
         while found.len() < limit {
             step.limit = (limit - found.len()).min(MESSAGES_MAX) as u32;
             let page = self.client.queue_step(Step::Peek(step.clone())).await?;
-            found.extend(page.messages.into_iter().map(|it| Message::of(it, "", "")));
+            for shown in page.messages {
+                let mut message = Message::of(shown, "", "");
+                message.is_dead_letter = step.dead_letters;
+                found.push(message);
+            }
             if page.next.is_empty() {
                 break;
             }

@@ -87,7 +87,7 @@ pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
 pub use address::{Address, BadAddress};
-pub use aft_api::v1::{GroupStatus, LockStatus};
+pub use aft_api::v1::{GroupStatus, LockStatus, PastDelivery};
 pub use consume::{ConsumeOptions, Messages};
 pub use dag_token::Token;
 pub use emit::EmitOptions;

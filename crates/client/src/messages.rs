@@ -7,13 +7,14 @@ use bytes::Bytes;
 
 use crate::exchange::last_result;
 use crate::outage::alone;
-use crate::{Client, Error};
+use crate::pool::Job;
+use crate::{Client, Error, PastDelivery};
 
 /// A message of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Message {
-    /// The same text in each delivery. As a transaction id, it lets the handling take effect once.
+    /// The id that the emit has returned, also after a redrive. As a transaction id, it lets the handling take effect once.
     pub id: String,
     /// The bytes that were emitted.
     pub payload: Bytes,
@@ -25,19 +26,39 @@ pub struct Message {
     pub due_ms: u64,
     /// Only after [`Consumer::peek`]: the consumer that holds the message.
     pub consumer: String,
+    /// Only after [`Consumer::peek`], [`Consumer::dead_letters`] and [`Consumer::explain`]: the last deliveries that have ended
+    /// without an acknowledgement, oldest first.
+    pub history: Vec<PastDelivery>,
+    /// Whether [`Consumer::dead_letters`] or [`Consumer::explain`] has found the message among the group's dead letters.
+    pub is_dead_letter: bool,
     /// The topic, the group and the receipt of a delivery.
     delivery: Option<[String; 3]>,
+    /// Only in a pool with a time-out.
+    pub(crate) job: Option<Job>,
 }
 
 impl Message {
     pub(crate) fn of(message: v1::QueuedMessage, topic: &str, group: &str) -> Self {
-        let v1::QueuedMessage { id, payload, key, deliveries, receipt, due_ms, consumer, .. } =
+        let v1::QueuedMessage { id, payload, key, deliveries, receipt, due_ms, consumer, history } =
             message;
         let delivery = (!receipt.is_empty()).then(|| [topic.to_owned(), group.to_owned(), receipt]);
-        Self { id, payload, key, deliveries, due_ms, consumer, delivery }
+        Self {
+            id,
+            payload,
+            key,
+            deliveries,
+            due_ms,
+            consumer,
+            history,
+            is_dead_letter: false,
+            job: None,
+            delivery,
+        }
     }
 
+    /// The step that ends the message. Its job is over, whatever the sidecar answers.
     pub(crate) fn ack(&self) -> Option<v1::Ack> {
+        self.job.iter().for_each(Job::end);
         self.delivery.clone().map(|[topic, group, receipt]| v1::Ack { topic, group, receipt })
     }
 }

@@ -1,6 +1,8 @@
 //! The messages of a loop that acknowledges nothing, and the calls that end single deliveries.
 
-use std::sync::Arc;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aft_api::v1::{self, step::Step};
@@ -8,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::consume::error_text;
 use crate::outage::{Outage, alone, millis};
 use crate::{Client, Error, ErrorCode, Message};
 
@@ -18,7 +21,28 @@ const REPORT_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) struct Pool {
     held: Arc<Mutex<Held>>,
     renewals: AbortHandle,
+    /// With a time-out: the receipts of the jobs that may still run, and whether each is over.
+    jobs: Vec<(String, Weak<AtomicBool>)>,
 }
+
+/// Tells a pool that the program still works on a message: until it ends the message, or drops its last clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Job(Arc<AtomicBool>);
+
+impl Job {
+    pub(crate) fn end(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A job is no part of a message's value.
+impl PartialEq for Job {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Job {}
 
 #[derive(Default)]
 struct Held {
@@ -32,7 +56,7 @@ impl Pool {
     pub(crate) fn new(client: Client, step: v1::Consume) -> Self {
         let held = Arc::<Mutex<Held>>::default();
         let renewals = tokio::spawn(renew(client, step, held.clone())).abort_handle();
-        Self { held, renewals }
+        Self { held, renewals, jobs: Vec::new() }
     }
 
     pub(crate) fn receipts(&self) -> Vec<String> {
@@ -43,8 +67,29 @@ impl Pool {
         self.held.lock().receipts.push(receipt);
     }
 
+    pub(crate) fn begin_job(&mut self, receipt: String) -> Job {
+        let job = Job::default();
+        self.jobs.push((receipt, Arc::downgrade(&job.0)));
+        job
+    }
+
+    /// The number of jobs that go on although their deliveries have ended.
+    pub(crate) fn overdue_jobs(&mut self) -> usize {
+        self.jobs.retain(|(_, job)| {
+            job.upgrade().is_some_and(|is_over| !is_over.load(Ordering::Relaxed))
+        });
+        let held = self.held.lock();
+        self.jobs.iter().filter(|(receipt, _)| !held.receipts.contains(receipt)).count()
+    }
+
     pub(crate) fn forget(&self, ended: &[String]) {
         self.held.lock().receipts.retain(|receipt| !ended.contains(receipt));
+    }
+
+    /// Forgets deliveries whose jobs are over, too.
+    pub(crate) fn forget_jobs(&mut self, ended: &[String]) {
+        self.jobs.retain(|(receipt, _)| !ended.contains(receipt));
+        self.forget(ended);
     }
 
     /// Lets the renewals go on without the loop.
@@ -106,8 +151,20 @@ impl Client {
     /// Gives a message back as failed, in any loop. It comes again after `delay`, or else after the pause of its group. It needs
     /// a sidecar of 0.5.0 or newer.
     pub async fn fail(&self, message: &Message, delay: Option<Duration>) -> Result<(), Error> {
+        self.fail_with(message, delay, "").await
+    }
+
+    /// As [`fail`](Self::fail), and notes the cause in the message's history. A sidecar before 0.6.0 keeps no history.
+    pub async fn fail_with(
+        &self,
+        message: &Message,
+        delay: Option<Duration>,
+        error: impl Display,
+    ) -> Result<(), Error> {
         let (receipt, step) = about(message)?;
-        let step = v1::Consume { failed: vec![receipt], delay_ms: delay.map(millis), ..step };
+        let error = error_text(&error);
+        let step =
+            v1::Consume { failed: vec![receipt], delay_ms: delay.map(millis), error, ..step };
         self.report(step).await.map(drop)
     }
 

@@ -153,7 +153,9 @@ pub(super) fn bytes_of(reply: &TransactResponse, may_be_text: bool) -> usize {
     });
     let messages = reply.results.iter().flat_map(|result| &result.messages).map(|it| {
         let texts = [&it.id, &it.key, &it.receipt, &it.consumer].map(|text| of_text(text));
-        ENTRY_BYTES + texts.iter().sum::<usize>() + of_value(&it.payload)
+        let history = it.history.iter().map(|past| of_text(&past.host) + of_text(&past.error));
+        let objects = (1 + it.history.len()) * ENTRY_BYTES;
+        objects + texts.into_iter().chain(history).sum::<usize>() + of_value(&it.payload)
     });
     let groups = reply.results.iter().flat_map(|result| &result.groups).map(|it| {
         4 * ENTRY_BYTES + of_text(&it.topic) + of_text(&it.group) + of_text(&it.dead_letter_topic)

@@ -10,7 +10,7 @@ use utoipa::IntoParams;
 use super::api::Api;
 use super::body::Json;
 use super::once::{Named, add_session_token, mark_replay};
-use super::transact::steps::{Cancel, Consume, Declare, Emit, Groups, Peek, Redrive};
+use super::transact::steps::{Cancel, Consume, Declare, Emit, Groups, Manage, Peek, Redrive};
 use super::transact::{Encoding, StepResult};
 use super::{Problem, json};
 use crate::caller::Caller;
@@ -25,6 +25,7 @@ pub(super) fn add_to(api: Api) -> Api {
         .route(__path_groups, groups)
         .route(__path_peek, peek)
         .route(__path_redrive, redrive)
+        .route(__path_manage, manage)
 }
 
 #[derive(Deserialize, IntoParams, Default)]
@@ -120,4 +121,12 @@ async fn peek(caller: Caller, form: Form, Json(step): Json<Peek>) -> Result<Resp
     responses((status = 200, description = "The number of messages, as `redriven`", body = StepResult)))]
 async fn redrive(caller: Caller, Json(step): Json<Redrive>) -> Result<Response, Problem> {
     take(&caller, Step::Redrive(step.into()), Form::default()).await
+}
+
+/// Pause or resume a group, or drop messages
+#[utoipa::path(post, path = "/v1/queue/manage", tag = "Queue", request_body = Manage,
+    responses((status = 200, description = "The number of messages, as `dropped`. Repeat the request while there is a `next`",
+        body = StepResult)))]
+async fn manage(caller: Caller, Json(step): Json<Manage>) -> Result<Response, Problem> {
+    take(&caller, Step::Manage(step.into()), Form::default()).await
 }

@@ -97,6 +97,8 @@ pub(crate) struct StepResult<'a> {
     #[serde(skip_serializing_if = "is_default")]
     redriven: u32,
     #[serde(skip_serializing_if = "is_default")]
+    dropped: u32,
+    #[serde(skip_serializing_if = "is_default")]
     cursor: &'a str,
     #[serde(skip_serializing_if = "is_default")]
     resets: bool,
@@ -119,6 +121,17 @@ struct Message<'a> {
     due_ms: u64,
     #[serde(skip_serializing_if = "is_default")]
     consumer: &'a str,
+    /// In a peek: the last deliveries that have ended without an acknowledgement, oldest first
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    history: Vec<PastDelivery<'a>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct PastDelivery<'a> {
+    host: &'a str,
+    began_ms: u64,
+    ended_ms: u64,
+    error: &'a str,
 }
 
 /// A payload in one of its forms.
@@ -148,6 +161,8 @@ struct Group<'a> {
     dead_letter_topic: &'a str,
     pause_ms: u32,
     pause_max_ms: u32,
+    limit: u32,
+    is_paused: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -253,6 +268,7 @@ impl<'a> StepResult<'a> {
             locks: result.locks.iter().map(LockStatus::new).collect(),
             groups: result.groups.iter().map(Group::new).collect(),
             redriven: result.redriven,
+            dropped: result.dropped,
             cursor: &result.cursor,
             resets: result.resets,
             is_complete: result.is_complete,
@@ -283,7 +299,15 @@ impl<'a> Message<'a> {
         };
         let v1::QueuedMessage { id, key, receipt, consumer, .. } = message;
         let (deliveries, due_ms) = (message.deliveries, message.due_ms);
-        Self { id, payload, key, deliveries, receipt, due_ms, consumer }
+        let history = message.history.iter().map(PastDelivery::new).collect();
+        Self { id, payload, key, deliveries, receipt, due_ms, consumer, history }
+    }
+}
+
+impl<'a> PastDelivery<'a> {
+    fn new(delivery: &'a v1::PastDelivery) -> Self {
+        let v1::PastDelivery { ref host, began_ms, ended_ms, ref error } = *delivery;
+        Self { host, began_ms, ended_ms, error }
     }
 }
 
@@ -304,6 +328,8 @@ impl<'a> Group<'a> {
             dead_letter_topic: &status.dead_letter_topic,
             pause_ms: status.pause_ms,
             pause_max_ms: status.pause_max_ms,
+            limit: status.limit,
+            is_paused: status.is_paused,
         }
     }
 }

@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::steps::{
-    Ack, Acquire, Cancel, Consume, Declare, Emit, Fence, Groups, Locks, Peek, Receive, Redrive,
-    Release, Scan, Watch,
+    Ack, Acquire, Cancel, Consume, Declare, Emit, Fence, Groups, Locks, Manage, Peek, Receive,
+    Redrive, Release, Scan, Watch,
 };
 use crate::error::Error;
 use crate::http::json::{Base64, counted};
@@ -200,6 +200,7 @@ enum Step {
     Groups(Groups),
     Peek(Peek),
     Redrive(Redrive),
+    Manage(Manage),
     Watch(Watch),
     Acquire(Acquire),
     Release(Release),
@@ -412,6 +413,7 @@ impl Step {
             Self::Groups(it) => step::Step::Groups(it.into()),
             Self::Peek(it) => step::Step::Peek(it.into()),
             Self::Redrive(it) => step::Step::Redrive(it.into()),
+            Self::Manage(it) => step::Step::Manage(it.into()),
             Self::Watch(it) => step::Step::Watch(it.into()),
             Self::Acquire(it) => step::Step::Acquire(it.into_message()?),
             Self::Release(it) => step::Step::Release(it.into_message()?),

@@ -31,13 +31,14 @@ plain_step!(Scan { ; prefix: String, start_after: String, end_before: String, re
     bytes_max: u64; });
 plain_step!(Receive { topic, group; limit: u32, start_after: String, wait_ms: u32; acknowledge });
 plain_step!(Declare { topic, group; deliveries_max: u32, dead_letter_topic: String, removes: bool, shared: bool,
-    pause_ms: u32, pause_max_ms: u32; });
+    pause_ms: u32, pause_max_ms: u32, limit: u32; });
 plain_step!(Consume { topic, group; consumer: String, limit: u32, wait_ms: u32, lease_ms: u32, closes: bool,
-    ends_with_connection: bool, held_max: u32, job_timeout_ms: u32, delay_ms: Option<u32>; handled, failed, returned, holding });
+    ends_with_connection: bool, held_max: u32, job_timeout_ms: u32, delay_ms: Option<u32>, error: String, host: String,
+    counts_overdue: bool, renews_while_running: bool; handled, failed, returned, holding });
 plain_step!(Ack { topic, group, receipt; ; });
 plain_step!(Cancel { topic, message_id; ; });
 plain_step!(Groups { ; topic: String, start_after: String, without_group: bool; });
-plain_step!(Peek { topic, group; dead_letters: bool, limit: u32, start_after: String; });
+plain_step!(Peek { topic, group; dead_letters: bool, limit: u32, start_after: String, message_id: String; });
 plain_step!(Redrive { topic, group; start_after: String; message_ids });
 plain_step!(Locks { ; name: String, start_after: String; });
 
@@ -56,6 +57,31 @@ pub(crate) struct Emit {
     delay_ms: u64,
     #[serde(default)]
     at_ms: u64,
+}
+
+/// Only a purge may be without a `group`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Manage {
+    topic: String,
+    #[serde(default)]
+    group: String,
+    action: Action,
+    #[serde(default, deserialize_with = "counted")]
+    message_ids: Vec<String>,
+    #[serde(default)]
+    dead_letters: bool,
+    #[serde(default)]
+    start_after: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    Pause,
+    Resume,
+    Purge,
+    Drop,
 }
 
 /// It has `keys` or a `prefix`.
@@ -109,6 +135,19 @@ impl Emit {
         let missing = || invalid("a message needs one of payload, text and json");
         let payload = bytes(payload, text, json)?.ok_or_else(missing)?;
         Ok(v1::Emit { topic, payload, key, delay_ms, at_ms })
+    }
+}
+
+impl From<Manage> for v1::Manage {
+    fn from(step: Manage) -> Self {
+        let Manage { topic, group, action, message_ids, dead_letters, start_after } = step;
+        let action = match action {
+            Action::Pause => v1::Action::Pause,
+            Action::Resume => v1::Action::Resume,
+            Action::Purge => v1::Action::Purge,
+            Action::Drop => v1::Action::Drop,
+        };
+        Self { topic, group, action: action.into(), message_ids, dead_letters, start_after }
     }
 }
 
