@@ -24,6 +24,9 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// each group. On an embedded store, they also count the transactions of the application. On a shared store, each process of the
 /// application has a sidecar of its own, whose transactions they do not count.
 ///
+/// A click on a group shows its messages and the causes of its dead letters. All users of this machine can see their payloads and
+/// error texts. Other machines need a token for that.
+///
 /// The command prints one line that begins with "ready", and runs until SIGTERM or SIGINT ends it.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES, mut_args(adapt_arg))]
@@ -84,7 +87,7 @@ fn serve(config: &Config, started: &Started) -> Result<(), String> {
 
 fn open(started: &Started, options: &AdminOptions) -> Result<(Control, SocketAddr), String> {
     let mut control = Control::open(started.directory())?;
-    let address = control.open_admin(options)?;
+    let address = control.open_page(options)?;
     Ok((control, address))
 }
 

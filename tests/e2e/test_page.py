@@ -19,6 +19,7 @@ from cluster import at, on_this_machine
 from daemon import Daemon, Served, until
 from ports import free_port
 from test_overview import VIEWERS_MAX, conflict, request
+from test_store_option import line_of, running
 
 #: The checker of accessibility. scripts/setup.sh gets it.
 AXE = Path(os.environ.get("AFT_TEST_AXE") or Path(__file__).parents[2] / "target/axe-core/axe.min.js")
@@ -52,7 +53,7 @@ def page(browser: Browser) -> Iterator[Page]:
     assert [
         url
         for url in urls
-        if not re.fullmatch(r"http://127.0.0.1:\d+/(events|(explain|outcome)\?.*)?", url)
+        if not re.fullmatch(r"http://127.0.0.1:\d+/(events|(explain|outcome|messages)\?.*)?", url)
     ] == []
 
 
@@ -146,7 +147,50 @@ def test_the_page_shows_the_groups_of_the_queue(page: Page, daemon: Daemon) -> N
         client.declare_group("orders", "<img src=x>")
         client.run(lambda txn: [txn.emit("orders", b"hush") for _ in range(7)])
     expect(panel(page, "Queue")).to_contain_text("orders<img src=x>7")
+    # All users of the machine can reach the page of a daemon, so it has only the sizes of payloads.
+    panel(page, "Queue").get_by_role("button").click()
+    expect(panel(page, "Messages").get_by_role("cell", name="4 B")).to_have_count(7)
     assert page.locator("img").count() == 0
+
+
+def test_the_page_of_a_store_begins_with_the_queue_and_explains_dead_letters(
+    page: Page, place: Path
+) -> None:
+    markup = "<img src=x onerror=throw(1)>"
+    store = str(place / "shop")
+    with aft.start(store) as client, client.lock(f"leader {markup}"):
+        client.declare_group("orders", markup, deliveries_max=1, dead_letter_topic="failed")
+        client.run(lambda txn: txn.emit("orders", f"lamp {markup}".encode()))
+        for message in client.consume("orders", markup):
+            client.fail(message, error=f"no stock {markup}")
+        client.run(lambda txn: txn.emit("orders", b"chair"))
+        with running("page", "--store", store, "--admin", "127.0.0.1:0") as served:
+            page.goto(line_of(served).rpartition("page=")[2])
+            expect(panel(page, "Locks")).to_contain_text(f"leader {markup}")
+            assert page.locator("h2:visible").all_inner_texts()[:2] == ["Queue", "Locks"]
+            expect(panel(page, "Recent errors")).to_contain_text("Dead letters: 1.")
+            assert "No error" not in page.inner_text("body")
+
+            # The focus outlasts the updates of the table.
+            panel(page, "Queue").get_by_role("button").focus()
+            counted = panel(page, "Queue").inner_text()
+            until(lambda: panel(page, "Queue").inner_text() != counted, 90)
+            page.keyboard.press("Enter")
+            dead_letters = panel(page, "Dead letters")
+            expect(dead_letters).to_contain_text(f"lamp {markup}no stock {markup}")
+            expect(dead_letters).to_contain_text(f":{os.getpid()} after")
+            expect(panel(page, "Messages")).to_contain_text("chair")
+            assert page.locator("img").count() == 0
+
+            page.get_by_role("button", name="Close").click()
+            expect(dead_letters).to_be_hidden()
+            client.redrive("orders", markup)
+            panel(page, "Queue").get_by_role("cell", name="orders").click()
+            expect(dead_letters).to_have_text("The group has no dead letter.")
+            expect(panel(page, "Messages")).to_contain_text("lamp")
+            page.set_viewport_size({"width": 360, "height": 800})
+            assert page.evaluate("document.documentElement.scrollWidth") <= 360
+            check_accessibility(page)
 
 
 def test_the_keyboard_pauses_the_page(page: Page, daemon: Daemon) -> None:

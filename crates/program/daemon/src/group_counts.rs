@@ -11,8 +11,9 @@ use tokio::time::{Instant, timeout};
 
 use super::worker::Handle;
 use aft_api::reserved::{GROUPS, MESSAGES};
-use aft_api::v1::{self, GroupStatus, TransactRequest, step::Step};
+use aft_api::v1::{self, GroupStatus, step::Step};
 use aft_core::{Key, KeyRange};
+use aft_door::Caller;
 use aft_ops::admin::overview::{GroupRow, QueueCounts};
 use aft_ops::logging::LogOnChange;
 use aft_storage::Storage;
@@ -23,7 +24,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How long a viewer waits for the count that it has begun. After that, the viewer gets the count before.
-const VIEWER_WAIT_MAX: Duration = Duration::from_secs(1);
+pub(super) const VIEWER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long the store may take to say whether it has a group.
 const PROBE_MAX: Duration = Duration::from_secs(4);
 /// A count asks for no further page after this number of groups, or after this time.
@@ -54,11 +55,23 @@ struct Progress {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum CountError {
+pub(super) enum CountError {
     #[error("{0}")]
     Store(String),
     #[error("{}", .0.detail)]
     Refused(v1::Failure),
+}
+
+impl CountError {
+    /// The end of the sidecar is no failure to log.
+    pub(super) fn is_draining(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.reason == "draining")
+    }
+}
+
+/// The earliest start of the next count, after one that began at this time.
+pub(super) fn next_after(began: Instant) -> Instant {
+    Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 impl GroupCounter {
@@ -116,10 +129,9 @@ impl GroupCounter {
             Ok((groups, self.count(began, true, has_messages).await?.rows))
         };
         let counted = counted.await;
-        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         let mut progress = self.progress.lock();
-        progress.next_at = Some(Instant::now() + pause);
-        if matches!(&counted, Err(CountError::Refused(why)) if why.reason == "draining") {
+        progress.next_at = Some(next_after(began));
+        if counted.as_ref().is_err_and(CountError::is_draining) {
             return;
         }
         let (counts, ungrouped) = progress.error_log.note(counted).unzip();
@@ -142,6 +154,8 @@ impl GroupCounter {
         while has_more && counts.groups < COUNTED_MAX && began.elapsed() < COUNT_TIME_MAX {
             let page = self.page(start_after, without_group).await?;
             counts.groups += page.groups.len();
+            counts.dead_letters +=
+                page.groups.iter().map(|status| status.dead_letters).sum::<u64>();
             counts.rows.extend(page.groups.into_iter().map(row));
             keep_most_urgent(&mut counts.rows);
             has_more = !page.next.is_empty();
@@ -156,13 +170,11 @@ impl GroupCounter {
         without_group: bool,
     ) -> Result<v1::StepResult, CountError> {
         let step = Step::Groups(v1::Groups { topic: String::new(), start_after, without_group });
-        let steps = vec![v1::Step { step: Some(step) }];
-        let request = TransactRequest { steps, ..TransactRequest::default() };
-        let mut reply = self.worker.own_request(request).await;
-        match reply.error {
-            Some(failure) => Err(CountError::Refused(failure)),
-            None => Ok(reply.results.pop().unwrap_or_default()),
-        }
+        self.ask(step).await
+    }
+
+    pub(super) async fn ask(&self, step: Step) -> Result<v1::StepResult, CountError> {
+        self.worker.own_step(Caller::default(), step).await.map_err(CountError::Refused)
     }
 
     /// Asks past the door, so that a sidecar without groups shows no requests that no client has sent.
@@ -178,7 +190,7 @@ impl GroupCounter {
         }
     }
 
-    async fn first_key(&self, range: KeyRange) -> Result<Option<Key>, CountError> {
+    pub(super) async fn first_key(&self, range: KeyRange) -> Result<Option<Key>, CountError> {
         if !self.store.profile().lists_keys {
             let indexed = self.worker.ask(move |node| node.first_indexed_key(&range));
             return Ok(indexed.await.flatten());
@@ -201,6 +213,8 @@ fn row(status: GroupStatus) -> GroupRow {
         delayed: status.delayed,
         held: status.held,
         is_partial: status.is_partial,
+        limit: status.limit,
+        is_paused: status.is_paused,
     }
 }
 

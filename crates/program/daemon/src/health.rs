@@ -12,12 +12,16 @@ use tokio::time::{sleep, timeout};
 use super::counters::{self, SocketStatus};
 use super::group_counts::GroupCounter;
 use super::group_metrics;
+use super::lock_list::LockLister;
 use super::peer_health;
 use super::sampler::Sampler;
 use super::store_metrics;
 use super::worker::Handle;
+use aft_api::v1::{Failure, Peek, StepResult, step::Step};
 use aft_cluster::channels::Channels;
 use aft_core::Key;
+use aft_door::Caller;
+use aft_grpc_http::Viewer;
 use aft_node::{KnownVersion, RunningTransaction, Status};
 use aft_ops::admin::explanation::{Explanation, IdFacts, VersionFacts};
 use aft_ops::admin::overview::Overview;
@@ -48,6 +52,7 @@ pub(super) struct SidecarHealth {
     pub(super) counting: tokio::sync::Mutex<()>,
     pub(super) sampler: Mutex<Sampler>,
     pub(super) groups: Arc<GroupCounter>,
+    pub(super) locks: Arc<LockLister>,
 }
 
 /// Waits for an answer of the worker.
@@ -151,12 +156,18 @@ impl HealthSource for SidecarHealth {
             self.sampler.lock().fill(&mut overview, seen);
         }
         overview.queue = self.groups.show();
+        overview.locks = self.locks.show();
         overview
     }
 
     async fn refresh_for_viewer(&self) -> bool {
-        self.groups.refresh().await;
-        self.groups.has_news()
+        tokio::join!(self.groups.refresh(), self.locks.refresh());
+        self.groups.has_news() || self.locks.has_news()
+    }
+
+    async fn peek(&self, peek: Peek, viewer: &Viewer) -> Option<Result<StepResult, Failure>> {
+        let caller = Caller { rights: viewer.rights.clone(), ..Caller::default() };
+        Some(self.worker.own_step(caller, Step::Peek(peek)).await)
     }
 
     async fn transactions(&self, max: usize) -> Option<Vec<RunningTransaction>> {

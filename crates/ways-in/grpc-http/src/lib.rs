@@ -35,7 +35,7 @@ mod transfer;
 mod watcher;
 mod web_page;
 
-pub use admin::{AdminAccess, AdminOptions, Operator};
+pub use admin::{AdminAccess, AdminOptions, Operator, Viewer};
 pub use files::FromFiles;
 pub use gateway::{Addresses, Gateway, Serving};
 pub use options::{GatewayError, Options};

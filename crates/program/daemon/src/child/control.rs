@@ -37,7 +37,13 @@ const CHECK_IN_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Serialize, Deserialize)]
 enum Request {
     /// Serve an admin endpoint until this connection ends. The reply is its address.
-    Admin { address: SocketAddr, tokens: Option<PathBuf>, insecure_listen: bool },
+    Admin {
+        address: SocketAddr,
+        tokens: Option<PathBuf>,
+        insecure_listen: bool,
+        #[serde(default)]
+        shows_payloads: bool,
+    },
     /// Take one step of a sweep.
     Sweep(SweepStep),
 }
@@ -74,11 +80,25 @@ impl Control {
 
     /// Lets the child serve an admin endpoint, for as long as this value lives. Returns the address.
     pub fn open_admin(&mut self, options: &AdminOptions) -> Result<SocketAddr, String> {
+        self.open_endpoint(options, false)
+    }
+
+    /// As [`open_admin`](Self::open_admin), and the programs of this machine see the payloads of messages.
+    pub fn open_page(&mut self, options: &AdminOptions) -> Result<SocketAddr, String> {
+        self.open_endpoint(options, true)
+    }
+
+    fn open_endpoint(
+        &mut self,
+        options: &AdminOptions,
+        shows_payloads: bool,
+    ) -> Result<SocketAddr, String> {
         let tokens = options.tokens.as_ref().map(std::path::absolute).transpose();
         self.ask(&Request::Admin {
             address: options.address,
             tokens: tokens.map_err(|why| format!("--tokens: {why}"))?,
             insecure_listen: options.insecure_listen,
+            shows_payloads,
         })
     }
 
@@ -154,9 +174,10 @@ async fn serve(
         }
         let reply = match serde_json::from_str(&line) {
             Ok(Request::Sweep(step)) => line_of(&sweep(&health, &step).await),
-            Ok(Request::Admin { address, tokens, insecure_listen }) => {
+            Ok(Request::Admin { address, tokens, insecure_listen, shows_payloads }) => {
                 let options = AdminOptions { address, tokens, insecure_listen };
-                return lend_admin(command, &options, &health.store, &endpoints).await;
+                return lend_admin(command, &options, shows_payloads, &health.store, &endpoints)
+                    .await;
             }
             Err(why) => {
                 line_of(&Err::<(), _>(format!("the sidecar does not know this request: {why}")))
@@ -169,6 +190,7 @@ async fn serve(
 async fn lend_admin(
     mut command: BufReader<UnixStream>,
     options: &AdminOptions,
+    shows_payloads: bool,
     store: &MonitoredStore,
     endpoints: &LazyEndpoints,
 ) -> io::Result<()> {
@@ -178,7 +200,7 @@ async fn lend_admin(
     };
     command.write_all(line_of(&Ok::<_, String>(listener.local_addr()?)).as_bytes()).await?;
     tokio::select! {
-        () = endpoints.get().serve(listener, access) => {}
+        () = endpoints.get().serve(listener, access.showing_payloads(shows_payloads)) => {}
         () = probe(store) => {}
         _ = command.read_u8() => {}
     }

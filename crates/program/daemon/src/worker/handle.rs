@@ -15,7 +15,7 @@ use crate::sampler::Observation;
 use crate::upkeep::Upkeep;
 use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
-use aft_api::v1::{Failure, State, Step, TransactRequest, TransactResponse, step};
+use aft_api::v1::{Failure, State, Step, StepResult, TransactRequest, TransactResponse, step};
 use aft_core::{Commit, Key};
 use aft_door::{Caller, Service};
 use aft_node::{Address, Node, Refusal, Status};
@@ -123,8 +123,15 @@ impl Handle {
     }
 
     /// Hands a request of the sidecar itself to the door. A sidecar with only such requests counts as idle.
-    pub(crate) async fn own_request(&self, request: TransactRequest) -> TransactResponse {
-        self.call(Caller::default(), request).await
+    pub(crate) async fn own_step(
+        &self,
+        caller: Caller,
+        step: step::Step,
+    ) -> Result<StepResult, Failure> {
+        let steps = vec![Step { step: Some(step) }];
+        let mut reply =
+            self.call(caller, TransactRequest { steps, ..TransactRequest::default() }).await;
+        reply.error.map_or_else(|| Ok(reply.results.pop().unwrap_or_default()), Err)
     }
 
     fn call(

@@ -6,13 +6,16 @@
 //! | `/livez`, `/readyz` | for probes |
 //! | `/` | a page for people. The page itself holds no data |
 //! | `/overview`, `/events` | the data of the page and of `aft top`: once, and as a stream |
+//! | `/messages` | the messages of a group, for the page |
 //! | `/status`, `/inspect`, `/transactions`, `/explain`, `/outcome`, `/log-level` | for the commands of operators |
 //!
-//! If other machines can reach the port, the paths of the last two rows need a token. No path shows a value.
+//! If other machines can reach the port, the paths of the last three rows need a token. No path shows the value of a key.
+//! [`Viewer`] says who sees the payloads and the error texts of messages.
 
 pub mod explanation;
 mod history;
 mod live;
+mod messages;
 mod operations;
 pub mod overview;
 mod page;
@@ -24,8 +27,9 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aft_api::v1::{Failure, Peek, StepResult};
 use aft_core::Key;
-use aft_grpc_http::AdminAccess;
+use aft_grpc_http::{AdminAccess, Viewer};
 use aft_node::RunningTransaction;
 use aft_transport::http::{self, EVENTS_PATH, INSPECT_PATH};
 use async_trait::async_trait;
@@ -76,6 +80,10 @@ pub trait HealthSource: Send + Sync + 'static {
     }
     /// What the daemon's store knows of a transaction id, of a token's owner or of none. `None` if the daemon runs no transactions.
     async fn outcome(&self, _id: String, _owner: Option<String>) -> Option<IdFacts> {
+        None
+    }
+    /// One page of a group's messages, within the rights of the viewer. `None` if the daemon has no queue.
+    async fn peek(&self, _peek: Peek, _viewer: &Viewer) -> Option<Result<StepResult, Failure>> {
         None
     }
     /// Brings the metrics up to date. Returns further metrics in Prometheus's text format: those whose labels come and go.
@@ -167,6 +175,7 @@ async fn route_and_serve(listener: TcpListener, admin: Admin) {
         .route("/readyz", get(readyz))
         .route("/overview", get(live::overview))
         .route(EVENTS_PATH, get(live::events))
+        .route("/messages", get(messages::show))
         .route("/status", get(operations::status))
         .route(INSPECT_PATH, get(operations::inspect))
         .route("/transactions", get(operations::transactions))

@@ -106,6 +106,14 @@ impl Questions {
     }
 
     async fn ask(&self, question: impl Future<Output = Option<impl Serialize>>) -> Response {
+        let question = async { question.await.map(|answer| Json(answer).into_response()) };
+        self.ask_for_response(question).await
+    }
+
+    pub(super) async fn ask_for_response(
+        &self,
+        question: impl Future<Output = Option<Response>>,
+    ) -> Response {
         let Ok(_place) = self.places.try_acquire() else {
             let why =
                 format!("{QUESTIONS_MAX} other commands are asking this daemon; try again later\n");
@@ -121,10 +129,7 @@ impl Questions {
         };
         sleep_until(turn).await;
         let why = "only a sidecar that serves requests can answer this; give the --admin address of a sidecar\n";
-        match question.await {
-            Some(answer) => Json(answer).into_response(),
-            None => (StatusCode::NOT_FOUND, why).into_response(),
-        }
+        question.await.unwrap_or_else(|| (StatusCode::NOT_FOUND, why).into_response())
     }
 }
 

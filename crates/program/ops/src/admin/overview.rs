@@ -34,6 +34,8 @@ pub struct Overview {
     pub errors: Vec<RecentError>,
     /// The latest count of the queue's groups. `None` if the daemon has no count, or if the latest one has failed.
     pub queue: Option<QueueCounts>,
+    /// The latest list of the locks in use. `None` if the daemon has no list, or if the latest one has failed.
+    pub locks: Option<LockList>,
 }
 
 impl Overview {
@@ -156,6 +158,8 @@ pub struct QueueCounts {
     pub rows: Vec<GroupRow>,
     /// Number of the groups that were counted.
     pub groups: usize,
+    /// Number of the dead letters of these groups.
+    pub dead_letters: u64,
     /// Whether the store may have further groups, which were not counted.
     pub is_partial: bool,
     /// Time since the count began, in milliseconds.
@@ -182,6 +186,36 @@ pub struct GroupRow {
     pub held: u64,
     /// Whether the numbers of messages are lower bounds.
     pub is_partial: bool,
+    /// The most messages that the consumers may hold together. 0 for no limit.
+    pub limit: u32,
+    /// Whether an operator has paused the group.
+    pub is_paused: bool,
+}
+
+/// The locks that have a holder or a waiter.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LockList {
+    /// The locks with the most waiters.
+    pub rows: Vec<LockRow>,
+    /// Whether the store may have further locks in use.
+    pub is_partial: bool,
+    /// Time since the listing began, in milliseconds.
+    pub age_ms: u64,
+}
+
+/// A lock in use.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LockRow {
+    /// The name of the lock.
+    pub name: String,
+    /// The fencing token of the holder, as a text because JavaScript rounds large numbers. `None` if the lock is free.
+    pub token: Option<String>,
+    /// Time from the listing to the end of the holder's lease, in milliseconds.
+    pub lease_left_ms: u32,
+    /// Number of those who wait for the lock.
+    pub waiters: u32,
 }
 
 /// How often a key is used. Above 256 keys a second, the numbers are estimates from random samples.

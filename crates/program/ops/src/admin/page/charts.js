@@ -8,6 +8,8 @@ function element(tag, attributes = {}, ...children) {
   return made;
 }
 
+const byId = (id) => document.getElementById(id);
+
 /** The frame of a chart. `marks` are the labels at the left, each with its height from 0 to 1. */
 function chart(view, description, marks, shapes, legend) {
   const lines = marks.map(([, at]) => element("line", { x1: 0, x2: COLUMNS, y1: 1 - at, y2: 1 - at }));

@@ -6,17 +6,23 @@ const NOW_SAMPLES = 5;
 /** The daemon sends an overview each second. */
 const SILENT_MS = 10_000;
 
-const byId = (id) => document.getElementById(id);
 const data = { overview: null, samples: [], ends: [] };
 /** A copy of the data while the page is paused. */
 let paused = null;
 let builtFor = null;
 
-/** Changes an element only if its content differs. A screen reader then repeats nothing, and a selection stays. */
+/** Changes only the nodes that differ. A screen reader then repeats nothing, and a selection and the focus stay. */
 function fill(target, ...content) {
   const next = target.cloneNode(false);
   next.append(...content.flat());
-  if (!next.isEqualNode(target)) target.replaceChildren(...next.childNodes);
+  const [present, wanted] = [target, next].map((parent) => [...parent.childNodes]);
+  present.slice(wanted.length).forEach((node) => node.remove());
+  wanted.forEach((node, index) => {
+    const old = present[index];
+    if (!old) target.append(node);
+    else if (!old.cloneNode(false).isEqualNode(node.cloneNode(false))) old.replaceWith(node);
+    else if (!old.isEqualNode(node)) fill(old, ...node.childNodes);
+  });
 }
 
 function showState(text, tone, trouble = "") {
@@ -38,7 +44,7 @@ function build(layout) {
     );
   byId("tiles").replaceChildren(...layout.tiles.map(tile));
   byId("panels").replaceChildren(...layout.panels.map(panel));
-  byId("lookup").hidden = layout !== SIDECAR;
+  byId("work").hidden = byId("lookup").hidden = layout !== SIDECAR;
   builtFor = layout;
 }
 
@@ -54,6 +60,8 @@ function draw() {
   document.title = `aft ${overview.role} ${overview.address}`;
   fill(byId("name"), `${overview.role} ${overview.address}`);
   fill(byId("about"), `${overview.storage && `store: ${overview.storage} · `}version ${overview.version}`);
+  fill(byId("queue"), queueGroups(overview.queue));
+  fill(byId("locks"), locksInUse(overview.locks));
   document.querySelectorAll("#tiles dd").forEach((tile, index) => fill(tile, layout.tiles[index][1](view)));
   document.querySelectorAll("#panels .body").forEach((body, index) => fill(body, layout.panels[index].draw(view)));
 }

@@ -10,6 +10,7 @@ const PAGE: &str = concat!(
     "</style>\n<script>\n\"use strict\";\n",
     include_str!("format.js"),
     include_str!("charts.js"),
+    include_str!("queue.js"),
     include_str!("panels.js"),
     include_str!("lookup.js"),
     include_str!("main.js"),

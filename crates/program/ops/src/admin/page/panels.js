@@ -24,34 +24,20 @@ function abortsByReason({ whole }) {
   ]);
 }
 
-function queueGroups({ overview: { queue } }) {
-  if (!queue) return element("p", { class: "note" }, "The groups are not counted yet.");
-  const count = (name) => (row) => `${number(row[name])}${row.is_partial && row[name] ? "+" : ""}`;
-  const rest = `${queue.rows.length} of ${number(queue.groups)}${queue.is_partial ? "+" : ""} groups, counted ${ago(queue.age_ms)}`;
-  return [
-    table(queue.rows, "No group consumes a topic.", [
-      ["Topic", "name", (row) => row.topic],
-      ["Group", "name", (row) => row.group],
-      ["Backlog", "number", count("backlog")],
-      ["Oldest message", "number", (row) => (row.backlog ? millis(row.oldest_age_ms) : NOTHING)],
-      ["Held", "number", count("held")],
-      ["Delayed", "number", count("delayed")],
-      ["Dead letters", "number", (row) => element("span", row.dead_letters ? { "data-tone": "bad" } : {}, count("dead_letters")(row))],
-    ]),
-    queue.rows.length ? element("small", {}, rest) : "",
-  ];
-}
-
 const ERRORS = {
   title: "Recent errors",
   span: 6,
-  draw: ({ overview }) =>
-    table(overview.errors, "No error in the last hour.", [
+  draw: ({ overview }) => {
+    const buried = deadLettersNote(overview.queue);
+    if (buried && !overview.errors.length) return buried;
+    const errors = table(overview.errors, "No error in the last hour.", [
       ["Last", "number", (error) => ago(overview.sample.at_ms - error.at_ms)],
       ["Count", "number", (error) => number(error.count)],
       ["Code", "name", (error) => error.code || error.name],
       ["What has happened", "prose", (error) => [error.detail, element("small", {}, error.advice && `Advice: ${error.advice}`)]],
-    ]),
+    ]);
+    return [buried, errors];
+  },
 };
 
 const SIDECAR = {
@@ -153,7 +139,6 @@ const SIDECAR = {
         view.overview.nodes.length ? bars(view, [["largest gossip lag", "teal", largest("lag_ms")]], millis) : "",
       ],
     },
-    { title: "Queue", span: 6, draw: queueGroups },
     ERRORS,
   ],
 };
