@@ -6,6 +6,7 @@ const CALL = ["signal", "deadlineMs", "after", "traceparent"];
 const ONCE = [...CALL, "id", "scope", "operation", "fingerprint", "waitMs", "rememberMs", "isolation"];
 const LIFETIME = ["ttlMs", "expiresAt", "keepTtl"];
 const RANGE = ["startAfter", "endBefore", "reverse", "limit"];
+const HANDLER = ["concurrency", "limit", "timeoutMs", "tries", "pauseMs", "pauseMaxMs", "deadLetterTopic"];
 
 /** The options of each kind of call. */
 export const OPTIONS = {
@@ -20,13 +21,17 @@ export const OPTIONS = {
   join: ["signal", "deadlineMs", "traceparent", "isolation", "fresh", "abortOnError"],
   lifetime: LIFETIME,
   range: RANGE,
-  declare: [...CALL, "deliveriesMax", "deadLetterTopic", "shared", "pauseMs", "pauseMaxMs"],
+  declare: [...CALL, "deliveriesMax", "deadLetterTopic", "shared", "pauseMs", "pauseMaxMs", "limit"],
   receive: [...CALL, "limit", "waitMs"],
   messages: [...CALL, "limit", "waitMs", "leaseMs", "autoAck", "held", "jobTimeoutMs"],
-  fail: [...CALL, "delayMs"],
+  fail: [...CALL, "delayMs", "error"],
   groups: [...CALL, "topic"],
   peek: [...CALL, "deadLetters"],
+  purge: [...CALL, "deadLetters"],
   redrive: [...CALL, "ids"],
+  worker: ["leaseMs"],
+  handler: HANDLER,
+  cron: [...HANDLER, "zone", "name"],
   emit: ["key", "delayMs", "at"],
   prefixWatch: [...CALL, "prefix"],
   lock: ["signal", "deadlineMs", "traceparent", "ttlMs", "waitMs"],

@@ -3,7 +3,7 @@
 import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, kindOf, listOfKeys } from "./arguments.js";
 import { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
-import { type GroupStatus, type GroupsOptions, listGroups } from "./groups.js";
+import { type GroupStatus, type GroupsOptions, listGroups, manage } from "./groups.js";
 import { Lock, type LockOptions, type LockStatus, lockStatus } from "./lock.js";
 import type { Reply, Step } from "./messages.js";
 import type {
@@ -149,6 +149,12 @@ export class Client {
   async groups(options: GroupsOptions = {}): Promise<GroupStatus[]> {
     checkNoMore("groups", arguments, 1);
     return listGroups(this.#sidecar, checkOptions("groups", options, OPTIONS.groups));
+  }
+
+  /** Drops the messages of a topic for all its groups, also if it has none. Returns their number. */
+  async purge(topic: string, options: CallOptions = {}): Promise<number> {
+    checkNoMore("purge", arguments, 2);
+    return manage(this.#sidecar, "purge", { topic }, checkOptions("purge", options, OPTIONS.call));
   }
 
   /** Yields the values of all these keys: at once, and after each change. It may skip states. Each one is read-atomic. */

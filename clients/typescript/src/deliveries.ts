@@ -1,5 +1,6 @@
 /** One loop over the messages of a group. The comment of `Consume` in the protocol has the rules. */
 
+import { hostname } from "node:os";
 import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
 import { AftError, InvalidRequestError, invalid, warn } from "./errors.js";
@@ -10,8 +11,12 @@ import type { Delivery, GroupName, MessagesOptions } from "./outbox.js";
 import type { Sidecar } from "./sidecar.js";
 
 export const LEASE_MS = 30_000;
+/** Names this process in the histories of messages. */
+export const HOST = `${hostname()}:${process.pid}`;
 /** How long the next request waits for a renewal that is under way, in milliseconds. */
 const RENEWAL_WITHIN_MS = 1000;
+/** How often a loop that waits for no paused message asks again, because the sidecar may not have looked at all messages. */
+const PENDING_REPLIES_MAX = 20;
 
 const isOldSidecar = (error: unknown): boolean => error instanceof AftError && error.reason === "old_sidecar";
 
@@ -38,8 +43,11 @@ export class Deliveries {
     private readonly sidecar: Sidecar,
     private readonly group: GroupName,
     private readonly options: MessagesOptions,
+    private readonly skipsPaused = false,
   ) {
-    this.#limit = whole("limit", options.limit, 1) ?? 1;
+    const limit = whole("limit", options.limit, 1) ?? 1;
+    // The messages behind a job that hangs would time out with it, although their jobs have not begun.
+    this.#limit = options.jobTimeoutMs === undefined ? limit : 1;
     this.#waitMs = whole("waitMs", options.waitMs, 0, Infinity) ?? Infinity;
     this.#leaseMs = whole("leaseMs", options.leaseMs, 1) ?? LEASE_MS;
     this.#jobTimeoutMs = whole("jobTimeoutMs", options.jobTimeoutMs, 1);
@@ -94,8 +102,10 @@ export class Deliveries {
   /** Reports the last message, and gives the next one. `undefined` if none has come in time. */
   async #next(): Promise<Delivery | undefined> {
     const until = performance.now() + this.#waitMs;
-    const step = () => this.#step(this.#held.length > 0 ? {} : { limit: this.#limit, waitMs: waitUntil(until) });
-    for (;;) {
+    // With 0, the sidecar would wait for a paused message.
+    const waitMs = () => (this.skipsPaused ? 1 : waitUntil(until));
+    const step = () => this.#step(this.#held.length > 0 ? {} : { limit: this.#limit, waitMs: waitMs() });
+    for (let replies = 1; ; replies++) {
       const hasAsked = this.#held.length === 0;
       const result = await this.#activity.take(step, this.#waitMs).catch((error: unknown) => {
         this.#mayBeKnown = !(error instanceof InvalidRequestError) || this.#activity.isClosed;
@@ -103,7 +113,8 @@ export class Deliveries {
       });
       this.#note(result);
       if (this.#held.length > 0) return this.#held[0];
-      if (hasAsked && !result.isPending && performance.now() >= until) return undefined;
+      const mustWait = result.isPending && !(this.skipsPaused && replies >= PENDING_REPLIES_MAX);
+      if (hasAsked && !mustWait && performance.now() >= until) return undefined;
     }
   }
 
@@ -122,8 +133,11 @@ export class Deliveries {
     const consume = {
       ...this.group,
       consumer: this.#consumer,
+      host: HOST,
       leaseMs: this.#leaseMs,
       jobTimeoutMs: this.#jobTimeoutMs,
+      // The body surely runs until the loop's next request.
+      countsOverdue: this.#jobTimeoutMs === undefined ? undefined : true,
       handled: this.#handled,
       returned: this.#returned,
       holding: this.#held.map(({ receipt }) => receipt),

@@ -122,7 +122,7 @@ export function tooOld(address: string): AftError {
 
 /** @internal The reply that stands for a request which an older sidecar would misread. */
 export function unsupported(feature: string): Reply {
-  const release = feature === "workers" ? "0.5.0" : "0.4.0";
+  const release = { jobs: "0.6.0", workers: "0.5.0" }[feature] ?? "0.4.0";
   const detail = `the sidecar is older than ${release}, and lacks the feature "${feature}": upgrade the sidecar first`;
   return { error: { code: "UNSUPPORTED", reason: "old_sidecar", detail } };
 }

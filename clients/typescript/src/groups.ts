@@ -1,13 +1,14 @@
-/** What operators do with the queue: list groups, show their messages, and send dead letters again. */
+/** What operators do with the queue: list and pause groups, and show, drop and redrive their messages. */
 
+import { kindOf } from "./arguments.js";
 import { invalid } from "./errors.js";
-import type { Step, StepResult } from "./messages.js";
+import { ACTIONS, type Step, type StepResult } from "./messages.js";
 import type { CallOptions } from "./options.js";
 import type { GroupName, Message } from "./outbox.js";
 import type { Sidecar } from "./sidecar.js";
 
 /** The most ids in one request. */
-const REDRIVE_IDS_MAX = 1000;
+const IDS_MAX = 1000;
 
 export interface GroupsOptions extends CallOptions {
   /** Only the groups of this topic. The default is all topics. */
@@ -16,6 +17,11 @@ export interface GroupsOptions extends CallOptions {
 
 export interface PeekOptions extends CallOptions {
   /** Shows the group's dead letters, instead of the messages that it has not handled. */
+  deadLetters?: boolean;
+}
+
+export interface PurgeOptions extends CallOptions {
+  /** Drops the group's dead letters, and keeps its other messages. */
   deadLetters?: boolean;
 }
 
@@ -39,6 +45,21 @@ export interface GroupStatus extends GroupName {
   /** The counts are lower bounds, because the sidecar has stopped counting. */
   isPartial: boolean;
   shared: boolean;
+  /** The most messages that all consumers hold together. Absent without a limit. */
+  limit?: number;
+  /** Present while an operator has paused the group. */
+  isPaused?: boolean;
+}
+
+/** A delivery that has ended without an acknowledgement. */
+export interface PastDelivery {
+  /** Where the consumer ran, such as `HOST:PID`. */
+  host: string;
+  /** `undefined` if a sidecar before 0.6.0 has made the delivery. */
+  beganAt: Date | undefined;
+  endedAt: Date;
+  /** The consumer's text, or the sidecar's words for an ended lease or a time-out. Escape it before you show it. */
+  error: string;
 }
 
 /** A message as `peek` shows it. */
@@ -49,6 +70,9 @@ export interface QueuedMessage extends Message {
   deliveries: number;
   /** When the message was emitted, or when its delay or pause ends. */
   dueAt: Date;
+  /** The last five deliveries that have failed, oldest first. */
+  history: PastDelivery[];
+  isDeadLetter: boolean;
 }
 
 const NO_COUNTS = { backlog: 0, oldestAgeMs: 0, deadLetters: 0, delayed: 0, held: 0 };
@@ -80,21 +104,41 @@ export async function* peek(
   sidecar: Sidecar,
   group: GroupName,
   options: PeekOptions,
+  messageId?: string,
 ): AsyncGenerator<QueuedMessage, void> {
-  const step = (startAfter?: string): Step => ({ peek: { ...group, deadLetters: options.deadLetters, startAfter } });
+  const deadLetters = options.deadLetters ?? false;
+  const step = (startAfter?: string): Step => ({ peek: { ...group, deadLetters, messageId, startAfter } });
   for await (const { messages = [] } of pages(sidecar, step, options)) {
-    for (const { id = "", payload = Buffer.of(), key, deliveries = 0, dueMs = 0 } of messages) {
-      yield { id, payload, key, deliveries, dueAt: new Date(dueMs) };
+    for (const { id = "", payload = Buffer.of(), key, deliveries = 0, dueMs = 0, history: told = [] } of messages) {
+      const history = told.map(({ host = "", beganMs, endedMs = 0, error = "" }) => {
+        return { host, beganAt: beganMs ? new Date(beganMs) : undefined, endedAt: new Date(endedMs), error };
+      });
+      yield { id, payload, key, deliveries, dueAt: new Date(dueMs), history, isDeadLetter: deadLetters };
     }
   }
+}
+
+/** @internal */
+export async function explain(
+  sidecar: Sidecar,
+  group: GroupName,
+  id: string,
+  options: CallOptions,
+): Promise<QueuedMessage | undefined> {
+  // To the sidecar, an empty id stands for all messages.
+  if (typeof id !== "string" || !id) throw invalid("id", "explain takes the id of a message");
+  for (const deadLetters of [false, true]) {
+    for await (const message of peek(sidecar, group, { ...options, deadLetters }, id)) return message;
+  }
+  return undefined;
 }
 
 /** A request without ids stands for all dead letters, so an empty list makes no request. */
 function batchesOf(ids: RedriveOptions["ids"]): string[][] {
   if (ids === undefined) return [[]];
   const [left, batches] = [[...ids], [] as string[][]];
-  if (left.some((id) => typeof id !== "string")) throw invalid("ids", "ids must be a list of the ids of dead letters");
-  while (left.length > 0) batches.push(left.splice(0, REDRIVE_IDS_MAX));
+  if (left.some((id) => typeof id !== "string")) throw invalid("ids", "ids must be a list of the ids of messages");
+  while (left.length > 0) batches.push(left.splice(0, IDS_MAX));
   return batches;
 }
 
@@ -105,5 +149,33 @@ export async function redrive(sidecar: Sidecar, group: GroupName, options: Redri
     const step = (startAfter?: string): Step => ({ redrive: { ...group, messageIds, startAfter } });
     for await (const { redriven = 0 } of pages(sidecar, step, options)) count += redriven;
   }
+  return count;
+}
+
+/** @internal Returns the number of dropped messages. A target without the member `group` is a whole topic. */
+export async function manage(
+  sidecar: Sidecar,
+  action: (typeof ACTIONS)[number],
+  target: NonNullable<Step["manage"]>,
+  options: CallOptions,
+): Promise<number> {
+  // A name that is missing by mistake would purge the other groups, too.
+  if ("group" in target && !target.group) throw invalid("group", "the name of the group is empty or missing");
+  const step = (startAfter?: string): Step => ({ manage: { ...target, action: ACTIONS.indexOf(action), startAfter } });
+  let count = 0;
+  for await (const { dropped = 0 } of pages(sidecar, step, options)) count += dropped;
+  return count;
+}
+
+/** @internal */
+export async function drop(
+  sidecar: Sidecar,
+  group: GroupName,
+  ids: readonly string[],
+  options: CallOptions,
+): Promise<number> {
+  if (!["Array", "Set"].includes(kindOf(ids))) throw invalid("ids", "drop takes a list of the ids of messages");
+  let count = 0;
+  for (const messageIds of batchesOf(ids)) count += await manage(sidecar, "drop", { ...group, messageIds }, options);
   return count;
 }

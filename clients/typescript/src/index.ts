@@ -4,7 +4,15 @@ export { Client, type JoinOptions, type StepOptions } from "./client.js";
 // prettier-ignore
 export { AbortedError, AccessError, AftError, AlreadyCommittedError, ConflictError, type ErrorCode, IdReusedError,
   InvalidRequestError, LockHeldError, LockLostError, OutcomeUnknownError, UnavailableError } from "./errors.js";
-export type { GroupStatus, GroupsOptions, PeekOptions, QueuedMessage, RedriveOptions } from "./groups.js";
+export type {
+  GroupStatus,
+  GroupsOptions,
+  PastDelivery,
+  PeekOptions,
+  PurgeOptions,
+  QueuedMessage,
+  RedriveOptions,
+} from "./groups.js";
 export type { Lock, LockOptions, LockStatus } from "./lock.js";
 // prettier-ignore
 export type { CallOptions, ClientOptions, EmitOptions, Fence, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions,
@@ -23,3 +31,4 @@ export type { Work } from "./run.js";
 export { type StartOptions, start } from "./start.js";
 export type { Sum, Transaction } from "./transaction.js";
 export type { PrefixWatchOptions, WatchState } from "./watch.js";
+export { type CronOptions, type Handler, type HandlerOptions, Worker, type WorkerOptions } from "./worker.js";

@@ -16,14 +16,18 @@ const Step = {
   receive: [7, { topic: [1, "string"], group: [2, "string"], acknowledge: [3, "string", "repeated"], limit: [4, "uint"],
     startAfter: [5, "string"], waitMs: [6, "uint"] }],
   declare: [8, { topic: [1, "string"], group: [2, "string"], deliveriesMax: [3, "uint"], deadLetterTopic: [4, "string"],
-    removes: [5, "bool"], shared: [6, "bool"], pauseMs: [7, "uint"], pauseMaxMs: [8, "uint"] }],
+    removes: [5, "bool"], shared: [6, "bool"], pauseMs: [7, "uint"], pauseMaxMs: [8, "uint"], limit: [9, "uint"] }],
   consume: [9, { topic: [1, "string"], group: [2, "string"], consumer: [3, "string"], limit: [4, "uint"], waitMs: [5, "uint"],
     leaseMs: [6, "uint"], handled: [7, "string", "repeated"], failed: [8, "string", "repeated"],
     holding: [10, "string", "repeated"], closes: [11, "bool"], endsWithConnection: [12, "bool"],
-    returned: [9, "string", "repeated"], heldMax: [13, "uint"], jobTimeoutMs: [14, "uint"], delayMs: [15, "uint"] }],
+    returned: [9, "string", "repeated"], heldMax: [13, "uint"], jobTimeoutMs: [14, "uint"], delayMs: [15, "uint"],
+    error: [16, "string"], host: [17, "string"], countsOverdue: [18, "bool"] }],
   groups: [10, { topic: [1, "string"], startAfter: [2, "string"] }],
-  peek: [11, { topic: [1, "string"], group: [2, "string"], deadLetters: [3, "bool"], startAfter: [5, "string"] }],
+  peek: [11, { topic: [1, "string"], group: [2, "string"], deadLetters: [3, "bool"], startAfter: [5, "string"],
+    messageId: [6, "string"] }],
   redrive: [12, { topic: [1, "string"], group: [2, "string"], messageIds: [3, "string", "repeated"], startAfter: [4, "string"] }],
+  manage: [21, { topic: [1, "string"], group: [2, "string"], action: [3, "uint"], messageIds: [4, "string", "repeated"],
+    deadLetters: [5, "bool"], startAfter: [6, "string"] }],
   ack: [13, { topic: [1, "string"], group: [2, "string"], receipt: [3, "string"] }],
   cancel: [14, { topic: [1, "string"], messageId: [2, "string"] }],
   watch: [15, { keys: [1, "string", "repeated"], prefix: [2, "string"], cursor: [3, "string"], waitMs: [4, "uint"],
@@ -37,18 +41,21 @@ const StoredResult = { format: [1, "uint"], value: [2, "bytes"], isOptional: [3,
 const Retry = { pauseMs: [1, "uint"], waitMs: [2, "uint"] } as const;
 const Entry = { key: [1, "string"], value: [2, "bytes"], timestampNs: [3, "uint64"], expiresMs: [4, "uint"] } as const;
 const Lease = { token: [1, "uint64"], validMs: [2, "uint"], renewMs: [3, "uint"] } as const;
+const PastDelivery = { host: [1, "string"], beganMs: [2, "uint"], endedMs: [3, "uint"], error: [4, "string"] } as const;
 // prettier-ignore
 const QueuedMessage = { id: [1, "string"], payload: [2, "bytes"], key: [3, "string"], deliveries: [4, "uint"],
-  receipt: [5, "string"], dueMs: [6, "uint"] } as const;
+  receipt: [5, "string"], dueMs: [6, "uint"], history: [8, PastDelivery, "repeated"] } as const;
 // prettier-ignore
 const GroupStatus = { topic: [1, "string"], group: [2, "string"], backlog: [3, "uint"], oldestAgeMs: [4, "uint"],
-  deadLetters: [5, "uint"], delayed: [6, "uint"], held: [7, "uint"], isPartial: [8, "bool"], shared: [10, "bool"] } as const;
+  deadLetters: [5, "uint"], delayed: [6, "uint"], held: [7, "uint"], isPartial: [8, "bool"], shared: [10, "bool"],
+  limit: [15, "uint"], isPaused: [16, "bool"] } as const;
 // prettier-ignore
 const StepResult = {
   entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"], messageId: [4, "string"],
   messages: [5, QueuedMessage, "repeated"], isPending: [6, "bool"], lost: [7, "string", "repeated"],
   groups: [8, GroupStatus, "repeated"], redriven: [9, "uint"], cursor: [10, "string"], resets: [11, "bool"],
   isComplete: [12, "bool"], lease: [15, Lease], ended: [13, "string", "repeated"], isHeldUp: [14, "bool"],
+  dropped: [17, "uint"],
   locks: [16, { name: [1, "string"], token: [2, "uint64"], leaseLeftMs: [3, "uint"], waiters: [4, "uint"] }, "repeated"],
 } as const;
 
@@ -91,5 +98,6 @@ export type StoredResult = Message<typeof StoredResult>;
 
 /** These lists have the order of the numbers in the protocol. */
 export const ISOLATIONS = ["read-atomic", "update-atomic", "serializable"] as const;
+export const ACTIONS = ["unspecified", "pause", "resume", "purge", "drop"] as const;
 export const STATES = ["none", "running", "committed", "aborted", "unknown"] as const;
 export const FORMATS = ["none", "json", "bytes", "pickle", "tagged_json", "not_stored", "pending", "gone"] as const;

@@ -2,13 +2,14 @@
 
 import { OPTIONS, checkOptions } from "./arguments.js";
 import { Deliveries } from "./deliveries.js";
-import { type PeekOptions, type QueuedMessage, type RedriveOptions, peek, redrive } from "./groups.js";
+import type { PeekOptions, PurgeOptions, QueuedMessage, RedriveOptions } from "./groups.js";
+import { drop, explain, manage, peek, redrive } from "./groups.js";
 import { type CallOptions, whole } from "./options.js";
 import { Pool } from "./pool.js";
 import type { Sidecar } from "./sidecar.js";
 
 export interface Message {
-  /** The same text in each delivery. As a transaction id, it lets the handling take effect once. */
+  /** The same text in each delivery, also after a redrive. As a transaction id, it lets the handling take effect once. */
   id: string;
   payload: Buffer;
 }
@@ -38,6 +39,8 @@ export interface GroupOptions extends CallOptions {
   pauseMs?: number;
   /** The longest pause, in milliseconds, up to a day. The default is 300,000. */
   pauseMaxMs?: number;
+  /** The most messages that all consumers of a shared group hold together, up to 4,096. By default, there is no limit. */
+  limit?: number;
 }
 
 export interface MessagesOptions extends CallOptions {
@@ -45,7 +48,7 @@ export interface MessagesOptions extends CallOptions {
   waitMs?: number;
   /** A dead consumer holds its messages for this time: 100 milliseconds to 12 hours. The default is 30,000. */
   leaseMs?: number;
-  /** The most messages that the loop takes and holds at once, up to 1,000. The default is 1. */
+  /** The most messages that the loop takes and holds at once, up to 1,000. The default is 1, as it is with `jobTimeoutMs`. */
   limit?: number;
   /**
    * With `false`, the loop acknowledges nothing: `Client.ack`, `Client.fail` or `Transaction.ack` ends each message. The loop
@@ -54,13 +57,18 @@ export interface MessagesOptions extends CallOptions {
   autoAck?: boolean;
   /** The most messages that a loop without `autoAck` holds, up to 1,000. Then it waits for room. The default is 100. */
   held?: number;
-  /** A message comes again if it has not ended this number of milliseconds after its delivery. By default, never. */
+  /**
+   * A message comes again if it has not ended this number of milliseconds after its job has begun. By default, never. Without
+   * `autoAck`, a job begins when it reads the payload, and keeps its room after the time-out.
+   */
   jobTimeoutMs?: number;
 }
 
 export interface FailOptions extends CallOptions {
   /** The message comes again after this number of milliseconds, up to a day. The default is the pause of its group. */
   delayMs?: number;
+  /** The cause, for the message's history: a text or an `Error`. A sidecar before 0.6.0 keeps no history. */
+  error?: unknown;
 }
 
 export interface ReceiveOptions extends CallOptions {
@@ -92,6 +100,7 @@ export class Consumer {
       deliveriesMax: whole("deliveriesMax", options.deliveriesMax),
       pauseMs: whole("pauseMs", options.pauseMs, 1),
       pauseMaxMs: whole("pauseMaxMs", options.pauseMaxMs, 1),
+      limit: whole("limit", options.limit, 1),
     };
     await this.#sidecar.take({ declare }, options);
   }
@@ -129,12 +138,42 @@ export class Consumer {
     yield* new Loop(this.#sidecar, this.#name, options).run();
   }
 
+  /** @internal A loop that waits for no message, also not for one that is paused. */
+  dueMessages(options: MessagesOptions): AsyncGenerator<Delivery, void> {
+    return new Deliveries(this.#sidecar, this.#name, { ...options, waitMs: 0 }, true).run();
+  }
+
   /** Shows the messages that the group has not handled, delayed ones last, or its dead letters. This changes nothing. */
   async *peek(options: PeekOptions = {}): AsyncGenerator<QueuedMessage, void> {
     yield* peek(this.#sidecar, this.#name, checkOptions("peek", options, OPTIONS.peek));
   }
 
-  /** Sends the group's dead letters to this group again, with new ids and counts. Returns their number. */
+  /** Shows one message or dead letter with its last deliveries. `undefined` if the group has handled it, or never had it. */
+  async explain(id: string, options: CallOptions = {}): Promise<QueuedMessage | undefined> {
+    return explain(this.#sidecar, this.#name, id, checkOptions("explain", options, OPTIONS.call));
+  }
+
+  /** Gives the group's consumers no further message, until `resume`. They keep those that they hold. */
+  async pause(options: CallOptions = {}): Promise<void> {
+    await manage(this.#sidecar, "pause", this.#name, checkOptions("pause", options, OPTIONS.call));
+  }
+
+  async resume(options: CallOptions = {}): Promise<void> {
+    await manage(this.#sidecar, "resume", this.#name, checkOptions("resume", options, OPTIONS.call));
+  }
+
+  /** Drops all messages that the group has not handled, also delayed and held ones. Returns their number. */
+  async purge(options: PurgeOptions = {}): Promise<number> {
+    const { deadLetters } = checkOptions("purge", options, OPTIONS.purge);
+    return manage(this.#sidecar, "purge", { ...this.#name, deadLetters }, options);
+  }
+
+  /** Drops the group's messages and dead letters with these ids. Returns their number. */
+  async drop(ids: readonly string[], options: CallOptions = {}): Promise<number> {
+    return drop(this.#sidecar, this.#name, ids, checkOptions("drop", options, OPTIONS.call));
+  }
+
+  /** Sends the group's dead letters to this group again, with new counts. Returns their number. */
   async redrive(options: RedriveOptions = {}): Promise<number> {
     return redrive(this.#sidecar, this.#name, checkOptions("redrive", options, OPTIONS.redrive));
   }

@@ -35,6 +35,7 @@ export const ifRepeatable = (error: unknown): unknown =>
 /** The feature without which a sidecar would misread a step. */
 function featureOf(step: Step): string | undefined {
   const { scan, emit, declare, consume } = step;
+  if (step.manage || declare?.limit || step.peek?.messageId) return "jobs";
   if (step.locks || consume?.heldMax || consume?.jobTimeoutMs || (consume && !consume.consumer)) return "workers";
   if (scan?.endBefore || scan?.reverse) return "ranges";
   if (emit?.key || emit?.delayMs || emit?.atMs) return "queue";
@@ -51,8 +52,8 @@ function featuresOf({ fresh, once, steps = [] }: Request): string[] {
 
 /** How long the sidecar may take for its reply, in milliseconds. */
 function replyWithinMs({ begin, steps, commit, abort, seal }: Request): number {
-  const { receive, consume, acquire, watch, declare, release, redrive } = steps?.[0] ?? {};
-  const writing = receive ?? consume ?? acquire ?? declare ?? release ?? redrive;
+  const { receive, consume, acquire, watch, declare, release, redrive, manage } = steps?.[0] ?? {};
+  const writing = receive ?? consume ?? acquire ?? declare ?? release ?? redrive ?? manage;
   const waitMs = (begin ?? receive ?? consume ?? acquire ?? watch)?.waitMs ?? 0;
   return STEPS_WITHIN_MS + (commit || abort || seal || writing ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
 }

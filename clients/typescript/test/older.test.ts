@@ -28,6 +28,8 @@ test("new options are refused, and a loop over messages still works", async (con
     () => consumer.messages({ leaseMs: 1000 }).next(),
   ];
   for (const call of calls) await assert.rejects(call(), { code: "UNSUPPORTED", reason: "old_sidecar" }, String(call));
+  const ofJobs = [() => consumer.declare({ limit: 3 }), () => consumer.pause(), () => consumer.explain("id")];
+  for (const call of ofJobs) await assert.rejects(call(), /older than 0.6.0, and lacks the feature "jobs"/);
   await client.run((transaction) => Promise.all(["a", "b"].map((payload) => transaction.emit("orders", payload))));
   const payloads = async () => (await all(consumer.messages({ waitMs: 0 }))).map(({ payload }) => payload).join();
   assert.deepEqual([await payloads(), await payloads()], ["a,b", ""]);

@@ -4,7 +4,15 @@ import assert from "node:assert/strict";
 import { readFileSync, readdirSync } from "node:fs";
 import { test } from "node:test";
 import { errorIn } from "../src/errors.js";
-import { CommitToken, FORMATS, ISOLATIONS, STATES, TransactRequest, TransactResponse } from "../src/messages.js";
+import {
+  ACTIONS,
+  CommitToken,
+  FORMATS,
+  ISOLATIONS,
+  STATES,
+  TransactRequest,
+  TransactResponse,
+} from "../src/messages.js";
 import { type Fields, decode, encode } from "../src/protobuf.js";
 import { ROOT } from "./sidecar.js";
 
@@ -37,7 +45,8 @@ function compare(name: string, fields: Fields): void {
 
 test("each field has the number and the type of its definition", () => {
   Object.entries({ TransactRequest, TransactResponse, CommitToken }).forEach(([name, fields]) => compare(name, fields));
-  for (const [name, values] of Object.entries({ Isolation: ISOLATIONS, State: STATES, ResultFormat: FORMATS })) {
+  const enums = { Isolation: ISOLATIONS, State: STATES, ResultFormat: FORMATS, Action: ACTIONS };
+  for (const [name, values] of Object.entries(enums)) {
     values.forEach((value, at) =>
       assert.match(bodyOf("enum", name)!, new RegExp(`_${value.replace("-", "_")} = ${at};`, "i")),
     );

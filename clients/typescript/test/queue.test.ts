@@ -259,3 +259,38 @@ onBoth("a job keeps its lock when its client is closed", async (client, sidecar)
   }
   assert.deepEqual(await other.lockStatus("leader"), { name: "leader", token: undefined, leaseMs: 0, waiters: 0 });
 });
+
+onBoth("a dead letter tells why it has failed", async (client) => {
+  await mail(client).declare({ deliveriesMax: 3, deadLetterTopic: "failed", pauseMs: 1 });
+  await emit(client, "a");
+  const errors = [new RangeError("no <b>stock</b>"), "half \ud800" + "x".repeat(5000), { code: 7 }];
+  let id = "";
+  for await (const message of mail(client).messages({ waitMs: 0 })) {
+    id = message.id;
+    await client.fail(message, { error: errors.shift() });
+  }
+  const { history, isDeadLetter } = (await mail(client).explain(id))!;
+  const texts = history.map(({ error }) => error.slice(0, 27).replace(/x+$/, ""));
+  assert.deepEqual([isDeadLetter, texts], [true, ["RangeError: no <b>stock</b>", "half \ufffd", "{ code: 7 }"]]);
+  for (const { host, beganAt, endedAt } of history) assert.ok(host.endsWith(`:${process.pid}`) && beganAt! <= endedAt);
+  assert.equal(await mail(client).purge({ deadLetters: true }), 1);
+  assert.equal(await mail(client).explain(id), undefined);
+});
+
+onBoth("operators pause a group, and drop its messages", async (client) => {
+  await mail(client).declare({ shared: true, limit: 3 });
+  await emit(client, "abc");
+  await mail(client).pause();
+  const [status] = await client.groups();
+  assert.deepEqual([status?.limit, status?.isPaused, await drain(mail(client))], [3, true, []]);
+  const [first] = await all(mail(client).peek());
+  assert.deepEqual([await mail(client).drop([]), await mail(client).drop([first!.id])], [0, 1]);
+  const mistakes = [() => client.consumer("orders", "").purge(), () => mail(client).drop(first!.id as never)];
+  for (const call of mistakes) await assert.rejects(call(), InvalidRequestError, String(call));
+  await mail(client).resume();
+  assert.deepEqual(await drain(mail(client)), ["b1", "c1"]);
+  await emit(client, "de");
+  assert.equal(await mail(client).purge(), 2);
+  await client.run((transaction) => transaction.emit("ordres", "f"));
+  assert.deepEqual([await client.purge("ordres"), await drain(mail(client))], [1, []]);
+});

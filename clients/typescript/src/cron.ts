@@ -1,0 +1,101 @@
+/** The times of a cron expression in a zone. They are those of Python's worker, so both kinds can share a schedule. */
+
+import { Cron } from "croner";
+import { invalid } from "./errors.js";
+
+const DAY_S = 86_400;
+
+/** Times are seconds since the Unix epoch. A wall time is what the zone's clocks show, read as if it were UTC. */
+export class CronTimes {
+  /** The expression and the zone, as the record of a schedule has them. */
+  readonly rule: string;
+  readonly #cron: Cron;
+  readonly #zone: Intl.DateTimeFormat;
+  readonly #namesHours: boolean;
+
+  constructor(expression: string, zone: string) {
+    const fields = String(expression).trim().split(/\s+/);
+    const [hours, days = "", , weekdays = ""] = fields.slice(-4);
+    this.rule = [...fields, zone].join(" ");
+    this.#namesHours = hours !== "*";
+    try {
+      this.#zone = new Intl.DateTimeFormat("en", { timeZone: zone, timeZoneName: "longOffset" });
+    } catch {
+      throw invalid("zone", `the time zone "${zone}" is not known: give a name such as Europe/Berlin`);
+    }
+    try {
+      if (![5, 6].includes(fields.length)) throw new Error("it needs five fields, or six with the seconds first");
+      // As in Debian's cron, either the day or the weekday must match, unless one of them begins with a star.
+      const domAndDow = days.startsWith("*") || weekdays.startsWith("*");
+      this.#cron = new Cron(fields.join(" "), { utcOffset: 0, domAndDow, sloppyRanges: true });
+      if (!this.#cron.nextRun()) throw new Error("no date matches");
+    } catch (error) {
+      throw invalid("expression", `the cron expression "${expression}" is wrong: ${(error as Error).message}`);
+    }
+  }
+
+  /**
+   * The first later time, or `Infinity`. An expression that names hours follows the wall clock: it neither skips nor repeats a
+   * time when the clocks change. One for all hours keeps its intervals.
+   */
+  after(timeS: number): number {
+    return this.#namesHours ? this.#nextByWall(Math.floor(timeS)) : this.#nextByInterval(Math.floor(timeS));
+  }
+
+  /** A time in ISO 8601, with the zone's offset. */
+  text(timeS: number): string {
+    return new Date((timeS + this.#offsetS(timeS)) * 1000).toISOString().slice(0, 19) + this.#offsetText(timeS);
+  }
+
+  #offsetText(timeS: number): string {
+    return /[+-]\d\d:\d\d/.exec(this.#zone.format(timeS * 1000))?.[0] ?? "+00:00";
+  }
+
+  #offsetS(timeS: number): number {
+    return -Date.parse(`1970-01-01T00:00:00${this.#offsetText(timeS)}`) / 1000;
+  }
+
+  #wallAfter(wallS: number): number {
+    return (this.#cron.nextRun(new Date(wallS * 1000))?.getTime() ?? Infinity) / 1000;
+  }
+
+  #nextByWall(afterS: number): number {
+    for (let wallS = afterS + this.#offsetS(afterS); (wallS = this.#wallAfter(wallS)) < Infinity;) {
+      const timeS = this.#firstMomentOf(wallS);
+      if (timeS > afterS) return timeS;
+    }
+    return Infinity;
+  }
+
+  /** The first moment at which the zone's clocks show a wall time, or have jumped over it. */
+  #firstMomentOf(wallS: number): number {
+    const earlyS = wallS - this.#offsetS(wallS - DAY_S);
+    const lateS = wallS - this.#offsetS(wallS + DAY_S);
+    const shown = [earlyS, lateS].find((timeS) => timeS + this.#offsetS(timeS) === wallS);
+    return shown ?? this.#changeIn(lateS, earlyS);
+  }
+
+  #nextByInterval(afterS: number): number {
+    let offsetS = this.#offsetS(afterS);
+    for (let timeS; (timeS = this.#wallAfter(afterS + offsetS) - offsetS) < Infinity;) {
+      // The clocks change at most once a day.
+      const endS = Math.min(timeS, afterS + DAY_S);
+      const laterOffsetS = this.#offsetS(endS);
+      if (laterOffsetS === offsetS && endS === timeS) return timeS;
+      afterS = laterOffsetS === offsetS ? endS : this.#changeIn(afterS, endS) - 1;
+      offsetS = laterOffsetS;
+    }
+    return Infinity;
+  }
+
+  /** The first second that has the offset of `endS`. */
+  #changeIn(startS: number, endS: number): number {
+    const offsetS = this.#offsetS(endS);
+    while (endS - startS > 1) {
+      const middleS = Math.floor((startS + endS) / 2);
+      if (this.#offsetS(middleS) === offsetS) endS = middleS;
+      else startS = middleS;
+    }
+    return endS;
+  }
+}
