@@ -173,6 +173,8 @@ pub enum Call {
         /// Most outcomes to forget.
         outcomes_max: i32,
     },
+    /// Deletes some old marks of the SQL function `once`. The answer is [`Reply::Busy`] if more is left, or else [`Reply::Done`].
+    ForgetMarks,
     /// Deletes floors below which commits are too late anyway. The answer is [`Reply::Floors`].
     ForgetFloors {
         /// The floors behind this key and timestamp are examined.
@@ -182,8 +184,6 @@ pub enum Call {
     },
     /// Takes messages from a ready list. The answer is [`Reply::Picked`], [`Reply::NoLists`] or [`Reply::Busy`].
     Pick(Arc<Pick>),
-    /// Sends a hint without subjects, to find out whether hints arrive. The answer is [`Reply::Done`].
-    Probe(Reach),
     /// Counts the contents. The answer is [`Reply::Usage`].
     Usage,
     /// Reads the server's clock and state. The answer is [`Reply::Status`].

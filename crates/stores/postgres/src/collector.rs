@@ -87,7 +87,8 @@ impl Collectable for PostgresStore {
         let mut swept = Swept::default();
         let mut key = position.clone();
         let floor = key.try_get_i64().unwrap_or_default();
-        let next = match sweep::forget(self, sweep, &mut swept).await? {
+        let has_forgotten_outcomes = sweep::forget(self, sweep, &mut swept).await?;
+        let next = match has_forgotten_outcomes && sweep::forget_marks(self).await? {
             true => sweep::forget_floors(self, sweep, (key, floor), &mut swept).await?,
             false => Some((key, floor)),
         };

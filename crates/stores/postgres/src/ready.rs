@@ -14,8 +14,6 @@ use aft_storage::hints::{Hint, Hints, Reach};
 use aft_storage::ready::{LocalLists, Pick, Picked};
 use aft_storage::runtime::within;
 
-/// The time that a subscription takes beside its statements, for its probe.
-const SUBSCRIBING: Duration = Duration::from_secs(6);
 /// Longest time for which a pick waits until the standbys have what it has read.
 const CONFIRMING_MAX: Duration = Duration::from_millis(250);
 
@@ -57,11 +55,8 @@ impl PostgresStore {
 
     pub(crate) async fn listen(&self, reach: Reach) -> Result<Hints, StorageError> {
         let server = &self.server;
-        let subscribed = within(
-            &*server.runtime,
-            server.timeout * 2 + SUBSCRIBING,
-            server.server.subscribe(reach),
-        );
+        let subscribed =
+            within(&*server.runtime, server.timeout * 2, server.server.subscribe(reach));
         let texts = match subscribed.await {
             Some(Ok(texts)) => texts,
             Some(Err(Failure::Unsuitable(why))) => return Err(StorageError::Unsuitable(why)),

@@ -1,7 +1,8 @@
 //! Looks through the store for garbage that was not collected when it was superseded.
 //!
-//! A sweep consists of four walks: through the versions in the order of their keys, through the commits whose values end,
-//! through the old outcomes, and through the floors. All run inside the server, which reports only what is superseded. Several nodes would all make the server read every
+//! A sweep consists of five walks: through the versions in the order of their keys, through the commits whose values end,
+//! through the old outcomes, through the marks of `jobs.sql`, and through the floors. All run inside the server, which reports only
+//! what is superseded. Several nodes would all make the server read every
 //! version, because a version is compared with the next one of its key. So the node with the first share sweeps alone.
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ pub(crate) enum Walk {
     Endings(Option<AttemptId>),
     /// The old outcomes.
     Outcomes,
+    /// The old marks.
+    Marks,
     /// The floors behind this key and timestamp.
     Floors((Bytes, i64)),
 }
@@ -57,7 +60,12 @@ impl Walk {
                 }
                 Self::Outcomes => {
                     let is_end = forget(store, sweep, &mut swept).await?;
-                    if is_end { Self::Floors(Default::default()) } else { Self::Outcomes }
+                    if is_end { Self::Marks } else { Self::Outcomes }
+                }
+                Self::Marks if forget_marks(store).await? => Self::Floors(Default::default()),
+                Self::Marks => {
+                    swept.looked_at += sweep.entries_max as u64;
+                    Self::Marks
                 }
                 Self::Floors(after) => {
                     let next = forget_floors(store, sweep, after, &mut swept).await?;
@@ -132,6 +140,11 @@ pub(crate) async fn forget(
     swept.looked_at += forgotten;
     swept.outcomes += forgotten;
     Ok(forgotten < outcomes_max as u64)
+}
+
+/// Deletes some old marks of the SQL function `once`. Returns whether no others are left.
+pub(crate) async fn forget_marks(store: &PostgresStore) -> Result<bool, StorageError> {
+    Ok(store.server.ask(Call::ForgetMarks).await? == Reply::Done)
 }
 
 /// Deletes the old floors in one part of the store. Returns where the next part begins.

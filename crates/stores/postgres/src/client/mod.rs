@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{Either, join, join3, join4, select};
+use futures_util::future::{Either, join, join3, select};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -171,7 +171,7 @@ impl Connected {
         // Other sidecars have sessions for both calls. And the explicit transactions of two calls must not mix.
         let may_share = self.sessions.is_ephemeral && session.is_read_committed;
         let (ride, rider) =
-            self.seat.offer(Some(&call).filter(|_| may_share), session.prepared.is_none());
+            self.seat.offer(Some(&call).filter(|_| may_share && !session.is_pooled()));
         let own = pin!(async {
             let answer = self.answer(session, &call, &call).await;
             drop(ride);
@@ -211,10 +211,10 @@ impl Connected {
             if remedy == Remedy::Reconnect {
                 self.sessions.renew(session);
             }
+            session.note_failure();
             failure
         })?;
-        // During a read, the warning is about the commit that shares its round trip.
-        if !matches!(call, Call::ReadLatest(..)) && session.was_unreplicated() {
+        if session.was_unreplicated() {
             let why = "an operator canceled the wait for the standbys, so they may lack the commit";
             return Err(Failure::Unknown(why.to_owned()));
         }
@@ -250,26 +250,26 @@ impl Connected {
     async fn run_read_committed(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
         let client = &session.client;
         let frequent = Frequent { client, prepared: session.prepared.as_ref() };
-        if let Call::Probe(reach) = call {
-            return self.channels.probe(frequent, *reach).await;
-        }
         let statements = &self.statements[*self.amendment.lock() as usize];
         // The client sends requests in the order of their first polls.
         let statement = pin!(statements.run(frequent, call));
-        let outgoing = hints::Outgoing::of(call);
-        let notice = outgoing.as_ref().and_then(|hint| self.channels.advance_notice(hint));
-        let hint = pin!(self.channels.announce(frequent, outgoing));
-        if session.is_read_committed || statements.commits_by_itself(call) {
-            // A pooler may give the server's connection away when the first answer comes; see `riders`.
-            let notice = notice.filter(|_| session.prepared.is_some());
-            return join3(self.channels.announce(frequent, notice), statement, hint).await.1;
-        }
-        // After an error, COMMIT is a rollback.
-        let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");
-        let (_, answer, committed, ()) =
-            join4(begin, statement, client.batch_execute("COMMIT"), hint).await;
-        let reply = answer?;
-        committed?;
-        Ok(reply)
+        let hint = self.channels.outgoing(call);
+        let has_isolation = session.is_read_committed || statements.commits_by_itself(call);
+        let reply = match &hint {
+            None if has_isolation => statement.await?,
+            Some(hint) if has_isolation && !session.is_pooled() => {
+                join(statement, Box::pin(hint.send(frequent))).await.0?
+            }
+            // Only the last of these requests ends a transaction, as a pooler needs it. After an error, COMMIT is a rollback.
+            hint => {
+                let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");
+                let commit = Box::pin(hints::commit(client, hint.as_ref()));
+                let (_, answer, committed) = join3(begin, statement, commit).await;
+                let reply = answer?;
+                committed?;
+                reply
+            }
+        };
+        statements.complete(client, call, reply).await
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
 use tokio_postgres::Client;
 
 use aft_core::{NewerFormat, refuse_newer};
@@ -151,10 +150,8 @@ pub async fn open_ephemeral(
     let sessions = sessions(options, true)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
     let (client, schema) = (&session.client, &options.schema);
-    let asked = join(schema::format(client, schema), schema::amended(client, schema));
-    let found = tokio::time::timeout(options.timeout, asked).await;
-    let amendment = match found {
-        Ok((Ok(FORMAT), Ok(Amended { amendment, may_amend })))
+    let amendment = match in_time(options, schema::amended(client, schema)).await? {
+        Ok(Amended { format: FORMAT, amendment, may_amend })
             if amendment == Amendment::Excerpts || !may_amend || only_reads =>
         {
             amendment
@@ -226,7 +223,7 @@ fn server(sessions: Sessions, schema: &str, amendment: Amendment) -> PostgresSer
 /// Amends the tables of an older version, if this user may. The store also works without that. Returns the amendment that it has.
 async fn amend(options: &ConnectOptions, client: &Client) -> Result<Amendment, OpenError> {
     let found = schema::amended(client, &options.schema).await;
-    let Amended { amendment, may_amend } = found.map_err(|error| failed(options, error))?;
+    let Amended { amendment, may_amend, .. } = found.map_err(|error| failed(options, error))?;
     let why = match may_amend {
         _ if amendment == Amendment::Excerpts => return Ok(amendment),
         false => "this user does not own them".to_owned(),
@@ -290,9 +287,16 @@ fn sessions(options: &ConnectOptions, is_ephemeral: bool) -> Result<Sessions, Op
 }
 
 async fn look(options: &ConnectOptions, client: &Client) -> Result<Found, OpenError> {
-    let found = tokio::time::timeout(options.timeout, schema::look(client, &options.schema)).await;
+    let found = in_time(options, schema::look(client, &options.schema)).await?;
+    found.map_err(|error| failed(options, error))
+}
+
+async fn in_time<T>(
+    options: &ConnectOptions,
+    answer: impl Future<Output = T>,
+) -> Result<T, OpenError> {
     let silent = Failure::NotDone(format!("no answer within {:?}", options.timeout));
-    found.map_err(|_| OpenError::of(options, silent))?.map_err(|error| failed(options, error))
+    tokio::time::timeout(options.timeout, answer).await.map_err(|_| OpenError::of(options, silent))
 }
 
 async fn check(options: &ConnectOptions, client: &Client, found: &Found) -> Result<(), OpenError> {

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 /// A statement for the schema `aft` that gives the tables and routines of `definitions` to the owner of the table `store`. Other
 /// programs may use the schema, too, so the statement names each object.
 pub(super) fn hand_over(definitions: &str) -> String {
-    let tables = names(definitions, &["TABLE aft.", "TABLE IF NOT EXISTS aft."]);
-    let routines = names(definitions, &["FUNCTION aft.", "PROCEDURE aft."]);
+    let tables = names(definitions, &["TABLE aft.", "TABLE IF NOT EXISTS aft."]).join(",");
+    let routines = routines(definitions).join(",");
     format!(
         "
 DO $$
@@ -33,10 +33,15 @@ END $$;
     )
 }
 
-/// The names that follow one of these beginnings, with commas between them.
-fn names(definitions: &str, beginnings: &[&str]) -> String {
+/// The names of the functions and procedures in `definitions`.
+pub(super) fn routines(definitions: &str) -> Vec<&str> {
+    names(definitions, &["FUNCTION aft.", "PROCEDURE aft."])
+}
+
+/// The names that follow one of these beginnings.
+fn names<'a>(definitions: &'a str, beginnings: &[&str]) -> Vec<&'a str> {
     let rests = beginnings.iter().flat_map(|beginning| definitions.split(beginning).skip(1));
     let is_end = |character: char| !character.is_ascii_lowercase() && character != '_';
     let names: BTreeSet<_> = rests.filter_map(|rest| rest.split(is_end).next()).collect();
-    Vec::from_iter(names).join(",")
+    Vec::from_iter(names)
 }

@@ -1,5 +1,8 @@
 //! Finds out whether a session has a process of the server to itself.
 //!
+//! A pooler gives the server's connection to another client when a transaction ends, even if it has passed on a part of the next request.
+//! So behind a pooler, the store sends no request while an earlier one can end a transaction, and leaves no state in the session.
+//!
 //! At the login, a client gets a key with which it can cancel statements. The key of a server has the number of its process. A
 //! pooler that changes that process between transactions must make up a key.
 //!

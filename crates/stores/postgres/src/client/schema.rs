@@ -11,10 +11,14 @@ pub(crate) use crate::FORMAT;
 
 /// The tables and functions, for the schema `aft`.
 const SQL: &str = include_str!("../schema.sql");
-/// The ready lists.
-const READY: &str = include_str!("../ready.sql");
-/// The look-up that comes with a pick.
-const PICK: &str = include_str!("../pick.sql");
+/// The ready lists: their tables, the changes of their entries, and the requests to them.
+const READY: &str = concat!(
+    include_str!("../ready.sql"),
+    include_str!("../ready_entries.sql"),
+    include_str!("../pick.sql")
+);
+/// The routines for the users' own SQL.
+const JOBS: &str = include_str!("../jobs.sql");
 /// A store that has this function has [`Amendment::ReadyLists`].
 const MARK_OF_READY_LISTS: &str = PLANNED[PLANNED.len() - 1].name;
 /// A store that has this procedure, too, has [`Amendment::Excerpts`].
@@ -60,7 +64,7 @@ pub(crate) enum Amendment {
     None,
     /// That of version 0.5.0: the ready lists, and the functions of the frequent statements.
     ReadyLists,
-    /// That of version 0.6.0: the look-ups that omit large write sets, and the procedure that picks.
+    /// That of version 0.6.0: the look-ups that omit large write sets, new ready lists, and the routines for jobs.
     Excerpts,
 }
 
@@ -76,6 +80,8 @@ impl Amendment {
 /// Which amendment a store has.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Amended {
+    /// The format of the tables. 0 for a store without a number, or without the tables that an amendment needs.
+    pub format: i32,
     pub amendment: Amendment,
     /// Whether this user may add the rest.
     pub may_amend: bool,
@@ -112,11 +118,17 @@ pub(crate) async fn look(client: &Client, schema: &str) -> Result<Found, Error> 
                 GROUP BY relname ORDER BY relname
             ) || ARRAY(
                 SELECT 'EXECUTE ON FUNCTION ' || $1 || '.' || proname FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
-                WHERE nspname = $1 AND NOT has_function_privilege(p.oid, 'EXECUTE')
+                WHERE nspname = $1 AND proname <> ALL ($4) AND NOT has_function_privilege(p.oid, 'EXECUTE')
                 ORDER BY proname
             )";
-    let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
-        [(&schema, Type::TEXT), (&tables, Type::TEXT_ARRAY), (&privileges, Type::TEXT_ARRAY)];
+    // The owner grants these to the programs that need them.
+    let of_users = owners::routines(JOBS);
+    let parameters: [Parameter<'_>; 4] = [
+        (&schema, Type::TEXT),
+        (&tables, Type::TEXT_ARRAY),
+        (&privileges, Type::TEXT_ARRAY),
+        (&of_users, Type::TEXT_ARRAY),
+    ];
     let rows = client.query_typed(statement, &parameters).await?;
     let mut found = Found { version: 0, has_schema: false, has_tables: false, missing: Vec::new() };
     for row in rows {
@@ -144,8 +156,10 @@ pub(crate) fn upgrade_sql(schema: &str) -> String {
 
 /// What a store lacks that has this amendment.
 fn additions(schema: &str, found: Amendment) -> String {
-    let lists = if found < Amendment::ReadyLists { ready_lists(schema) } else { String::new() };
-    lists + &in_schema(&format!("\n{}{PICK}", definitions(&PLANNED_FOR_EXCERPTS)), schema)
+    let first =
+        if found < Amendment::ReadyLists { faster_functions(schema) } else { String::new() };
+    let look_ups = definitions(&PLANNED_FOR_EXCERPTS);
+    first + &in_schema(&format!("\n{look_ups}{READY}{JOBS}"), schema)
 }
 
 fn definitions(statements: &[Planned]) -> String {
@@ -154,18 +168,18 @@ fn definitions(statements: &[Planned]) -> String {
 
 /// The statement that gives all tables and routines to the owner of the store.
 fn hand_over(schema: &str) -> String {
-    let all = [SQL, READY, PICK, &definitions(&PLANNED), &definitions(&PLANNED_FOR_EXCERPTS)];
+    let all = [SQL, READY, JOBS, &definitions(&PLANNED), &definitions(&PLANNED_FOR_EXCERPTS)];
     in_schema(&owners::hand_over(&all.concat()), schema)
 }
 
-/// See [`Amendment::ReadyLists`].
-fn ready_lists(schema: &str) -> String {
+/// What [`Amendment::ReadyLists`] has beside the lists, which the next amendment replaces.
+fn faster_functions(schema: &str) -> String {
     let functions = definitions(&PLANNED);
     let from_listing = sql_from(LISTING, schema);
     let listing = from_listing.split_inclusive("\n$$;\n").next().unwrap_or_default();
     let from_commits = sql_from(COMMITS, schema);
     let commits = from_commits.split(GROUPS).next().unwrap_or_default();
-    format!("\n{listing}\n{commits}") + &in_schema(&format!("\n{READY}\n{functions}"), schema)
+    format!("\n{listing}\n{commits}") + &in_schema(&format!("\n{functions}"), schema)
 }
 
 async fn has_function(client: &Client, schema: &str, name: &str) -> Result<bool, Error> {
@@ -178,12 +192,13 @@ fn sql_from(mark: &str, schema: &str) -> String {
     in_schema(SQL.find(mark).and_then(|place| SQL.get(place..)).unwrap_or_default(), schema)
 }
 
-/// Which amendment the store has. A store without tables has none.
+/// Which format and amendment the store has. Fails for a store without tables.
 pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Error> {
     let statement = "
         SELECT pg_has_role(relowner, 'USAGE') AND pg_has_role(proowner, 'USAGE')
             AND has_schema_privilege(n.oid, 'CREATE'),
-            ARRAY(SELECT proname::text FROM pg_proc WHERE pronamespace = n.oid AND proname IN ($2, $3))
+            ARRAY(SELECT proname::text FROM pg_proc WHERE pronamespace = n.oid AND proname IN ($2, $3)),
+            coalesce((SELECT format FROM aft.store), 0)
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
@@ -193,9 +208,9 @@ pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Er
         (&MARK_OF_READY_LISTS, Type::TEXT),
         (&MARK_OF_EXCERPTS, Type::TEXT),
     ];
-    let rows = client.query_typed(statement, &parameters).await?;
+    let rows = client.query_typed(&in_schema(statement, schema), &parameters).await?;
     let Some(row) = rows.first() else {
-        return Ok(Amended { amendment: Amendment::None, may_amend: false });
+        return Ok(Amended { format: 0, amendment: Amendment::None, may_amend: false });
     };
     let marks: Vec<&str> = row.try_get(1)?;
     let amendment = match (marks.contains(&MARK_OF_READY_LISTS), marks.contains(&MARK_OF_EXCERPTS))
@@ -204,7 +219,7 @@ pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Er
         (true, false) => Amendment::ReadyLists,
         (false, _) => Amendment::None,
     };
-    Ok(Amended { amendment, may_amend: row.try_get(0)? })
+    Ok(Amended { format: row.try_get(2)?, amendment, may_amend: row.try_get(0)? })
 }
 
 /// Amends the store. Its format stays the same, so all versions that know this format work beside each other.

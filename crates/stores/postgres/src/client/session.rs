@@ -65,6 +65,8 @@ pub(super) struct Session {
     /// Whether the server has committed a transaction without the confirmation of its standbys, because an operator
     /// canceled the wait.
     is_unreplicated: Arc<AtomicBool>,
+    /// Whether a statement has failed in this session.
+    has_failed: AtomicBool,
     _closes_connection: oneshot::Sender<()>,
 }
 
@@ -96,8 +98,24 @@ impl Session {
             notifications,
             progress,
             is_unreplicated,
+            has_failed: AtomicBool::new(false),
             _closes_connection,
         })
+    }
+
+    /// Whether a [pooler](poolers) is in between.
+    pub fn is_pooled(&self) -> bool {
+        self.prepared.is_none()
+    }
+
+    pub fn note_failure(&self) {
+        self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a further request may follow. The server reports an error before the end of the transaction, so a pooler could get the
+    /// next request in between.
+    pub fn is_reusable(&self) -> bool {
+        !(self.is_pooled() && self.has_failed.load(Ordering::Relaxed))
     }
 
     /// Whether a commit since the last call lacks the confirmation of the standbys.

@@ -145,6 +145,7 @@ impl Sessions {
             | Call::ForgetKeys { .. }
             | Call::ForgetKeysOf { .. }
             | Call::Forget { .. }
+            | Call::ForgetMarks
             | Call::ForgetFloors { .. }
             | Call::Usage => &self.background,
             _ => &self.reads,
@@ -235,7 +236,7 @@ impl Sessions {
         let mut idle = self.idle.lock();
         idle.retain(|(_, since)| now.duration_since(*since) < IDLE_MAX);
         let is_current = session.generation == self.generation.load(Ordering::Relaxed);
-        if is_current && idle.len() < self.sessions_max {
+        if is_current && session.is_reusable() && idle.len() < self.sessions_max {
             idle.push((session, now));
         }
         self.is_ephemeral && idle.len() > 1 && !self.closes_spare.swap(true, Ordering::Relaxed)

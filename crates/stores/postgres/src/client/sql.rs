@@ -328,6 +328,8 @@ pub(super) const FORGET_KEYS: &str = concat!(
     WHERE set_config('synchronous_commit', 'off', true) <> ''"
 );
 pub(super) const FORGET: &str = "SELECT aft.forget($1, $2, $3)";
+/// Also empties the inboxes of topics without a ready list, which the same routines for jobs fill.
+pub(super) const FORGET_MARKS: &str = "SELECT aft.forget_marks(), aft.ready_sweep()";
 /// Returns where the next part begins, or no row. A `late_before` in the future is from a wrong clock.
 pub(super) const FORGET_FLOORS: &str = "
     WITH late AS (

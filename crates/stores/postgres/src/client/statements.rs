@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Row, SimpleQueryMessage};
+use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
@@ -18,7 +18,7 @@ use super::lookups::{latest, older, page, records, survey};
 use super::prepared::Frequent;
 use super::schema::Amendment;
 use super::{ready, sql};
-use crate::call::{Call, Decision, Failure, Primary, Reply, Status, StoredRecord};
+use crate::call::{Call, Failure, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 
@@ -52,6 +52,7 @@ pub(crate) struct Statements {
     collect: String,
     forget_keys: String,
     forget: String,
+    forget_marks: String,
     forget_floors: String,
     collector: CollectorStatements,
     horizon: HorizonStatements,
@@ -93,6 +94,7 @@ impl Statements {
             collect: text(sql::COLLECT),
             forget_keys: text(sql::FORGET_KEYS),
             forget: text(sql::FORGET),
+            forget_marks: text(sql::FORGET_MARKS),
             forget_floors: text(sql::FORGET_FLOORS),
             collector: CollectorStatements::new(schema),
             horizon: HorizonStatements::new(schema),
@@ -129,16 +131,19 @@ impl Statements {
         matches!(call, Call::Pick(_)) && self.amendment >= Amendment::Excerpts
     }
 
-    /// Proposes an outcome. If the id has a long one already, a second statement reads it without a lock.
-    async fn decide(&self, client: Frequent<'_>, decision: &Decision) -> Result<Reply, Fault> {
-        let statement = if decision.commit.is_some() { &self.decide } else { &self.decide_aborted };
-        let reply = decide(client, statement, decision).await?;
+    /// Reads an outcome that was too long for the answer of a decision. That takes no lock, so it follows the call's transaction.
+    pub async fn complete(
+        &self,
+        client: &Client,
+        call: &Call,
+        reply: Reply,
+    ) -> Result<Reply, Fault> {
+        let Call::Decide(decision) = call else { return Ok(reply) };
         if !matches!(&reply, Reply::Outcome(Some(cut)) if cut.len() == sql::DECIDED_BYTES_MAX) {
             return Ok(reply);
         }
         let ids = [decision.id.as_str()];
-        let rows =
-            client.client.query_typed(&self.outcomes, &[(&&ids[..], Type::TEXT_ARRAY)]).await;
+        let rows = client.query_typed(&self.outcomes, &[(&&ids[..], Type::TEXT_ARRAY)]).await;
         // The id has an outcome, so no failure may count as a refusal.
         let record = rows.ok().and_then(|rows| bytes(rows.first()?, 0).ok()?);
         let record = record.ok_or_else(|| Fault::unexpected("an outcome cannot be read"))?;
@@ -147,7 +152,10 @@ impl Statements {
 
     async fn send(&self, client: Frequent<'_>, call: &Call) -> Result<Reply, Fault> {
         match call {
-            Call::Decide(decision) => self.decide(client, decision).await,
+            Call::Decide(decision) if decision.commit.is_some() => {
+                decide(client, &self.decide, decision).await
+            }
+            Call::Decide(decision) => decide(client, &self.decide_aborted, decision).await,
             Call::DecideGroup(group) => decide_group(client, &self.decide_group, group).await,
             Call::EnableGuards => {
                 client.query_typed(&self.enable_guards, &[]).await?;
@@ -228,6 +236,11 @@ impl Statements {
                 let row = only(client.query_typed(&self.forget, &parameters).await?)?;
                 Ok(Reply::Forgotten(number(&row, 0)?))
             }
+            Call::ForgetMarks if self.amendment < Amendment::Excerpts => Ok(Reply::Done),
+            Call::ForgetMarks => {
+                let row = only(client.query_typed(&self.forget_marks, &[]).await?)?;
+                Ok(if row.try_get(0)? { Reply::Busy } else { Reply::Done })
+            }
             Call::ForgetFloors { after: (key, floor), floors_max } => {
                 let parameters: [Parameter<'_>; 3] =
                     [(&&key[..], Type::BYTEA), (floor, Type::INT8), (floors_max, Type::INT8)];
@@ -251,7 +264,6 @@ impl Statements {
             Call::Pick(pick) => {
                 ready::pick(client, &self.pick, pick, self.commits_by_itself(call)).await
             }
-            Call::Probe(_) => Err(Fault::unexpected("a probe has no statement of the store")),
             Call::Usage => usage(&only(client.query_typed(&self.usage, &[]).await?)?),
             Call::Status => status(&only(client.query_typed(&self.status, &[]).await?)?),
         }
