@@ -16,6 +16,7 @@ import pytest
 from children import SHARED, Stores, options_of, relay
 from daemon import BINARY, Daemon, until
 from postgres_server import pgbouncer
+from ready_list import FAR_MS, ReadyList
 
 
 def in_background(events: Iterable[object]) -> queue.SimpleQueue:
@@ -161,12 +162,12 @@ def test_a_message_that_another_sidecar_gives_back_comes_sooner_than_any_poll(st
         client.declare_group("jobs", "g", shared=True)
         assert list(client.consume("jobs", "g")) == []
         client.run(lambda txn: txn.emit("jobs", b"job"))
-        assert client.groups("jobs")[0].backlog == 1
-        stores.postgres.sql("UPDATE aft.ready SET state = 'reserved', at_ms = 9e12")
+        other = stores.stack.enter_context(ReadyList.of_group(stores.postgres, "jobs", "g"))
+        (reserved,) = other.take(until_ms=FAR_MS)
         jobs = in_background(client.consume("jobs", "g", wait=math.inf))
         with pytest.raises(queue.Empty):
             jobs.get(timeout=1.5)
-        stores.postgres.sql("UPDATE aft.ready SET state = 'free', at_ms = 0")
+        other.take(0, verdicts=[(reserved, FAR_MS, "free")])
         assert jobs.get(timeout=3).payload == b"job"
 
 

@@ -71,16 +71,12 @@ def test_a_user_who_could_dump_the_store_still_can_when_it_has_lists(stores: Sto
     assert b"ready_lists" in dump
 
 
-def test_commits_go_on_if_the_changes_were_copied_without_their_sequence(stores: Stores) -> None:
+def test_a_list_from_a_server_with_higher_transaction_numbers_gets_new_messages(stores: Stores) -> None:
     url = stores.url("postgres")
     with aft.start(url, program=BINARY, deadline=60) as consumer:
         assert passes(consumer)
-    client = started(stores, url)
-    for _ in range(2):
-        stores.postgres.sql("ALTER TABLE aft.ready_changes ALTER number RESTART")
-        # The store repeats a failed statement, and so gets past a few duplicates.
-        client.run(lambda txn: [txn.emit("jobs", b"copied") for _ in range(100)] and None, retries=0)
-    assert len(list(client.consume("jobs", "g"))) == 200
+    stores.postgres.sql("UPDATE aft.ready_marks SET changes_from = '999999999', server_start = 'epoch'")
+    assert passes(started(stores, url))
 
 
 def age_the_lists(stores: Stores) -> None:

@@ -16,7 +16,7 @@
 //!   sidecars before 0.4.0 call the function `forget_keys`.
 //! - **Guards.** The first guarded commit of a store sets a mark. From then on, each commit locks its keys in the function
 //!   `find_refusal`, and compares its timestamp with the floors of these keys. Without the mark, no commit does that.
-//! - **Ready lists** are the tables and functions of `ready.sql`.
+//! - **Ready lists** are the tables and functions of `ready.sql`, `ready_entries.sql` and `pick.sql`.
 //! - **No lock waits for a client.** The server sends an answer before it commits, unless the answer fits into its buffer of 8 KiB.
 //!   So a statement that takes locks has a short answer, or commits first, as `pick.sql` does.
 //!
