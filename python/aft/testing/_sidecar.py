@@ -27,11 +27,14 @@ class MemorySidecar:
     It has `client`, `async_client` and `values`, as `FakeAft` does.
     """
 
-    def __init__(self, *options: str, program: str | os.PathLike[str] | None = None) -> None:
+    def __init__(
+        self, *options: str, program: str | os.PathLike[str] | None = None, store: str | None = None
+    ) -> None:
         """Start the sidecar, and wait until it is ready.
 
         ``options`` are further arguments of ``aft sidecar``. The default of ``program`` is the
         environment variable ``AFT_BIN``, or else ``aft`` in the ``PATH`` or beside the interpreter.
+        ``store`` is an address as for `aft.start`, and replaces the store in memory.
         Raises ``SidecarUnavailable`` if the sidecar does not start.
         """
         wanted = os.fspath(program or os.environ.get("AFT_BIN") or "aft")
@@ -47,10 +50,13 @@ class MemorySidecar:
         self.ipc_dir = self._directory / "ipc"
         """The sidecar's ``--ipc-dir``."""
         self._clients: list[Client[Any] | AsyncClient[Any]] = []
-        command = [found, "sidecar", "--storage", "memory", "--admin", "127.0.0.1:0"]
+        # An ephemeral sidecar takes no ports for peers. No process list shows the environment.
+        storage = ["--storage", "memory"] if store is None else ["--ephemeral", "--create"]
+        environment = None if store is None else {**os.environ, "AFT_STORE": store}
+        command = [found, "sidecar", *storage, "--admin", "127.0.0.1:0", "--ipc-dir", str(self.ipc_dir)]
         with open(self._directory / "log", "wb") as log:
             self._process = subprocess.Popen(
-                [*command, "--ipc-dir", self.ipc_dir, *options], stdout=subprocess.PIPE, stderr=log
+                [*command, *options], stdout=subprocess.PIPE, stderr=log, env=environment
             )
         try:
             self._wait_until_ready()
