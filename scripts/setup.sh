@@ -194,7 +194,8 @@ want_python36() {
 # The client with all that tests import or start: ministack serves DynamoDB and S3, and schemathesis tests the HTTP interface.
 need_python_for_tests() {
     need_python '[dev,checks,release]' 'awslambdaric>=3' 'gunicorn>=22' 'ministack==1.5.*' 'schemathesis==4.32.*' \
-        'opentelemetry-proto>=1.25' -r "$root/scripts/bench/requirements.txt"
+        'opentelemetry-proto>=1.25' 'sqlalchemy>=2' 'django>=4.2' 'pytest-django>=4.8' \
+        -r "$root/scripts/bench/requirements.txt"
 }
 
 # Builds the examples in Node.js, Go and Java. Their tests reach no registry of packages.
