@@ -210,6 +210,35 @@ def queue_postgres(rig: Rig) -> list[Figure]:
     ]
 
 
+def _log_bytes(url: str, queue: Queue, count: int) -> float:
+    """Pass messages one by one, and give the bytes of the server's log for each."""
+    topic = f"topic_{work.new_id()}"
+    queue.create(topic)
+    order, messages = queue.producer(topic), queue.consumer(topic)
+    with psycopg.connect(url, autocommit=True) as database:
+
+        def pass_messages(count: int) -> int:
+            for _ in range(count):
+                order()
+                next(messages)
+            [(position,)] = database.execute("SELECT pg_current_wal_insert_lsn() - '0/0'")
+            return int(position)
+
+        # The first message makes the ready list.
+        began = pass_messages(1)
+        return (pass_messages(count) - began) / count
+
+
+def log_postgres(rig: Rig) -> list[Figure]:
+    """The bytes that PostgreSQL logs for a write with a message, and for its delivery."""
+    url, count = rig.enter_context(servers.postgres()), 2000 if rig.effort == FULL else 20
+    # The sidecar's background work would count for the table.
+    peer = _log_bytes(url, _table(url), count)
+    own = _log_bytes(url, _of_aft(rig.sidecar(*_postgres_options(url))), count)
+    title = "bytes of log for each message, on PostgreSQL"
+    return [Figure(title, "B", own, "a table with `SKIP LOCKED`, by psycopg", peer)]
+
+
 def queue_redis(rig: Rig) -> list[Figure]:
     """The same on Redis."""
     url = rig.redis()

@@ -11,7 +11,7 @@ from benchmark.distant_calls import distant_postgres, distant_redis
 from benchmark.distant_workers import workers_postgres, workers_redis
 from benchmark.figure import Figure
 from benchmark.garbage import child_garbage
-from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis, worker
+from benchmark.queues import log_postgres, pile_postgres, pile_redis, queue_postgres, queue_redis, worker
 from benchmark.rig import Rig
 from benchmark.timing import FORK, Effort
 
@@ -41,6 +41,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         ways_in.http,
         ways_in.grpc,
         queue_postgres,
+        log_postgres,
         queue_redis,
         worker,
         distant_redis,
@@ -55,7 +56,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
     )
 }
 
-UNTIMED = ("anomalies", "child-garbage", "key-memory", "freed-memory")
+UNTIMED = ("anomalies", "child-garbage", "log-postgres", "key-memory", "freed-memory")
 """These rows measure no time, so one number of cores is enough."""
 
 
