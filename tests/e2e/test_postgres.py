@@ -162,7 +162,7 @@ def test_the_statements_of_the_error_create_the_tables(
     given = ("--storage", "postgres", "--postgres-url", postgres.url)
     text = run("sidecar", "--ipc-dir", str(place / "ipc"), "--admin", "127.0.0.1:0", *given).stderr
     assert "give --create" in text.strip().splitlines()[-1]
-    postgres.sql(text[text.index("CREATE SCHEMA") : text.rindex("$$;") + 3])
+    postgres.load(text[text.index("CREATE SCHEMA") : text.rindex("$$;") + 3])
     with Raw(start(*given).ipc) as raw:
         raw.write({"k": b"v"})
         assert raw.get("k") == {"k": b"v"}
