@@ -1,6 +1,7 @@
 //! How a guarded attempt gets past others that want its keys: by turns in the door, and by precedence in the node.
 
 use crate::attempt::Attempt;
+use crate::failure::is_fault_of_program;
 use crate::losses::Retry;
 use crate::plan::{End, Plan};
 use crate::steps::Step;
@@ -30,7 +31,7 @@ impl Contest {
         attempt: &Attempt,
         is_new: bool,
     ) {
-        if plan.isolation == Isolation::ReadAtomic {
+        if plan.isolation == Isolation::ReadAtomic && self.retry.is_none() {
             return;
         }
         let deadline = task.asked_at + task.shared.node.request_timeout / 4;
@@ -53,6 +54,20 @@ impl Contest {
         self.turn.is_some() || self.retry.is_some()
     }
 
+    /// Leaves the losses to a later function, because the attempt has ended in a token.
+    pub(crate) fn hand_on(&mut self, task: &Task, attempt: &Attempt) {
+        if let Some(retry) = self.retry.take() {
+            task.state().keep_loss(retry.handed_on(attempt));
+        }
+    }
+
+    /// Lets a later function go on with the losses of its transaction.
+    pub(crate) fn take_over(&mut self, task: &Task, attempt: &Attempt) {
+        if self.retry.is_none() {
+            self.retry = task.state().take_loss_of(attempt).map(Box::new);
+        }
+    }
+
     /// Prepares the commit. The next update of a chain need not wait for the store's answer.
     pub(crate) async fn before_commit(&mut self, task: &Task, plan: &Plan, attempt: &Attempt) {
         if let Some(retry) = &mut self.retry {
@@ -68,6 +83,16 @@ impl Contest {
         let before = self.retry.take().map(|retry| *retry);
         if let (ErrorCode::Conflict, Ok(key)) = (failure.error_code(), Key::parse(&failure.key)) {
             self.retry = Some(Box::new(task.loss(attempt, key, before).into()));
+        }
+    }
+
+    /// Completes a conflict that the client gets. `is_in_tokens`: a later function has lost.
+    pub(crate) fn report(&mut self, plan: &Plan, is_in_tokens: bool, conflict: &mut Failure) {
+        let Some(retry) = &mut self.retry else { return };
+        retry.loss.connection.take_if(|_| is_in_tokens);
+        let can_advise = !plan.is_whole() && !is_fault_of_program(conflict);
+        if let Some(advice) = retry.loss.advice().filter(|_| can_advise) {
+            conflict.detail.extend([". ", &advice]);
         }
     }
 }

@@ -257,13 +257,13 @@ impl Door {
         }
     }
 
-    /// What earlier requests of the attempt hold against rivals. Only a request that can lose needs to know of
+    /// What earlier requests of the attempt hold against rivals. Only a request that can lose or seal needs to know of
     /// earlier losses.
     fn contest_of(&mut self, plan: &Plan) -> Contest {
         let Target::Running { attempt, .. } = &plan.target else { return Contest::default() };
         let Some(known) = self.attempts.get_mut(&attempt.stored) else { return Contest::default() };
-        let retry =
-            known.contest.retry.take_if(|_| plan.confirms || matches!(plan.end, End::Commit(_)));
+        let ends = matches!(plan.end, End::Commit(_) | End::HandOn(Some(_)));
+        let retry = known.contest.retry.take_if(|_| plan.confirms || ends);
         Contest { turn: None, retry, has_turn: known.contest.turn.is_some() }
     }
 

@@ -1,14 +1,18 @@
 //! Work that has lost conflicts. Its next attempt takes a turn on the lost key, and after further losses gets precedence in the
 //! node. No promise depends on this.
 //!
-//! The door knows the next attempt by its id. Work without an id of the caller is known by its connection.
+//! The door knows the next attempt by its id. Guarded work that comes again under a new id is known by its connection.
+//!
+//! In a transaction that travels in tokens, the first function gets the precedence, and the last one loses. The loss waits
+//! here between the two.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::attempt::Attempt;
+use crate::attempt::{Attempt, SUCCESSORS_MAX};
 use crate::plan::{Plan, name_of};
 use crate::task::{State, Task};
+use aft_api::ids;
 use aft_core::{Key, TransactionId};
 use aft_node::{Event, Isolation, Now, PRECEDENCE_MAX, Precedence, Reliance};
 
@@ -18,6 +22,8 @@ const LOSSES_MAX: usize = 256;
 const RETRIED_WITHIN: Duration = Duration::from_secs(2);
 /// After this number of losses, work gets precedence.
 const FAVOURED_FROM: u32 = 2;
+/// From this number of losses on, the error says that precedence does not help.
+const STARVED_FROM: u32 = FAVOURED_FROM + 2;
 /// A favoured attempt first waits for the commits that are in flight. The wait doubles with each loss, up to the second time.
 const SETTLING_MIN: Duration = Duration::from_millis(1);
 const SETTLING_MAX: Duration = Duration::from_millis(128);
@@ -28,7 +34,8 @@ pub(crate) type Losses = VecDeque<Loss>;
 
 pub(crate) struct Loss {
     id: TransactionId,
-    connection: u64,
+    /// `None` for a transaction in tokens, whose next try may begin on any connection.
+    pub(crate) connection: Option<u64>,
     /// The key of the last conflict.
     pub(crate) key: Key,
     count: u32,
@@ -45,19 +52,60 @@ pub(crate) struct Retry {
     began: Duration,
 }
 
+impl Loss {
+    /// What the user can do, if the work loses although it has precedence.
+    pub(crate) fn advice(&self) -> Option<String> {
+        (self.count >= STARVED_FROM).then(|| {
+            format!(
+                "It has lost {} times in a row: only writers on this sidecar and its peers wait for it, for at most \
+                 {PRECEDENCE_MAX:?}. Read or increment the key as the last thing before the commit, or let all its writers \
+                 hold one lock",
+                self.count
+            )
+        })
+    }
+}
+
+impl Retry {
+    /// The loss of a try that goes on in a token. As a [`Retry`], it has the same beginning again.
+    pub(crate) fn handed_on(self, attempt: &Attempt) -> Loss {
+        Loss { id: attempt.name.clone(), connection: None, last: self.began, ..self.loss }
+    }
+}
+
 impl State {
-    /// Takes the loss of the work that a request begins again.
-    pub(crate) fn take_loss(&mut self, plan: &Plan, connection: u64) -> Option<Retry> {
-        let now = self.now.elapsed;
-        self.losses.retain(|loss| now < loss.last + RETRIED_WITHIN);
-        if self.losses.is_empty() || plan.isolation == Isolation::ReadAtomic {
+    /// Takes the loss of the work that a request has begun again, under the id `in_use`.
+    pub(crate) fn take_loss(
+        &mut self,
+        plan: &Plan,
+        in_use: &str,
+        connection: u64,
+    ) -> Option<Retry> {
+        let began = self.now.elapsed;
+        if self.losses.is_empty() {
             return None;
         }
-        let id = plan.once.chosen_id().and_then(|id| name_of(id).ok());
-        let is_it =
-            |loss: &Loss| id.as_ref().map_or(loss.connection == connection, |id| *id == loss.id);
-        let loss = self.losses.remove(self.losses.iter().position(is_it)?)?;
-        Some(Retry { loss, began: now })
+        // The level says nothing here: a later step, such as an increment, may raise it.
+        let next = |id: &String| (id != in_use).then(|| ids::successor(id));
+        let tried = std::iter::successors(plan.once.id.clone(), next).take(SUCCESSORS_MAX);
+        let tried: Vec<_> = tried.filter_map(|id| name_of(&id).ok()).collect();
+        let may_have_new_id =
+            plan.isolation > Isolation::ReadAtomic && plan.once.chosen_id().is_none();
+        let loss = self.take_last_loss(|loss| tried.contains(&loss.id)).or_else(|| {
+            self.take_last_loss(|loss| may_have_new_id && loss.connection == Some(connection))
+        })?;
+        Some(Retry { loss, began })
+    }
+
+    /// Takes the loss of the transaction that a later function ends.
+    pub(crate) fn take_loss_of(&mut self, attempt: &Attempt) -> Option<Retry> {
+        self.take_last_loss(|loss| loss.id == attempt.name).map(Retry::from)
+    }
+
+    fn take_last_loss(&mut self, is_it: impl Fn(&Loss) -> bool) -> Option<Loss> {
+        let now = self.now.elapsed;
+        self.losses.retain(|loss| now < loss.last + RETRIED_WITHIN);
+        self.losses.remove(self.losses.iter().rposition(is_it)?)
     }
 
     pub(crate) fn keep_loss(&mut self, loss: Loss) {
@@ -80,7 +128,7 @@ impl Task {
         };
         Loss {
             id,
-            connection: self.caller.connection,
+            connection: Some(self.caller.connection),
             key,
             count,
             first_ns,

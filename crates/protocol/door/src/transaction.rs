@@ -97,7 +97,7 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
     {
         result = Box::pin(request.lose_lock(lost.clone())).await;
     }
-    let Request { task, mut reply, mut left, contest, function, .. } = request;
+    let Request { task, mut reply, mut left, mut contest, function, .. } = request;
     match &mut left {
         Some(left) => {
             left.contest = contest;
@@ -105,8 +105,12 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
             left.past = Past { once, after: std::mem::take(&mut plan.after), function };
         }
         None => {
-            let has_lost =
-                result.as_ref().is_err_and(|why| why.error_code() == ErrorCode::Conflict);
+            let conflict =
+                result.as_mut().err().filter(|why| why.error_code() == ErrorCode::Conflict);
+            let has_lost = conflict.is_some();
+            if let Some(conflict) = conflict {
+                contest.report(&plan, function.is_some(), conflict);
+            }
             task.state().end_contest(contest, has_lost);
         }
     }
@@ -224,8 +228,6 @@ impl Request<'_> {
         if !wait.is_zero() {
             self.task.restart_deadline();
         }
-        let retry = self.task.state().take_loss(plan, self.task.caller.connection);
-        self.contest.retry = retry.map(Box::new);
         let result = self.try_until_done().await;
         match &mut self.left {
             Some(left) => left.turn = Some(turn),
@@ -279,6 +281,10 @@ impl Request<'_> {
             }
             Found::Aborted | Found::Open => return Err(mismatch()),
         };
+        if self.contest.retry.is_none() {
+            let retry = self.task.state().take_loss(plan, &id, self.task.caller.connection);
+            self.contest.retry = retry.map(Box::new);
+        }
         self.reply.id = id;
         if let Some(view) = &plan.view {
             Box::pin(view.resume(&self.task, &attempt)).await?;
@@ -406,7 +412,7 @@ impl Request<'_> {
         };
         let Some(mut failure) = failure else { return self.end(attempt, false).await };
         if failure.error_code() == ErrorCode::Conflict {
-            self.contest.before_commit(&self.task, plan, attempt).await;
+            self.before_commit(attempt).await;
             self.contest.note_failure(&self.task, attempt, &failure);
         } else if failure.error_code() == ErrorCode::OutcomeUnknown {
             // That code would say that this attempt may have committed.
@@ -549,8 +555,15 @@ impl Request<'_> {
         }
     }
 
-    async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
+    async fn before_commit(&mut self, attempt: &Attempt) {
+        if self.function.is_some() {
+            self.contest.take_over(&self.task, attempt);
+        }
         self.contest.before_commit(&self.task, self.plan, attempt).await;
+    }
+
+    async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
+        self.before_commit(attempt).await;
         let verdict = self.task.commit(attempt, commit, self.plan.isolation).await?;
         if let Verdict::Aborted(failure) = &verdict {
             self.contest.note_failure(&self.task, attempt, failure);

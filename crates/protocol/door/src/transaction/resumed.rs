@@ -116,6 +116,7 @@ impl Request<'_> {
             dag::seal(&self.task, self.plan, attempt, self.function.as_deref(), seal).await;
         let sealed = sealed.inspect_err(|_| self.reply.set_state(State::None))?;
         let Some(token) = sealed else { return Ok(false) };
+        self.contest.hand_on(&self.task, attempt);
         self.reply.next_token = token;
         self.reply.set_state(State::None);
         Ok(true)

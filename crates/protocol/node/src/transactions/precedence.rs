@@ -66,10 +66,13 @@ impl Precedences {
 
     /// Whether older work relies on a key that this commit writes. `since_ns` is the age of a commit without precedence.
     fn hinder(&self, attempt: &AttemptId, draft: &Draft, since_ns: u64) -> bool {
-        let age =
-            (self.granted.get(attempt).map_or(since_ns, |own| own.precedence.since_ns), attempt);
+        // A later function commits in another attempt than the one that has got the precedence.
+        let id = attempt.transaction_id();
+        let is_own = |one: &&Precedence| one.attempt.transaction_id() == id;
         let all = self.granted.values().map(|granted| &granted.precedence);
-        let mut older = all.filter(|one| (one.since_ns, &one.attempt) < age);
+        let own_ns = all.clone().filter(is_own).map(|own| own.since_ns).min();
+        let age = (own_ns.unwrap_or(since_ns), attempt);
+        let mut older = all.filter(|one| !is_own(one) && (one.since_ns, &one.attempt) < age);
         older.any(|one| draft.writes.iter().any(|(key, _)| one.reliance.covers(key)))
     }
 }
@@ -100,7 +103,7 @@ impl Transactions {
         Reliance { keys, ranges }
     }
 
-    /// Gives an attempt precedence until it ends.
+    /// Gives an attempt precedence until it ends. If it ends in a token, the later functions have the precedence.
     pub(crate) fn favour(&mut self, turn: &mut Turn<'_>, precedence: Precedence) {
         self.announce(turn, &precedence);
         self.precedences.grant(turn, precedence);
@@ -140,6 +143,14 @@ impl Transactions {
         None
     }
 
+    /// Whether an attempt runs, or has ended in a token whose outcome this node does not know.
+    fn goes_on(&self, attempt: &AttemptId) -> bool {
+        let outcomes = &self.attempts.outcomes;
+        self.attempts.get(attempt).is_some()
+            || (outcomes.is_sealed(attempt)
+                && outcomes.decided(&attempt.transaction_id()).is_none())
+    }
+
     /// Ends the precedences that are over, and sends the commits that have waited for them. This follows each event.
     pub(crate) fn end_precedences(&mut self, turn: &mut Turn<'_>) {
         if self.precedences.len() == 0 {
@@ -149,8 +160,7 @@ impl Transactions {
         self.replication.gossip.flush(turn);
         let (now, here) = (turn.now.elapsed, self.config.address.clone());
         let is_over = |Granted { precedence, end }: &&Granted| {
-            now >= end.at()
-                || precedence.node == here && self.attempts.get(&precedence.attempt).is_none()
+            now >= end.at() || precedence.node == here && !self.goes_on(&precedence.attempt)
         };
         let over = self.precedences.granted.values().filter(is_over);
         for attempt in over.map(|one| one.precedence.attempt.clone()).collect::<Vec<_>>() {
