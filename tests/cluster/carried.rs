@@ -1,5 +1,7 @@
 //! Transactions whose client carries their reads, and the commits that are pushed for them.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use aft_core::AttemptId;
@@ -7,7 +9,7 @@ use aft_node::{
     CarriedReads, ClientReply, Event, Isolation, NodeConfig, PeerMessage, Refusal, SessionToken,
 };
 
-use super::harness::{Cluster, key, some};
+use super::harness::{Cluster, address, key, some};
 
 fn cumulative(token: Option<SessionToken>) -> Vec<SessionToken> {
     vec![SessionToken { at: SessionToken::CUMULATIVE, ..token.expect("a token") }]
@@ -156,6 +158,26 @@ fn gossip_has_a_serialized_value_of_4_kb_but_no_large_value() {
         cluster.release();
         assert_eq!(cluster.values(get), Ok(vec![some(&value)]));
     }
+}
+
+#[test]
+fn each_member_gets_a_value_once_whether_it_has_asked_or_not() {
+    let mut cluster = Cluster::with(3, NodeConfig { plain_keys: true, ..NodeConfig::default() });
+    cluster.write(0, &[("a", "1"), ("b", "1")]);
+    cluster.settle();
+    let receivers = Rc::new(RefCell::new(Vec::new()));
+    let noted = receivers.clone();
+    cluster.network(move |to, message| {
+        if let PeerMessage::Commits(batch) = message {
+            noted.borrow_mut().extend(batch.values.iter().map(|_| to.to_owned()));
+        }
+        true
+    });
+    let after = cumulative(cluster.write(0, &[("a", "asked for")]));
+    cluster.begin_after(1, after).expect("a start");
+    cluster.write(0, &[("b", "pushed")]);
+    cluster.settle();
+    assert_eq!(receivers.take(), [1, 1, 2, 2].map(|node| address(node).to_string()));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use foldhash::fast::FixedState;
 
 use super::Replication;
 use super::origin_progress::OriginProgress;
-use super::pushes::small_values;
+use super::pushes::{PushedValues, small_values};
 use super::values::Values;
 use crate::peer::{
     Address, GossipBatch, Origin, PeerMessage, RecoveredCommits, RequiredCommit, ResendRequest,
@@ -61,6 +61,7 @@ pub(crate) struct Gossip {
     /// Commits that were not announced yet, oldest first.
     unsent: Vec<Arc<Commit>>,
     unsent_keys: usize,
+    pub(super) pushed: PushedValues,
     /// This node's latest commits, without a gap. Empty while there are no receivers.
     recent: VecDeque<Arc<Commit>>,
     recent_bytes: usize,
@@ -128,6 +129,7 @@ impl Gossip {
             last: 0,
             unsent: Vec::new(),
             unsent_keys: 0,
+            pushed: PushedValues::default(),
             recent: VecDeque::new(),
             recent_bytes: 0,
             heard: Map::with_hasher(hasher.clone()),
@@ -462,7 +464,7 @@ impl Gossip {
         }
     }
 
-    /// With a `cache`, the members also get the small values of the commits.
+    /// With a `cache`, the members also get the small values of the commits, unless a push has had them.
     fn send_unsent(&mut self, turn: &mut Turn<'_>, cache: Option<&Values>) {
         self.silent_intervals = 0;
         let unsent = std::mem::take(&mut self.unsent);
@@ -483,8 +485,12 @@ impl Gossip {
             self.send_batch(turn, &batch, &listeners);
         }
         batch.commits = without_overwritten(batch.commits, &self.hasher);
-        batch.values = cache.map(|cache| small_values(cache, &batch.commits)).unwrap_or_default();
-        self.send_batch(turn, &batch, &members);
+        let values = cache.map(|cache| small_values(cache, &batch.commits)).unwrap_or_default();
+        let pushed = std::mem::take(&mut self.pushed);
+        for member in members {
+            batch.values = pushed.lacked_by(&member, &batch.commits, &values);
+            self.send_batch(turn, &batch, &[member]);
+        }
     }
 
     pub(super) fn send_batch(

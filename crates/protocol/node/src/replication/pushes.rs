@@ -3,7 +3,7 @@
 //! Each call of Cloudburst must read the commits of the calls before it. Otherwise its node would first ask for these commits, and
 //! then ask Anna for their values. ALGORITHM.md says in "Pushed commits" why other stores get no values from a message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::Replication;
 use super::values::Values;
 use crate::Turn;
 use crate::peer::{Address, AnnouncedValue, GossipBatch, ResendRequest};
-use aft_core::Commit;
+use aft_core::{Commit, Version};
 
 /// One request for missing commits earns this many pushes. So messages grow with the waits of clients, and not with all commits.
 const PUSHES_PER_REQUEST: u32 = 64;
@@ -26,6 +26,30 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Pushes(BTreeMap<Address, (u32, Duration)>);
 
+/// For each member: the commits whose values it has got since the last batch of gossip. That batch repeats the commits, since a
+/// push may be lost. It need not repeat the values, which Anna has.
+#[derive(Debug, Default)]
+pub(super) struct PushedValues(BTreeMap<Address, BTreeSet<Version>>);
+
+impl PushedValues {
+    fn note(&mut self, member: &Address, batch: &GossipBatch) {
+        let sent = batch.values.iter().map(|value| batch.commits[value.commit].version.clone());
+        self.0.entry(member.clone()).or_default().extend(sent);
+    }
+
+    /// Those among the values of `commits` that a member has not got.
+    pub(super) fn lacked_by(
+        &self,
+        member: &Address,
+        commits: &[Arc<Commit>],
+        values: &[AnnouncedValue],
+    ) -> Vec<AnnouncedValue> {
+        let pushed = self.0.get(member);
+        let has = |version: &Version| pushed.is_some_and(|pushed| pushed.contains(version));
+        values.iter().filter(|value| !has(&commits[value.commit].version)).cloned().collect()
+    }
+}
+
 impl Replication {
     /// Sends commits again that another node lacks.
     pub(crate) fn on_resend_request(&mut self, turn: &mut Turn<'_>, asked: &ResendRequest) {
@@ -34,13 +58,14 @@ impl Replication {
             let until = turn.now.elapsed + WANTED_FOR;
             self.pushes.0.insert(asked.asker.clone(), (PUSHES_PER_REQUEST, until));
             batch.values = small_values(&self.values, &batch.commits);
+            self.gossip.pushed.note(&asked.asker, &batch);
         }
         self.gossip.send_batch(turn, &batch, std::slice::from_ref(&asked.asker));
     }
 
     /// Announces the latest commit of this node to the members that have asked. Its values must be in the cache.
     pub(crate) fn push(&mut self, turn: &mut Turn<'_>, commit: &Arc<Commit>, number: u64) {
-        let mut receivers = Vec::new();
+        let mut receivers: Vec<Address> = Vec::new();
         self.pushes.0.retain(|node, (left, until)| {
             receivers.extend((turn.now.elapsed < *until).then(|| node.clone()));
             *left -= 1;
@@ -59,6 +84,7 @@ impl Replication {
             commits,
             takes_tokens: self.gossip.takes_tokens(turn.now.elapsed),
         };
+        receivers.iter().for_each(|member| self.gossip.pushed.note(member, &batch));
         self.gossip.send_batch(turn, &batch, &receivers);
     }
 
