@@ -296,6 +296,7 @@ pub(super) fn serve(
         "commits_loaded": commits,
         "collects_garbage": config.garbage.collect_garbage && store.profile().collects_garbage,
     });
+    let groups = GroupCounter::new(handle.clone(), store.clone());
     let health = Arc::new(SidecarHealth {
         worker: handle.clone(),
         store: monitored.clone(),
@@ -304,7 +305,8 @@ pub(super) fn serve(
         channels,
         counting: tokio::sync::Mutex::default(),
         sampler: parking_lot::Mutex::default(),
-        groups: GroupCounter::new(handle.clone(), store.clone()),
+        locks: crate::lock_list::LockLister::new(groups.clone()),
+        groups,
     });
     let endpoints = Arc::new(LazyEndpoints::new(health.clone(), prometheus));
     if let Some((listener, _)) = admin {
@@ -487,6 +489,7 @@ fn new_door(
         partial_loss_within: Duration::from_secs(if is_cluster { 180 } else { 0 }),
         node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
         entropy: Some(aft_door::system_entropy),
+        is_running: crate::processes::is_running,
         ..aft_door::Config::default()
     };
     Ok(Door::new(config, node, clock::random_seed().map_err(system("random bytes"))?))

@@ -182,7 +182,12 @@ impl Port {
         let is_public = self.protocol == Protocol::Grpc && !grpc::needs_caller(request.uri());
         let open = usage.begin(is_public || rights.is_err() || refusal.is_some());
         let caller = rights.and_then(|rights| {
-            let sender = aft_door::Caller { connection: usage.number, rights, is_remote: true };
+            let sender = aft_door::Caller {
+                connection: usage.number,
+                rights,
+                is_remote: true,
+                process: None,
+            };
             Caller::new(
                 self.door.clone(),
                 sender,

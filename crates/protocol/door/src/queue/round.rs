@@ -168,12 +168,12 @@ impl<'a> Round<'a> {
 
     fn lacks_scan(&self, decision: &Decision) -> bool {
         let is_covered = self.source.fetched.is_covered;
+        let has_scanned = self.is_fresh || self.source.fetched.has_scanned;
         decision.replies.iter().any(|reply| {
             // The previous message of a key may have been acknowledged long after the source found this one.
             let has_key = reply.messages.iter().any(|message| !message.key.is_empty());
             let is_repeated = reply.messages.len() > reply.receipts.len();
-            !reply.messages.is_empty()
-                && (!is_covered || !self.is_fresh && (has_key || is_repeated))
+            !reply.messages.is_empty() && (!is_covered || !has_scanned && (has_key || is_repeated))
         })
     }
 

@@ -12,6 +12,7 @@ use crate::queue::{
 /// One node for each source of messages.
 pub fn both_sources() -> [Driver; 2] {
     let mut with_list = Driver::ephemeral();
+    with_list.scans_log = true;
     with_list.scan_log();
     [Driver::new(), with_list]
 }

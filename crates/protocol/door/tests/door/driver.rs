@@ -23,6 +23,8 @@ pub struct Driver {
     pub elapsed: Duration,
     /// How far the wall clock was set ahead.
     pub ahead: Duration,
+    /// Each round begins with a scan of the log.
+    pub scans_log: bool,
     calls: u64,
     effects: Vec<Effect>,
     pub in_flight: Vec<(OpId, StoreRequest)>,
@@ -58,6 +60,7 @@ impl Driver {
             store,
             elapsed,
             ahead: Duration::ZERO,
+            scans_log: false,
             calls,
             effects,
             in_flight,
@@ -103,6 +106,9 @@ impl Driver {
     /// A millisecond passes, and the store answers what was in flight.
     pub fn round(&mut self) {
         self.elapsed += Duration::from_millis(1);
+        if self.scans_log {
+            self.scan_log();
+        }
         for (op, request) in std::mem::take(&mut self.in_flight) {
             let result = store_requests::execute(self.store.clone(), request).now_or_never();
             self.handle(Event::Stored { op, result: result.expect("memory answers at once") });
@@ -152,7 +158,7 @@ impl Driver {
     /// Another node on the same store. Neither hears of the other's commits.
     pub fn beside(&self) -> Self {
         let driver = Self { store: self.store.clone(), elapsed: self.elapsed, ..Self::new() };
-        driver.with_node(self.node.config().clone(), 5)
+        Self { scans_log: self.scans_log, ..driver }.with_node(self.node.config().clone(), 5)
     }
 
     /// Two nodes that know each other. The test carries their messages.
@@ -193,11 +199,6 @@ impl Driver {
 
     pub fn hints_arrive(&mut self) {
         self.door.hints_arrive(Some(aft_storage::hints::Reach::Work));
-        self.serve_door();
-    }
-
-    pub fn hinted(&mut self, hint: &aft_storage::hints::Hint) {
-        self.door.hinted(hint);
         self.serve_door();
     }
 

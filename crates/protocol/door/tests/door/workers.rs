@@ -161,6 +161,7 @@ fn a_handled_message_stays_while_one_server_could_lose_its_acknowledgement() {
     let config = Config { partial_loss_within: Duration::from_secs(60), ..Config::default() };
     let driver = &mut Driver::with(true, config);
     declare(driver, shared());
+    driver.scans_log = true;
     let id = take(driver, Step::Emit(message("a"))).message_id;
     let held = next(driver, consumer("one")).unwrap();
     next(driver, handled("one", &held));

@@ -79,11 +79,13 @@ impl Rules<'_> {
         let now_ns = self.input.now_ns;
         let is_anonymous = call.is_receive && !call.is_bound;
         let door = if is_anonymous { 0 } else { self.input.door };
+        let is_shared = self.input.records.declaration.shared;
         let Some(consumer) = self.consumer(&call.consumer) else { return };
         consumer.seen_ns = now_ns;
         consumer.lease_ms = call.lease_ms;
         consumer.is_pool = call.held_max > 0;
-        consumer.counts_overdue = call.counts_overdue;
+        // An active consumer whose job hangs must make way for one that stands by.
+        consumer.counts_overdue = call.counts_overdue && is_shared;
         if !call.host.is_empty() {
             consumer.host.clone_from(&call.host);
         }

@@ -63,6 +63,8 @@ pub(super) struct Fetched {
     pub(super) count: usize,
     /// Whether the node knows all commits that were acknowledged before the source found the candidates.
     pub(super) is_covered: bool,
+    /// Whether the source has waited for a log scan since the round read the group.
+    pub(super) has_scanned: bool,
 }
 
 /// What lies behind the candidates.

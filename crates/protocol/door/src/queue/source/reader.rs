@@ -116,6 +116,7 @@ impl Reader {
                 break (ids.into_iter().take(known).collect(), true);
             } else if known < ids.len() {
                 self.scan_log(task, group, now_ns).await?;
+                fetched.has_scanned = true;
             } else {
                 self.read_on(task, group, now_ns).await?;
             }
