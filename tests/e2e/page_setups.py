@@ -26,7 +26,10 @@ _SETUPS: dict[str, Setup] = {}
 #: The pages whose readers have only `aft.start`.
 _WITHOUT_DAEMON = {
     "README.md",
-    *(f"docs/{name}.md" for name in ("tutorial", "recipes", "dags", "jobs", "messages", "locks", "watch")),
+    *(
+        f"docs/{name}.md"
+        for name in ("tutorial", "recipes", "dags", "jobs", "messages", "locks", "watch")
+    ),
 }
 
 
