@@ -9,13 +9,14 @@ import pytest
 import aft
 from tests.responder import Responder
 from tests.test_outbox import emit, payloads
-from tests.world import World
+from tests.world import ON_ONE_WAY, World
 
 
 def ids_of(client: aft.Client, **options: bool) -> list[str]:
     return [message.id for message in client.peek("orders", "mail", **options)]
 
 
+@ON_ONE_WAY
 def test_a_message_keeps_its_id_through_dead_letters_and_redrives(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", deliveries_max=1, dead_letter_topic="failed")
@@ -46,6 +47,7 @@ def test_the_history_is_bounded(world: World) -> None:
     assert client.explain("orders", "mail", waiting.id).history == waiting.history
 
 
+@ON_ONE_WAY
 def test_a_message_that_comes_again_goes_behind_those_that_have_waited(world: World) -> None:
     client, seen = world.client, []
     client.declare_group("orders", "mail", shared=True)
@@ -59,6 +61,7 @@ def test_a_message_that_comes_again_goes_behind_those_that_have_waited(world: Wo
     assert seen == [b"a1", b"b", b"a1", b"a2"]
 
 
+@ON_ONE_WAY
 def test_a_pause_outlasts_a_declaration(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", shared=True)
@@ -73,6 +76,7 @@ def test_a_pause_outlasts_a_declaration(world: World) -> None:
     assert raised.value.reason == "unknown_group"
 
 
+@ON_ONE_WAY
 def test_drop_and_purge_concern_one_group(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", shared=True, deliveries_max=1, dead_letter_topic="failed")
@@ -93,6 +97,7 @@ def test_drop_and_purge_concern_one_group(world: World) -> None:
     assert [(one.backlog, one.dead_letters) for one in client.groups("orders")] == [(5, 0), (0, 0)]
 
 
+@ON_ONE_WAY
 def test_purge_empties_a_topic_without_a_group(world: World) -> None:
     emit(world.client, b"1", b"2")
     assert (world.client.purge("orders"), payloads(world.client)) == (2, [])

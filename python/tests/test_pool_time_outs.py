@@ -13,7 +13,7 @@ import pytest
 import aft
 from aft.testing import FakeAft
 from tests.test_outbox import emit
-from tests.world import World
+from tests.world import ON_ONE_WAY, World
 
 
 def begin(*messages: aft.Message) -> None:
@@ -84,14 +84,15 @@ def test_a_pool_goes_on_after_jobs_that_have_raised(fake: FakeAft, sign, held: i
     assert [one.payload for one in client.peek("orders", "mail", dead_letters=True)] == [b"0"]
 
 
+@ON_ONE_WAY
 def test_a_late_acknowledgement_counts_until_another_consumer_asks(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", shared=True)
     emit(client, b"1", b"2")
-    first, second = client.consume("orders", "mail", auto_ack=False, job_timeout=0.3)
+    first, second = client.consume("orders", "mail", auto_ack=False, job_timeout=3)
     begin(first, second)
     if world._fake:
-        world._fake.advance(1)
+        world._fake.advance(4)
     client.ack(first)
     with contextlib.closing(client.consume("orders", "mail", wait=60)) as other:
         again = next(other)

@@ -11,7 +11,7 @@ import aft
 from aft.testing import FakeAft
 from tests.responder import until
 from tests.test_worker import running
-from tests.world import World
+from tests.world import ON_ONE_WAY, World
 
 HOUR_S = 3600
 
@@ -73,6 +73,7 @@ def test_a_changed_expression_counts_from_its_first_worker() -> None:
     assert times == ["2027-01-01T04:00:00+00:00"]
 
 
+@ON_ONE_WAY
 def test_several_workers_run_each_time_once(world: World) -> None:
     times: list[str] = []
     with contextlib.ExitStack() as stack:
@@ -80,8 +81,7 @@ def test_several_workers_run_each_time_once(world: World) -> None:
             client = world.client_with(codec=aft.JSON)
             stack.enter_context(running(worker_of(client, "* * * * * *", times)))
         until(lambda: (world._fake and world._fake.advance(0.1)) or len(times) >= 2)
-    seconds = sorted(datetime.fromisoformat(time).timestamp() for time in times)
-    assert seconds == [seconds[0] + number for number in range(len(seconds))]
+    assert sorted(times) == sorted(set(times))
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ import pytest
 import aft
 from aft.testing import FakeAft
 from tests.responder import until
-from tests.world import World
+from tests.world import ON_ONE_WAY, World
 
 PATIENCE_S = 60
 
@@ -28,6 +28,13 @@ def emit(client: aft.Client, topic: str, *payloads: bytes) -> list[str]:
 
 def status(client: aft.Client, topic: str = "pay") -> aft.GroupStatus:
     return client.groups(topic)[0]
+
+
+def takes_any(client: aft.Client, **options: int) -> bool:
+    worker, taken = aft.Worker(client, "shop"), []
+    worker.on("pay", **options)(taken.append)
+    worker.drain()
+    return bool(taken)
 
 
 @contextlib.contextmanager
@@ -63,6 +70,7 @@ def test_drain_serves_all_topics_and_what_their_jobs_emit(world: World) -> None:
     ]
 
 
+@ON_ONE_WAY
 def test_a_failure_goes_to_the_log_the_history_and_a_dead_letter(world: World, caplog) -> None:
     client, seen = world.client, []
     worker = aft.Worker(client, "shop")
@@ -85,6 +93,7 @@ def test_a_failure_goes_to_the_log_the_history_and_a_dead_letter(world: World, c
 
 
 @pytest.mark.parametrize("is_coroutine", [False, True])
+@ON_ONE_WAY
 def test_drain_ends_beside_a_job_that_always_exits(world: World, is_coroutine: bool) -> None:
     worker, seen = aft.Worker(world.client, "shop"), []
 
@@ -112,6 +121,7 @@ def test_a_message_costs_one_request() -> None:
     assert sum(fake.requests.values()) - before == 33
 
 
+@ON_ONE_WAY
 def test_only_free_threads_take_messages_and_the_limit_holds_for_all_workers(world: World) -> None:
     begun, may_end = queue.SimpleQueue(), threading.Event()
     first, second = (aft.Worker(world.client_with(), "shop") for _ in range(2))
@@ -123,13 +133,14 @@ def test_only_free_threads_take_messages_and_the_limit_holds_for_all_workers(wor
         assert status(world.client).held == 2
         with running(second):
             until(lambda: begun.qsize() == 3)
-            assert not list(world.client.consume("pay", "shop", wait=0.05))
+            assert not takes_any(world.client, limit=3)
             assert (status(world.client).held, status(world.client).limit) == (3, 3)
             may_end.set()
             until(lambda: status(world.client).backlog == 0)
     assert begun.qsize() == 6
 
 
+@ON_ONE_WAY
 def test_a_job_that_has_timed_out_keeps_its_place_and_holds_up_no_end(world: World) -> None:
     client, seen, may_end = world.client, [], threading.Event()
     worker = aft.Worker(client, "shop")
@@ -143,11 +154,12 @@ def test_a_job_that_has_timed_out_keeps_its_place_and_holds_up_no_end(world: Wor
     emit(client, "pay", b"hangs", b"next")
     with running(worker):
         until(lambda: seen and status(client).dead_letters == 1)
-    assert (list(client.consume("pay", "shop")), seen) == ([], [b"hangs"])
+    assert (takes_any(client, limit=1, tries=1), seen) == (False, [b"hangs"])
     may_end.set()
     until(lambda: worker.drain() or len(seen) == 2)
 
 
+@ON_ONE_WAY
 def test_a_coroutine_is_cancelled_at_its_time_out(world: World, caplog) -> None:
     worker, loops = aft.Worker(world.client, "shop"), []
 
@@ -181,6 +193,7 @@ def test_the_end_lets_the_begun_job_finish(world: World, end: str) -> None:
     assert [(one.payload, one.deliveries) for one in world.client.consume("pay", "shop")] == [(b"2", 1)]
 
 
+@ON_ONE_WAY
 def test_an_asyncio_program_runs_the_coroutines_on_its_own_loop(world: World) -> None:
     async def use(client) -> None:
         worker, loops = aft.Worker(client, "shop"), asyncio.Queue()

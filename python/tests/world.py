@@ -8,12 +8,17 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
 
+import pytest
+
 import aft
 import aft.aio
 from aft.testing import FakeAft
 from tests.responder import until
 
 T = TypeVar("T")
+
+ON_ONE_WAY = pytest.mark.parametrize("world", ["fake", "call"], indirect=True)
+"""For a test whose subject does not depend on the way to the sidecar."""
 
 
 class World(contextlib.ExitStack):

@@ -10,7 +10,7 @@ import aft
 import pytest
 
 from children import line_of, python
-from daemon import BINARY, until
+from daemon import BINARY
 
 BEGINNING = """
 import ctypes, signal, sys, aft
@@ -20,9 +20,9 @@ def loop(**options):
 """
 
 KEEPS_THE_LOCK = """
-for message in client.consume("jobs", "all", lease=1):
+for message in client.consume("jobs", "all", lease=2):
     print("held")
-    ctypes.PyDLL(None).sleep(2)
+    ctypes.PyDLL(None).sleep(4)
 """
 
 STOPS = {
@@ -37,21 +37,21 @@ STOPS = {
 def client(place: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[aft.Client[bytes]]:
     monkeypatch.setenv("AFT_BIN", BINARY)
     with aft.start(place / "data") as client:
-        client.run(lambda txn: [txn.emit("jobs", b"1") for _ in range(2)])
+        client.run(lambda txn: txn.emit("jobs", b"1"))
         yield client
 
 
 def test_a_job_that_keeps_the_interpreter_lock_keeps_its_lease(client, place: Path) -> None:
-    client.declare_group("jobs", "all")
-    client.drop("jobs", "all", [next(client.peek("jobs", "all")).id])
     with python(BEGINNING + KEEPS_THE_LOCK, str(place / "data")) as worker:
         assert line_of(worker) == "held"
-        until(lambda: list(client.consume("jobs", "all", wait=0.1)) or worker.poll() is not None)
-        assert (worker.poll(), client.groups("jobs")[0].backlog) == (0, 0)
+        while worker.poll() is None:
+            assert not list(client.consume("jobs", "all", wait=0.1))
+        assert (worker.returncode, client.groups("jobs")[0].backlog) == (0, 0)
 
 
 @pytest.mark.parametrize("way", STOPS)
 def test_a_loop_that_stops_renewing_loses_its_lease(client, place: Path, way: str) -> None:
+    client.run(lambda txn: txn.emit("jobs", b"1"))
     code = f"{BEGINNING}{STOPS[way]}\nprint('held'); sys.stdin.read()"
     with python(code, str(place / "data")) as worker:
         assert line_of(worker) == "held"

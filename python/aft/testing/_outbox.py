@@ -369,14 +369,16 @@ class Outbox:
             return
         if (free := self._next_free(group, consume.consumer, held, result)) is None:
             return
-        if 0 < consume.held_max <= len(held) + list(group.overdue.values()).count(consume.consumer):
+        own_jobs = len(held) + list(group.overdue.values()).count(consume.consumer)
+        is_group_full = 0 < group.settings.limit <= len(group.holders) + len(group.overdue)
+        if is_group_full or 0 < consume.held_max <= own_jobs:
             result.is_held_up = True
         else:
             self._hand_out(group, consume, free)
             result.messages.append(_shown(free, group.deliveries[free.id]))
 
     def _may_take(self, group: _Group, consumer: str) -> bool:
-        if group.is_paused or 0 < group.settings.limit <= len(group.holders) + len(group.overdue):
+        if group.is_paused:
             return False
         # A consumer whose job has timed out is no longer the active one.
         working = (one for one in group.leases if one not in group.overdue.values())
