@@ -222,6 +222,7 @@ async fn a_job_that_has_timed_out_keeps_its_room_in_a_pool() {
         let stalled = messages.next().await.unwrap().unwrap();
         assert!(tokio::time::timeout(Duration::from_millis(400), messages.next()).await.is_err());
         drop(stalled);
-        assert!(messages.next().await.unwrap().is_some());
+        let next = tokio::time::timeout(Duration::from_secs(30), messages.next()).await;
+        assert!(next.unwrap().unwrap().is_some());
     }
 }

@@ -145,7 +145,7 @@ impl Messages {
                 self.end().await?;
                 break;
             };
-            let wait_ms = millis(left().min(WAIT_MAX));
+            let wait_ms = millis(left().min(self.request_wait_max()));
             let step = v1::Consume { limit: 1, wait_ms, held_max, ..self.step.clone() };
             let mut result = match self.client.try_step(self.request(step)).await {
                 Ok(result) => result,
@@ -210,6 +210,15 @@ impl Messages {
                 return None;
             }
             sleep(ROOM_PAUSE).await;
+        }
+    }
+
+    /// Only a new request tells the sidecar that a job has ended after its time-out.
+    fn request_wait_max(&self) -> Duration {
+        let job_timeout = Duration::from_millis(self.step.job_timeout_ms.into());
+        match self.pool.as_ref().is_some_and(Pool::has_jobs) {
+            true => job_timeout.clamp(ROOM_PAUSE, WAIT_MAX),
+            false => WAIT_MAX,
         }
     }
 

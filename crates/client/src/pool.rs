@@ -73,6 +73,11 @@ impl Pool {
         job
     }
 
+    /// Whether a job with a time-out may still run.
+    pub(crate) fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty()
+    }
+
     /// The number of jobs that go on although their deliveries have ended.
     pub(crate) fn overdue_jobs(&mut self) -> usize {
         self.jobs.retain(|(_, job)| {
