@@ -217,13 +217,14 @@ onBoth("a pool holds a limited number of messages, and ends them in any way", as
   await client.run((transaction) => transaction.ack(a));
   const c = await third;
   await client.fail(b, { delayMs: 0 });
+  // The failed message goes behind the one that has waited.
+  const d = await next();
+  await assert.rejects(client.ack(b), { reason: "message_lost" });
+  await Promise.all([client.ack(d), client.ack(c)]);
   const again = await next();
   assert.deepEqual([String(again.payload), again.deliveries], ["b", 2]);
-  await assert.rejects(client.ack(b), { reason: "message_lost" });
-  await Promise.all([client.ack(again), client.ack(c)]);
-  const d = await next();
   assert.equal((await loop.next()).done, true);
-  await client.ack(d);
+  await client.ack(again);
   assert.deepEqual(await all(mail(client).peek()), []);
 });
 
