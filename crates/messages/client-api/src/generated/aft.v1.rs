@@ -849,7 +849,7 @@ pub struct Peek {
     #[prost(string, tag = "6")]
     pub message_id: ::prost::alloc::string::String,
 }
-/// Takes dead letters of a group out of its dead-letter topic, and sends them to this group alone, with new ids and counts. The
+/// Takes dead letters of a group out of its dead-letter topic, and sends them to this group alone, with new counts. The
 /// result has `redriven` and `next`. Repeat the step with `start_after` until `next` is empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Redrive {

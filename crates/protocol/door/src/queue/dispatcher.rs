@@ -50,7 +50,8 @@ pub(super) async fn run(mut task: Task, group: Group) {
         source.begin_batch(task.now().elapsed);
         let outcome = serve(&task, &group, source, idle, &batch).await;
         let has_polled = outcome.is_ok() && batch.has_taker();
-        let is_idle = outcome.iter().flat_map(|it| &it.replies).all(|it| it.messages.is_empty());
+        let has_none = outcome.iter().flat_map(|it| &it.replies).all(|it| it.messages.is_empty());
+        let is_idle = has_none && batch.takers().any(|call| !call.wait.is_zero());
         let next_round = match outcome {
             Ok(outcome) => task.state().settle(&group, &batch, outcome),
             Err(failure) => task.state().fail(&group, &batch, &failure),

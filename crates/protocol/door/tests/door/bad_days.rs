@@ -6,7 +6,7 @@ use aft_door::Config;
 
 use crate::driver::{Driver, alone};
 use crate::queue::{
-    TOPIC, consumer, declare, drain, emit, failed, handled, next, pass, shared, take, text,
+    TOPIC, consumer, declare, drain, emit, failed, handled, next, pass, shared, text,
 };
 
 /// One node for each source of messages.
@@ -86,7 +86,8 @@ fn an_audit_removes_the_handled_messages_that_a_short_lived_node_has_left() {
     }
     let stored = |driver: &mut Driver| {
         let scan = v1::Scan { prefix: format!("{MESSAGES}{TOPIC}/"), ..Default::default() };
-        take(driver, Step::Scan(scan)).entries.len()
+        let request = v1::TransactRequest { reserved: true, ..alone(Step::Scan(scan)) };
+        driver.ask(1, request).results[0].entries.len()
     };
     worker.elapsed = script.elapsed;
     worker.scan_log();
