@@ -113,13 +113,13 @@ class Postgres:
 
 
 @contextlib.contextmanager
-def pgbouncer(postgres: Postgres) -> Iterator[str]:
-    """A pooler in transaction mode with one connection to the server. Gives its URL."""
+def pgbouncer(postgres: Postgres, mode: str = "transaction") -> Iterator[str]:
+    """A pooler with one connection to the server. Gives its URL."""
     port, file = free_port(), postgres.place / "pgbouncer.ini"
     file.write_text(
         f"[databases]\npostgres = host=127.0.0.1 port={postgres.port} user=postgres\n[pgbouncer]\n"
         f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
-        "pool_mode = transaction\ndefault_pool_size = 1\n"
+        f"pool_mode = {mode}\ndefault_pool_size = 1\n"
     )
     postgres.own(file)
     with subprocess.Popen(["pgbouncer", "-q", file], cwd="/", **postgres.user) as process:

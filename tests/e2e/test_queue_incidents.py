@@ -10,6 +10,7 @@ import pytest
 
 from children import SHARED, options_of, relay
 from daemon import BINARY, until
+from postgres_server import pgbouncer
 from test_hints import in_background
 
 
@@ -90,3 +91,11 @@ def test_the_databases_of_a_redis_server_hear_only_their_own_hints(stores):
             client = stack.enter_context(aft.start(f"{url}/{database}", program=BINARY))
             in_background(client.consume("jobs", "g", wait=math.inf))
         until(lambda: len(stores.redis.cli("PUBSUB", "CHANNELS").split()) == 2, 30)
+
+
+def test_messages_pass_a_pooler_in_statement_mode(stores):
+    stores.url("postgres")
+    with pgbouncer(stores.postgres, "statement") as url, aft.start(url, program=BINARY) as client:
+        client.declare_group("mails", "sender", shared=True)
+        client.run(lambda txn: txn.emit("mails", b"17"))
+        assert [message.payload for message in client.consume("mails", "sender")] == [b"17"]

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -73,6 +74,8 @@ struct Connected {
     statements: [Statements; 3],
     amendment: Mutex<Amendment>,
     channels: hints::Channels,
+    /// A pooler in statement mode has refused `BEGIN`. A hint then takes a round trip of its own.
+    refuses_blocks: AtomicBool,
     schema: String,
 }
 
@@ -260,11 +263,21 @@ impl Connected {
             Some(hint) if has_isolation && !session.is_pooled() => {
                 join(statement, Box::pin(hint.send(frequent))).await.0?
             }
+            Some(hint) if has_isolation && self.refuses_blocks.load(Ordering::Relaxed) => {
+                let reply = statement.await?;
+                Box::pin(hint.send(frequent)).await;
+                reply
+            }
             // Only the last of these requests ends a transaction, as a pooler needs it. After an error, COMMIT is a rollback.
             hint => {
                 let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");
                 let commit = Box::pin(hints::commit(client, hint.as_ref()));
-                let (_, answer, committed) = join3(begin, statement, commit).await;
+                let (begun, answer, committed) = join3(begin, statement, commit).await;
+                if begun.is_err_and(|error| {
+                    Fault::from(error).failure.text().contains("statement pooling")
+                }) {
+                    self.refuses_blocks.store(true, Ordering::Relaxed);
+                }
                 let reply = answer?;
                 committed?;
                 reply

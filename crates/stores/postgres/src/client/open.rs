@@ -216,6 +216,7 @@ fn server(sessions: Sessions, schema: &str, amendment: Amendment) -> PostgresSer
         statements: Amendment::ALL.map(|amendment| Statements::new(schema, amendment)),
         amendment: amendment.into(),
         channels: Channels::new(schema),
+        refuses_blocks: false.into(),
         schema: schema.to_owned(),
     }))
 }
