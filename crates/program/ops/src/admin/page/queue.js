@@ -56,7 +56,7 @@ function failuresOf({ history }) {
 function messagesOf({ messages, is_partial }, ifEmpty) {
   return [
     table(messages, is_partial ? "" : ifEmpty, [
-      ["Id", "name", (row) => [row.id, element("small", {}, row.key && `key ${row.key}`)]],
+      ["Id", "text id", (row) => [row.id, element("small", {}, row.key && `key ${row.key}`)]],
       ["Due", "", (row) => [clock(row.due_ms), element("small", {}, row.consumer && "held")]],
       ["Deliveries", "number", (row) => number(row.deliveries)],
       ["Payload", "text", (row) => row.payload ?? bytes(row.bytes)],
