@@ -42,10 +42,10 @@ local function change_writer(lists)
     end
 end
 
--- Notes the commit with the log entry `number`, if all earlier ones are noted. Sidecars before 0.6.0 note nothing, and this function
--- may fail. The next pick then finds the gap, and notes all commits from there on.
-local function note_commit(lists, number, outcome)
-    if tonumber(redis.call('MGET', lists .. 'noted')[1] or '') ~= number - 1 then
+-- Notes the commit with the log entry `number`, if all up to the `previous` one are noted. Sidecars before 0.6.0 note nothing, and
+-- this function may fail. The next pick then finds the gap, and notes all commits from there on.
+local function note_commit(lists, previous, number, outcome)
+    if tonumber(redis.call('MGET', lists .. 'noted')[1] or '') ~= previous then
         return
     end
     local function names(prefix)

@@ -42,6 +42,7 @@ local function decide(versions)
         end
     end
     local number = string.format('%.0f', redis.call('INCR', KEYS[3]))
+    local previous = number - 1
     if number == '1' then
         number = ARGV[4]
         redis.call('SET', KEYS[3], number)
@@ -54,7 +55,7 @@ local function decide(versions)
     end
     -- The commit is decided, so no error may end the script. A pick and the collector make up for one.
     if lists ~= '' then
-        pcall(note_commit, lists, number, ARGV[2])
+        pcall(note_commit, lists, previous, number, ARGV[2])
     end
     if payload_keys[1] then
         pcall(delete_payloads, ARGV[2], unpack(payload_keys))
