@@ -74,7 +74,19 @@ impl Trial<'_> {
             8 => (name.hold_key(&format!("m/{id}")), false),
             _ => (name.hold_key(&format!("k/{}", LANES[self.draw(2) as usize])), self.draw(2) == 0),
         };
-        let writer = format!("{} {}", name.topic, self.draws);
+        self.commit(key, is_deleted).await;
+    }
+
+    /// The definition leaves open which place a new list gives to a message that has a history.
+    async fn delete_histories(&mut self) {
+        for key in self.living.clone().into_iter().filter(|key| key.ends_with(HISTORY)) {
+            self.draws += 1;
+            self.commit(key, true).await;
+        }
+    }
+
+    async fn commit(&mut self, key: String, is_deleted: bool) {
+        let writer = format!("{} {}", self.request.list.topic, self.draws);
         let mut batch = self.on.batch(&writer, self.began_ms * NS_PER_MS + self.draws, &["k"]);
         batch.fast_ballot = false;
         let mut written = batch.commit.keys[0].clone();
@@ -145,6 +157,9 @@ impl Trial<'_> {
             reads: self.reads(),
             ..self.request.clone()
         };
+        if self.lists.lacks(&pick) {
+            self.delete_histories().await;
+        }
         let mut found = self.on.store.pick(&pick).await.expect("picking");
         if self.lists.lacks(&pick) {
             self.lists.build(&pick, self.living.iter().map(String::as_str));

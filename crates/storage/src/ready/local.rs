@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aft_core::reserved::MESSAGES;
 use aft_core::{Key, KeyRange, Timestamp};
 
-use super::{DELAYED, Lists, Pick, Picked};
+use super::{DELAYED, HISTORY, Lists, Pick, Picked};
 use crate::{LogPosition, LogScope, Storage, StorageError};
 
 const KEYS_AT_ONCE: usize = 1_000;
@@ -39,7 +39,10 @@ impl LocalLists {
         if followed.lists.lacks(pick) {
             let mut keys = stored_messages(store, &pick.list.topic).await?;
             sort_by_log(store, &mut keys).await?;
+            let histories = stored_histories(store, pick, &keys).await?;
             followed.lists.build(pick, keys.iter().map(Key::as_str));
+            // Otherwise each new process would begin with the messages that keep failing.
+            histories.iter().for_each(|key| followed.lists.note(key));
         }
         // The log comes after the listing, so it has each message that has committed behind the listing's position.
         followed.read_log(store).await?;
@@ -83,6 +86,20 @@ async fn stored_messages(store: &dyn Storage, topic: &str) -> Result<Vec<Key>, S
         }
     }
     Ok(keys)
+}
+
+/// The keys of the histories that a shared group has for these messages.
+async fn stored_histories(
+    store: &dyn Storage,
+    pick: &Pick,
+    messages: &[Key],
+) -> Result<BTreeSet<String>, StorageError> {
+    if !pick.is_shared || messages.len() < 2 {
+        return Ok(BTreeSet::new());
+    }
+    let ids = messages.iter().filter_map(|key| key.as_str().rsplit('/').next());
+    let keys = ids.map(|id| pick.list.acknowledgement_key(id) + HISTORY).collect();
+    with_values(store, keys, Timestamp(pick.now_ms * NS_PER_MS)).await
 }
 
 /// In a longer log, the keys behind its first pages keep their order.

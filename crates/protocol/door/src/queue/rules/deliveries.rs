@@ -8,12 +8,12 @@ use super::messages::End;
 use super::{ReleaseReason, Rules, Stop};
 use crate::config::PAGE_BYTES;
 use crate::queue::batch::Reply;
-use crate::queue::group::Receipt;
+use crate::queue::group::{Receipt, is_far_ahead};
 use crate::queue::records::Need;
 use crate::queue::request::{Call, HELD_MAX};
-use crate::queue::source::{Demand, Order, RESERVED_MS};
+use crate::queue::source::{Demand, Order, RESERVED_MS, Rest};
 use crate::queue::{MESSAGES_MAX, NS_PER_MS, ids};
-use crate::records::{Consumer, Delivery};
+use crate::records::{Consumer, Delivery, History};
 use aft_api::v1::QueuedMessage;
 
 /// A consumer that does not wait polls so often while another node has reserved a message.
@@ -31,6 +31,8 @@ struct Search<'a> {
     /// The pool, or the group with its limit, has no room. The search only finds out whether a message waits.
     is_pool_full: bool,
     is_group_full: bool,
+    /// The search has sent a candidate back to a later place, from which the next fetch may bring it.
+    has_requeued: bool,
     bytes: usize,
 }
 
@@ -189,8 +191,16 @@ impl Rules<'_> {
         let (in_pool, in_group) = (self.room_of(call), self.room_of_group());
         let (limit, is_pool_full, is_group_full) =
             (limit.min(in_pool.min(in_group).max(1)), in_pool == 0, in_group == 0);
-        let mut search =
-            Search { call, reply, order, limit, is_pool_full, is_group_full, bytes: 0 };
+        let mut search = Search {
+            call,
+            reply,
+            order,
+            limit,
+            is_pool_full,
+            is_group_full,
+            has_requeued: false,
+            bytes: 0,
+        };
         let ids = &self.input.fetched.ids;
         for (place, id) in ids.iter().enumerate() {
             // The client asks again at once.
@@ -286,6 +296,12 @@ impl Rules<'_> {
             }
             return Ok(may_pass);
         }
+        let may_requeue = search.order == Order::ByKey && !search.is_full();
+        if let Some(place_ms) = self.later_place_ms(id, &history).filter(|_| may_requeue) {
+            self.made.releases.insert(id.to_owned(), ReleaseReason::Paused(place_ms));
+            search.has_requeued = true;
+            return Ok(true);
+        }
         self.messages += 1;
         // The last delivery has ended in a round that had no room for the dead letter, or the limit was lowered since.
         if self.input.records.declaration.is_exhausted_by(history.count) {
@@ -310,11 +326,21 @@ impl Rules<'_> {
         Ok(true)
     }
 
+    /// When a message has come again, if the source has missed that. The failure may have reached another node, or an earlier process.
+    fn later_place_ms(&self, id: &str, history: &History) -> Option<u64> {
+        let now_ns = self.input.now_ns;
+        let ended_ns = history.past.last()?.ended_ms.saturating_mul(NS_PER_MS);
+        let place_ms = ended_ns.min(now_ns) / NS_PER_MS;
+        let is_early = *self.input.fetched.places_ns.get(id)? < place_ms * NS_PER_MS;
+        (is_early && !is_far_ahead(ended_ns, now_ns)).then_some(place_ms)
+    }
+
     /// Ends a search that has found nothing among the candidates.
     fn look_behind_candidates(&mut self, search: &mut Search<'_>) {
         let (fetched, now_ns) = (self.input.fetched, self.input.now_ns);
         let only_asks = search.order == Order::ByKey && search.is_full();
-        let Some(rest) = fetched.rest.filter(|rest| !rest.has_more || only_asks) else {
+        let is_at_end = |rest: &Rest| only_asks || !rest.has_more && !search.has_requeued;
+        let Some(rest) = fetched.rest.filter(is_at_end) else {
             search.reply.is_unfinished = !self.input.may_fetch;
             if self.input.may_fetch {
                 // The more candidates were of no use, the more the next fetch brings.

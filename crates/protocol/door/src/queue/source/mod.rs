@@ -8,7 +8,7 @@ mod prefetch;
 mod reader;
 mod window;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::batch::Batch;
@@ -57,6 +57,8 @@ enum Kind {
 pub(super) struct Fetched {
     /// The candidates, in the order of delivery.
     pub(super) ids: Vec<String>,
+    /// Since when the source thinks that candidates have waited, if it may have missed that they have come again.
+    pub(super) places_ns: BTreeMap<String, u64>,
     /// `None` if the source has not looked behind the candidates.
     pub(super) rest: Option<Rest>,
     /// The number of searches in the store.
@@ -208,7 +210,7 @@ impl Source {
         }
     }
 
-    /// Audits the next page, if it is time. `is_idle`: the last round has found nothing. Returns whether a round may find more now.
+    /// Audits the next page, if it is time. `is_idle`: a consumer waits, and has found nothing. Returns whether a round may find more now.
     pub(super) async fn audit(
         &mut self,
         task: &Task,
@@ -217,7 +219,7 @@ impl Source {
     ) -> Result<bool, Failure> {
         let now = task.now().elapsed;
         let is_first = self.audit_at.is_none();
-        // The backlog of a new list comes first.
+        // The backlog comes first, and a short script pays for no audit.
         let waits = self.audit_at.map_or(!is_idle && !self.is_old(now), |at| now < at);
         if waits || task.state().is_draining {
             return Ok(false);

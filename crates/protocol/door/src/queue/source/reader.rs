@@ -123,6 +123,8 @@ impl Reader {
         };
         let has_more = is_unfinished || ids.len() > wanted || self.can_read_on();
         ids.truncate(wanted);
+        let places = ids.iter().filter_map(|id| Some((id.clone(), self.window.place_ns(id)?)));
+        fetched.places_ns = places.collect();
         let first_pause = self.window.first_pause();
         // A message may have been handled or cancelled during its pause, which only its keys tell.
         let paused = first_pause.clone().filter(|_| ids.is_empty() && !has_more);

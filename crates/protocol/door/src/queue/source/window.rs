@@ -50,6 +50,10 @@ impl Window {
         self.entries.contains_key(id)
     }
 
+    pub(super) fn place_ns(&self, id: &str) -> Option<u64> {
+        self.entries.get(id).map(|entry| entry.place_ns)
+    }
+
     /// Returns whether the message is new here.
     pub(super) fn insert(&mut self, id: &str) -> bool {
         if self.entries.contains_key(id) {
