@@ -137,7 +137,8 @@ fn an_order_by_the_clocks_of_nodes_is_caught() {
 
 #[test]
 fn a_handler_that_misses_an_earlier_commit_is_caught() {
-    assert_flaw_is_caught(Flaw::ReadsElsewhere, "a handler sees what came before its message");
+    let promise = "a handler sees what came before its message";
+    assert_flaw_is_caught(Flaw::DeliversWithoutLogScan, promise);
 }
 
 #[test]

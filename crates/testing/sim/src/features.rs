@@ -81,7 +81,7 @@ impl Flaw {
             | Self::KeepsPlaces
             | Self::HealsNoList
             | Self::OrdersByIds
-            | Self::ReadsElsewhere
+            | Self::DeliversWithoutLogScan
             | Self::IgnoresLimits
             | Self::IgnoresPausedGroups
             | Self::IgnoresDrops

@@ -358,8 +358,8 @@ pub enum Flaw {
     HealsNoList,
     /// On PostgreSQL and Redis, messages come in the order of their ids, and not in that of their commits.
     OrdersByIds,
-    /// The reads of a handler reach another node than the one that has delivered its message.
-    ReadsElsewhere,
+    /// The door delivers messages although its node has not read the log.
+    DeliversWithoutLogScan,
     /// Groups lose their limits.
     IgnoresLimits,
     /// A paused group still gets messages.

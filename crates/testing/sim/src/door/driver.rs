@@ -47,7 +47,6 @@ impl World<'_> {
             let delay = self.way_to_client();
             let event = match request {
                 Request::ToNode(site, request) => {
-                    let site = self.spoil_site(site, &request);
                     DoorEvent::Call { site, ticket, at: self.elapsed + delay, request }
                 }
                 Request::ToDatabase(end) => DoorEvent::Sql { ticket, end },

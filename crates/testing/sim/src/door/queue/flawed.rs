@@ -45,13 +45,6 @@ fn spoil_operator(flaw: Flaw, manage: &mut Manage) {
 }
 
 impl World<'_> {
-    /// The site that a request for this site reaches.
-    pub(in crate::door) fn spoil_site(&self, site: usize, request: &TransactRequest) -> usize {
-        let strays = self.options.flaw == Some(Flaw::ReadsElsewhere)
-            && request.steps.iter().any(|step| matches!(step.step, Some(Step::Get(_))));
-        (site + usize::from(strays)) % self.sites.len()
-    }
-
     pub(in crate::door) fn spoil_order(&self, answer: &mut ClientReply) {
         if let (Some(Flaw::OrdersByIds), ClientReply::Report(reported)) =
             (self.options.flaw, answer)

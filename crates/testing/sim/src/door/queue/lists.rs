@@ -34,6 +34,10 @@ impl World<'_> {
             let verdicts = &mut Arc::make_mut(pick).verdicts;
             verdicts.retain(|verdict| verdict.finding != Finding::Gone || verdict.ticket != 0);
         }
+        // The flaw sorts the answer, so the answer must have all messages.
+        if self.options.flaw == Some(Flaw::OrdersByIds) && !pick.is_shared {
+            Arc::make_mut(pick).limit += 64;
+        }
         let may_lose = pick.is_shared && pick.list.topic == TOPIC && !self.clients.are_stopped();
         let Losses { rng, chance } = &mut self.doors.losses;
         if !may_lose || rng.f64() >= *chance {

@@ -41,8 +41,9 @@ const DECLARATIONS_MAX: usize = 8;
 pub(super) fn set_out(line: &Line, options: &Options) {
     let line = line.clone();
     let flaw = options.flaw;
-    let has_sql = options.store == StoreKind::Postgres
-        && has_part(&line, 50, flaw, &[Flaw::IgnoresRollbacks, Flaw::LosesSqlCommits]);
+    // Gossip keeps the ids of nodes in order, as a rule. The ids from SQL have another clock.
+    let needing_sql = [Flaw::IgnoresRollbacks, Flaw::LosesSqlCommits, Flaw::OrdersByIds];
+    let has_sql = options.store == StoreKind::Postgres && has_part(&line, 50, flaw, &needing_sql);
     line.clone().spawn(async move {
         declare(&line, false, 0).await;
         let has_limit = has_part(&line, 30, flaw, &[Flaw::IgnoresLimits]);

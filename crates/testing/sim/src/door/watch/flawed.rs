@@ -13,7 +13,9 @@ impl World<'_> {
         let Some((node, door)) = self.sites[site].running_door() else { return };
         match self.options.flaw {
             Some(Flaw::LosesNews | Flaw::LosesWakeUps) => drop(node.take_news(true)),
-            Some(Flaw::ResumesWithoutLogScan) if door.take_urgent_log_scan() => {
+            Some(Flaw::ResumesWithoutLogScan | Flaw::DeliversWithoutLogScan)
+                if door.take_urgent_log_scan() =>
+            {
                 self.pretend_log_scan(site);
             }
             _ => {}

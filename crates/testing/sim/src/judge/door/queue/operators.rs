@@ -76,8 +76,9 @@ impl Judge<'_> {
         let is_meant = match dropping.message {
             Some(_) => dropping.message == delivery.message,
             // A purge ends at a time, and the id from a wrong clock may be far beyond that time.
-            None => emit.until < drop.from && !self.circumstances.had_wrong_clock,
+            None => !self.circumstances.had_wrong_clock,
         };
-        is_meant && self.is_stored(emit) && self.is_stored(drop)
+        // SQL returns an id before its message exists.
+        is_meant && emit.until < drop.from && self.is_stored(emit) && self.is_stored(drop)
     }
 }
