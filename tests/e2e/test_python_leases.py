@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import signal
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +12,7 @@ import aft
 import pytest
 
 from children import line_of, python
-from daemon import BINARY
+from daemon import BINARY, until
 
 BEGINNING = """
 import ctypes, signal, sys, aft
@@ -57,3 +59,23 @@ def test_a_loop_that_stops_renewing_loses_its_lease(client, place: Path, way: st
         assert line_of(worker) == "held"
         with contextlib.closing(client.consume("jobs", "all", wait=30)) as other:
             assert next(other).payload == b"1"
+
+
+def test_a_paused_process_begins_no_job_that_it_has_lost_meanwhile(client, place: Path) -> None:
+    client.declare_group("late", "all", shared=True)
+    code = f"""{BEGINNING}
+for message in client.consume("late", "all", wait=60, lease=0.3):
+    print(message.payload.decode())
+"""
+    with python(code, str(place / "data")) as worker:
+        client.run(lambda txn: txn.emit("late", b"first"))
+        assert line_of(worker) == "first"
+        # The request that acknowledges this message waits for the next one.
+        until(lambda: not client.groups("late")[0].backlog)
+        worker.send_signal(signal.SIGSTOP)
+        lost = client.run(lambda txn: txn.emit("late", b"lost")).value
+        assert client.drop("late", "all", [lost]) == 1
+        time.sleep(0.3)  # The pause must outlast the lease.
+        client.run(lambda txn: txn.emit("late", b"next"))
+        worker.send_signal(signal.SIGCONT)
+        assert line_of(worker) == "next"

@@ -234,6 +234,7 @@ class Consumer:
         loop, line = self._loop, self._line
         wait, step = loop.new_wait(line.settings), self._step()
         step.consume.limit, step.consume.ends_with_connection = 1, self._is_bound
+        has_asked_again = False
         while (yield from self._prepare(step, wait)):
             self._sidecar_renewals.ask_in(step)
             try:
@@ -247,6 +248,10 @@ class Consumer:
             self._note_result(result)
             if result.lost and not loop.held_max:
                 _telemetry.logger().warning("%s has lost a message, which comes again", loop.what)
+            if result.messages and not has_asked_again and self._may_have_lost_reply():
+                # The sidecar sends the message again if this consumer still holds it.
+                has_asked_again = True
+                continue
             if result.messages:
                 message = self._accept(message_of(loop.topic, loop.group, result.messages[0]))
                 self._stop = self._stop or self._repeat(self._renew, self._renewal_pause_s())
@@ -254,6 +259,12 @@ class Consumer:
             if not (yield from self._goes_on_after(result, wait)):
                 break
         return None
+
+    def _may_have_lost_reply(self) -> bool:
+        """Tell whether the last reply may have outlived its delivery, as in a process that was paused."""
+        line = self._line
+        lasts_s = min(self._lease_s, self._loop.job_timeout_ms / 1000 or math.inf)
+        return not line.transport.is_in_memory and line.settings.clock() - line.sent_s > lasts_s
 
     def _prepare(self, step: v1.Step, wait: Wait) -> Flow[bool]:
         """Complete the next request for a message. ``False`` ends the loop."""
