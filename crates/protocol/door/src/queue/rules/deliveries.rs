@@ -331,7 +331,12 @@ impl Rules<'_> {
         let now_ns = self.input.now_ns;
         let ended_ns = history.past.last()?.ended_ms.saturating_mul(NS_PER_MS);
         let place_ms = ended_ns.min(now_ns) / NS_PER_MS;
-        let is_early = *self.input.fetched.places_ns.get(id)? < place_ms * NS_PER_MS;
+        let fetched = self.input.fetched;
+        let is_early = match fetched.places_ns.get(id) {
+            Some(place_ns) => *place_ns < place_ms * NS_PER_MS,
+            // A list hears of a failure in this round only from the round's commit.
+            None => history.failed_ns == now_ns && fetched.count <= 1,
+        };
         (is_early && !is_far_ahead(ended_ns, now_ns)).then_some(place_ms)
     }
 
