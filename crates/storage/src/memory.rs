@@ -321,6 +321,10 @@ impl MemoryStore {
             let is_foreign = |old: &PlainValue| !old.published || old.may_hide_foreign;
             let may_hide_foreign = state.plain.get(key).is_some_and(is_foreign);
             let commit = state.entry_of.get(version).and_then(|entry| state.log.get(entry));
+            // A failover has lost the commit. Its value would hide the foreign one, and no read could find a version.
+            if may_hide_foreign && commit.is_none() {
+                return;
+            }
             let commit = commit.filter(|_| may_hide_foreign).cloned();
             PlainValue { published: true, may_hide_foreign, commit, ..plain }
         };
