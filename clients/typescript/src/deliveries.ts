@@ -105,13 +105,21 @@ export class Deliveries {
     // With 0, the sidecar would wait for a paused message.
     const waitMs = () => (this.skipsPaused ? 1 : waitUntil(until));
     const step = () => this.#step(this.#held.length > 0 ? {} : { limit: this.#limit, waitMs: waitMs() });
+    let hasAskedAgain = false;
     for (let replies = 1; ; replies++) {
       const hasAsked = this.#held.length === 0;
+      const askedAt = performance.now();
       const result = await this.#activity.take(step, this.#waitMs).catch((error: unknown) => {
         this.#mayBeKnown = !(error instanceof InvalidRequestError) || this.#activity.isClosed;
         throw error;
       });
       this.#note(result);
+      // The process may have been paused beyond the delivery. The sidecar sends the messages again if the loop still holds them.
+      const isStale = performance.now() - askedAt > Math.min(this.#leaseMs, this.#jobTimeoutMs ?? Infinity);
+      if (hasAsked && isStale && !hasAskedAgain && this.#held.length > 0) {
+        [this.#held, hasAskedAgain] = [[], true];
+        continue;
+      }
       if (this.#held.length > 0) return this.#held[0];
       const mustWait = result.isPending && !(this.skipsPaused && replies >= PENDING_REPLIES_MAX);
       if (hasAsked && !mustWait && performance.now() >= until) return undefined;
