@@ -261,7 +261,7 @@ class Consumer:
         return None
 
     def _may_have_lost_reply(self) -> bool:
-        """Tell whether the last reply may have outlived its delivery, as in a process that was paused."""
+        """Tell whether the last reply may have outlived its delivery, as in a paused process."""
         line = self._line
         lasts_s = min(self._lease_s, self._loop.job_timeout_ms / 1000 or math.inf)
         return not line.transport.is_in_memory and line.settings.clock() - line.sent_s > lasts_s
