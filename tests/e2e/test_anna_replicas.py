@@ -208,6 +208,7 @@ def test_history_through_deaths(replicas: Replicas, start: Callable[..., Daemon]
     """No confirmed write is lost. While both servers answer, both have each write."""
     pair = Pair(replicas, start, "living")
     work = Workload([daemon.ipc for daemon in pair.sidecars.values()], prefix)
+    work.write_first_versions()
     with work.running():
         work.progress(40)
         replicas.one.kill()

@@ -33,6 +33,17 @@ class Workload:
         self.refused_starts = 0
         self.aborted = 0
 
+    def write_first_versions(self) -> None:
+        """Commit each key once. On Anna, a read that meets the first commit of a key may be aborted."""
+        first = {self.name(key): b"%d" % INITIAL for key in range(KEYS)}
+        with Raw(self.sidecars[0]) as raw:
+            tid = raw.start(f"{self.prefix}first").id
+            raw.put(first, tid)
+            assert self.settle(raw, tid)
+        for sidecar in self.sidecars:
+            with Raw(sidecar) as raw:
+                until(lambda raw=raw: self.newest(raw) == first, 60)
+
     @contextmanager
     def running(self) -> Iterator[None]:
         threads = [threading.Thread(target=self.session, args=(n,)) for n in range(SESSIONS)]
