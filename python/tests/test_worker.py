@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import queue
 import signal
@@ -71,8 +72,10 @@ def test_drain_serves_all_topics_and_what_their_jobs_emit(world: World) -> None:
 
 
 @ON_ONE_WAY
-def test_a_failure_goes_to_the_log_the_history_and_a_dead_letter(world: World, caplog) -> None:
-    client, seen = world.client, []
+def test_a_failure_goes_to_the_log_the_history_and_a_dead_letter(world: World, monkeypatch) -> None:
+    client, seen, records = world.client, [], []
+    # The records stay out of pytest's report, which a worker of pytest-xdist could not encode.
+    monkeypatch.setattr(logging.getLogger("aft"), "filters", [records.append])
     worker = aft.Worker(client, "shop")
 
     @worker.on("pay", tries=2, pause=3600)
@@ -86,7 +89,7 @@ def test_a_failure_goes_to_the_log_the_history_and_a_dead_letter(world: World, c
     history = client.explain("pay", "shop", sent).history
     assert [past.error for past in history] == [f"ValueError: <b>card {n}\\udcff" for n in (1, 2)]
     assert all(past.host.endswith(f":{os.getpid()}") and past.began <= past.ended for past in history)
-    assert [record.exc_info[0] for record in caplog.records] == [ValueError] * 2
+    assert [record.exc_info[0] for record in records] == [ValueError] * 2
     assert client.redrive("pay", "shop", [sent]) == 1
     worker.drain()
     assert (seen, client.explain("pay", "shop", sent)) == ([sent] * 3, None)
