@@ -25,14 +25,18 @@ class Connection:
         self.is_in_request = False
         #: How often a transaction has ended while a further request was on its way.
         self.overlaps = 0
+        #: An error comes before the end of its transaction, so any later request may overlap it.
+        self.has_failed = False
 
     def send(self, data: bytes) -> None:
         for kind, _ in messages(self.requests, data):
             self.is_in_request = kind not in b"SQX"
             self.unanswered += kind in b"SQ"
+            self.overlaps += self.has_failed and kind in b"SQ"
 
     def receive(self, data: bytes) -> None:
         for kind, content in messages(self.replies, data):
+            self.has_failed |= kind == b"E"
             if kind == b"Z":
                 self.unanswered -= 1
                 self.overlaps += content == b"I" and (self.unanswered > 0 or self.is_in_request)

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout};
+use tokio_postgres::Error;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Error};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::PostgresServer;
@@ -84,14 +84,15 @@ pub(super) struct Outgoing {
 
 impl Outgoing {
     /// Sends the hint as a request of its own.
-    pub async fn send(&self, client: Frequent<'_>) {
+    pub async fn send(&self, session: &Session) {
+        let client = Frequent { client: &session.client, prepared: session.prepared.as_ref() };
         let parameters: [Parameter<'_>; 3] = [
             (&self.channels.first(), Type::TEXT),
             (&self.channels.last(), Type::TEXT),
             (&self.text, Type::TEXT),
         ];
         if let Err(error) = client.query_typed(NOTIFY, &parameters).await {
-            note_unsent(error);
+            note_unsent(session, error);
         }
     }
 
@@ -104,19 +105,20 @@ impl Outgoing {
 }
 
 /// Ends the open transaction, and then sends its hint. Both are one request, so a pooler keeps the server's connection in between.
-pub(super) async fn commit(client: &Client, hint: Option<&Outgoing>) -> Result<(), Fault> {
+pub(super) async fn commit(session: &Session, hint: Option<&Outgoing>) -> Result<(), Fault> {
     let request = format!("COMMIT; {}", hint.map(Outgoing::statements).unwrap_or_default());
-    let mut answers = pin!(client.simple_query_raw(&request).await?);
+    let mut answers = pin!(session.client.simple_query_raw(&request).await?);
     let committed = answers.try_next().await?;
     committed.ok_or_else(|| Fault::unexpected("COMMIT has no answer"))?;
     // The commit stands, whatever becomes of its hint.
     if let Err(error) = answers.try_collect::<Vec<_>>().await {
-        note_unsent(error);
+        note_unsent(session, error);
     }
     Ok(())
 }
 
-fn note_unsent(error: Error) {
+fn note_unsent(session: &Session, error: Error) {
+    session.note_failure();
     tracing::debug!("a hint was not sent: {}", Fault::from(error).failure.text());
 }
 

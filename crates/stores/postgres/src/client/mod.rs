@@ -229,7 +229,7 @@ impl Connected {
         let before = self.amendment.lock().before();
         let answer = self.run_read_committed(session, call).await;
         if answer.as_ref().is_err_and(|fault| fault.remedy == Remedy::RaiseLogBase) {
-            schema::raise_log_base(&session.client, &self.schema).await?;
+            Box::pin(self.raise_log_base(session)).await?;
         }
         match answer {
             // An older dump may have been restored. The plain statements work there, too.
@@ -248,6 +248,16 @@ impl Connected {
         }
     }
 
+    /// Raises the base after a statement has failed in the session. Behind a pooler, that [takes a new one](Session::is_reusable).
+    async fn raise_log_base(&self, failed: &Session) -> Result<(), Fault> {
+        if !failed.is_pooled() {
+            return Ok(schema::raise_log_base(&failed.client, &self.schema).await?);
+        }
+        let session = self.sessions.connect().await;
+        let session = session.map_err(|failure| Fault { failure, remedy: Remedy::Nothing })?;
+        Ok(schema::raise_log_base(&session.client, &self.schema).await?)
+    }
+
     /// Runs a call in the isolation that the store's functions need, in one round trip. A setting of the session would not
     /// pass a pooler.
     async fn run_read_committed(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
@@ -261,17 +271,17 @@ impl Connected {
         let reply = match &hint {
             None if has_isolation => statement.await?,
             Some(hint) if has_isolation && !session.is_pooled() => {
-                join(statement, Box::pin(hint.send(frequent))).await.0?
+                join(statement, Box::pin(hint.send(session))).await.0?
             }
             Some(hint) if has_isolation && self.refuses_blocks.load(Ordering::Relaxed) => {
                 let reply = statement.await?;
-                Box::pin(hint.send(frequent)).await;
+                Box::pin(hint.send(session)).await;
                 reply
             }
             // Only the last of these requests ends a transaction, as a pooler needs it. After an error, COMMIT is a rollback.
             hint => {
                 let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");
-                let commit = Box::pin(hints::commit(client, hint.as_ref()));
+                let commit = Box::pin(hints::commit(session, hint.as_ref()));
                 let (begun, answer, committed) = join3(begin, statement, commit).await;
                 if begun.is_err_and(|error| {
                     Fault::from(error).failure.text().contains("statement pooling")

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_postgres::Client;
+use tokio_postgres::{Client, Error};
 
 use aft_core::{NewerFormat, refuse_newer};
 
@@ -11,6 +11,7 @@ use super::address::Address;
 use super::hints::Channels;
 use super::schema::{self, Amended, Amendment, FORMAT, Found};
 use super::search::Search;
+use super::session::Session;
 use super::sessions::Sessions;
 use super::statements::Statements;
 use super::tls::MakeTls;
@@ -133,11 +134,9 @@ impl OpenError {
 
 /// Connects to the primary and checks the tables. Creates them if that is allowed.
 pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let sessions = sessions(options, false)?;
-    let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
-    let amendment = prepare(options, &session.client, options.create).await?;
-    sessions.give_back(session);
-    Ok(server(sessions, &options.schema, amendment))
+    let mut opening = Opening::connect(options, false).await?;
+    let amendment = opening.prepare(options.create).await?;
+    Ok(opening.into_server(amendment))
 }
 
 /// Opens the store for an ephemeral sidecar. If the tables are in order, that takes one round trip, and privileges are not
@@ -147,149 +146,220 @@ pub async fn open_ephemeral(
     options: &ConnectOptions,
     only_reads: bool,
 ) -> Result<PostgresServer, OpenError> {
-    let sessions = sessions(options, true)?;
-    let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
-    let (client, schema) = (&session.client, &options.schema);
-    let amendment = match in_time(options, schema::amended(client, schema)).await? {
+    let mut opening = Opening::connect(options, true).await?;
+    let amended = in_time(options, schema::amended(opening.client(), &options.schema)).await?;
+    let amendment = match opening.go_on(amended).await? {
         Ok(Amended { format: FORMAT, amendment, may_amend })
             if amendment == Amendment::Excerpts || !may_amend || only_reads =>
         {
             amendment
         }
         _ if only_reads && !options.create => {
-            check(options, client, &look(options, client).await?).await?;
+            opening.check(&opening.look().await?).await?;
             Amendment::None
         }
-        _ => prepare(options, client, false).await?,
+        _ => opening.prepare(false).await?,
     };
-    sessions.give_back(session);
-    Ok(server(sessions, schema, amendment))
-}
-
-/// Checks the tables, and creates, upgrades or amends them as far as that is allowed. Returns their amendment.
-async fn prepare(
-    options: &ConnectOptions,
-    client: &Client,
-    may_upgrade: bool,
-) -> Result<Amendment, OpenError> {
-    let schema = &options.schema;
-    let mut found = look(options, client).await?;
-    if !options.address.redirected_by.is_empty() {
-        let variables = options.address.redirected_by.join(" and ");
-        tracing::warn!(
-            event = "store.address_completed",
-            "the environment chooses the database with {variables}, which versions before 0.3.0 ignore. Name the port and the database in --postgres-url"
-        );
-    }
-    if !found.has_tables && options.create {
-        let created = client.batch_execute(&schema::sql(schema, found.has_schema)).await;
-        // Another sidecar may have created the tables at the same time. Then this attempt has failed.
-        found = look(options, client).await?;
-        if !found.has_tables {
-            created.map_err(|error| failed(options, error))?;
-        }
-    }
-    if found.has_tables && may_upgrade {
-        upgrade(options, client).await?;
-        found = look(options, client).await?;
-    }
-    check(options, client, &found).await?;
-    let amendment = amend(options, client).await?;
-    schema::raise_log_base(client, schema).await.map_err(|error| failed(options, error))?;
-    Ok(amendment)
+    Ok(opening.into_server(amendment))
 }
 
 /// Connects to the primary and checks the tables, for a command that only reads. Creates, upgrades and amends nothing.
 pub async fn open_to_read(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let sessions = sessions(options, false)?;
-    let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
-    check(options, &session.client, &look(options, &session.client).await?).await?;
-    sessions.give_back(session);
-    Ok(server(sessions, &options.schema, Amendment::None))
-}
-
-fn server(sessions: Sessions, schema: &str, amendment: Amendment) -> PostgresServer {
-    PostgresServer(Arc::new(Connected {
-        runtime: tokio::runtime::Handle::current(),
-        sessions,
-        seat: Default::default(),
-        statements: Amendment::ALL.map(|amendment| Statements::new(schema, amendment)),
-        amendment: amendment.into(),
-        channels: Channels::new(schema),
-        refuses_blocks: false.into(),
-        schema: schema.to_owned(),
-    }))
-}
-
-/// Amends the tables of an older version, if this user may. The store also works without that. Returns the amendment that it has.
-async fn amend(options: &ConnectOptions, client: &Client) -> Result<Amendment, OpenError> {
-    let found = schema::amended(client, &options.schema).await;
-    let Amended { amendment, may_amend, .. } = found.map_err(|error| failed(options, error))?;
-    let why = match may_amend {
-        _ if amendment == Amendment::Excerpts => return Ok(amendment),
-        false => "this user does not own them".to_owned(),
-        true => match schema::amend(client, &options.schema).await {
-            Ok(()) => return Ok(Amendment::Excerpts),
-            Err(error) => fault::Fault::from(error).failure.text().to_owned(),
-        },
-    };
-    tracing::warn!(
-        event = "format.not_amended",
-        "cannot amend the tables in PostgreSQL: {why}. Reads, commits and consumers are slower, and with tables of version 0.2.0, a publication makes sweeps and serializable listings fail. Start one sidecar as their owner"
-    );
-    Ok(amendment)
-}
-
-/// Upgrades the tables of an older version.
-async fn upgrade(options: &ConnectOptions, client: &Client) -> Result<(), OpenError> {
-    // Without the privilege to read the format, `check` names the missing privileges.
-    if schema::format(client, &options.schema).await.ok() != Some(FORMAT - 1) {
-        return Ok(());
-    }
-    tracing::info!(
-        event = "format.converting",
-        "upgrading the tables in PostgreSQL to format {FORMAT}"
-    );
-    let upgraded = client.batch_execute(&schema::upgrade_sql(&options.schema)).await;
-    // Another sidecar may have upgraded the tables at the same time. Then this attempt has failed.
-    match schema::format(client, &options.schema).await {
-        Ok(found) if found >= FORMAT => Ok(()),
-        _ => upgraded.map_err(|error| failed(options, error)),
-    }
+    let opening = Opening::connect(options, false).await?;
+    opening.check(&opening.look().await?).await?;
+    Ok(opening.into_server(Amendment::None))
 }
 
 /// Checks whether the store could be opened, and changes nothing. Returns what answers.
 pub async fn probe(options: &ConnectOptions) -> Result<String, OpenError> {
-    let session =
-        sessions(options, false)?.connect().await.map_err(|why| OpenError::of(options, why))?;
-    let found = look(options, &session.client).await?;
+    let mut opening = Opening::connect(options, false).await?;
+    let found = opening.look().await?;
     let version = format!("PostgreSQL {} answers at {}", found.version / 10_000, options.address);
     if !found.has_tables && options.create {
         let rehearsal =
             format!("BEGIN; {} ROLLBACK", schema::sql(&options.schema, found.has_schema));
-        session.client.batch_execute(&rehearsal).await.map_err(|error| failed(options, error))?;
+        opening.client().batch_execute(&rehearsal).await.map_err(|error| failed(options, error))?;
         return Ok(format!("{version}; the sidecar will create its tables"));
     }
-    let format = schema::format(&session.client, &options.schema).await;
-    if options.create && format.is_ok_and(|format| format == FORMAT - 1) {
+    if opening.format().await? == Some(FORMAT - 1) && options.create {
         return Ok(format!("{version}; the sidecar will upgrade its tables to format {FORMAT}"));
     }
-    check(options, &session.client, &found).await?;
+    opening.check(&found).await?;
     Ok(version)
 }
 
-fn sessions(options: &ConnectOptions, is_ephemeral: bool) -> Result<Sessions, OpenError> {
-    let ConnectOptions { address, timeout, sessions_max, .. } = options;
-    let tls = MakeTls::new(&address.tls).map_err(|error| OpenError::Refused {
-        address: address.to_string(),
-        why: format!("TLS cannot be used: {error}"),
-    })?;
-    Ok(Sessions::new(Search::new(address.clone(), tls, *timeout), *sessions_max, is_ephemeral))
+/// A store that is being opened, with its first session.
+struct Opening<'a> {
+    options: &'a ConnectOptions,
+    sessions: Sessions,
+    session: Session,
 }
 
-async fn look(options: &ConnectOptions, client: &Client) -> Result<Found, OpenError> {
-    let found = in_time(options, schema::look(client, &options.schema)).await?;
-    found.map_err(|error| failed(options, error))
+impl<'a> Opening<'a> {
+    async fn connect(options: &'a ConnectOptions, is_ephemeral: bool) -> Result<Self, OpenError> {
+        let ConnectOptions { address, timeout, sessions_max, .. } = options;
+        let tls = MakeTls::new(&address.tls).map_err(|error| OpenError::Refused {
+            address: address.to_string(),
+            why: format!("TLS cannot be used: {error}"),
+        })?;
+        let search = Search::new(address.clone(), tls, *timeout);
+        let sessions = Sessions::new(search, *sessions_max, is_ephemeral);
+        let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
+        Ok(Self { options, sessions, session })
+    }
+
+    fn client(&self) -> &Client {
+        &self.session.client
+    }
+
+    /// Lets further statements follow one that may have failed. Behind a pooler, they then need a
+    /// [new session](Session::is_reusable). Returns the `result`.
+    async fn go_on<T>(&mut self, result: Result<T, Error>) -> Result<Result<T, Error>, OpenError> {
+        if result.is_err() && self.session.is_pooled() {
+            let session = self.sessions.connect().await;
+            self.session = session.map_err(|why| OpenError::of(self.options, why))?;
+        }
+        Ok(result)
+    }
+
+    fn into_server(self, amendment: Amendment) -> PostgresServer {
+        let Self { options: ConnectOptions { schema, .. }, sessions, session } = self;
+        sessions.give_back(session);
+        PostgresServer(Arc::new(Connected {
+            runtime: tokio::runtime::Handle::current(),
+            sessions,
+            seat: Default::default(),
+            statements: Amendment::ALL.map(|amendment| Statements::new(schema, amendment)),
+            amendment: amendment.into(),
+            channels: Channels::new(schema),
+            refuses_blocks: false.into(),
+            schema: schema.to_owned(),
+        }))
+    }
+
+    /// Checks the tables, and creates, upgrades or amends them as far as that is allowed. Returns their amendment.
+    async fn prepare(&mut self, may_upgrade: bool) -> Result<Amendment, OpenError> {
+        let options = self.options;
+        let mut found = self.look().await?;
+        if !options.address.redirected_by.is_empty() {
+            let variables = options.address.redirected_by.join(" and ");
+            tracing::warn!(
+                event = "store.address_completed",
+                "the environment chooses the database with {variables}, which versions before 0.3.0 ignore. Name the port and the database in --postgres-url"
+            );
+        }
+        if !found.has_tables && options.create {
+            found = self.create(&found).await?;
+        }
+        if found.has_tables && may_upgrade {
+            self.upgrade().await?;
+            found = self.look().await?;
+        }
+        self.check(&found).await?;
+        let amendment = self.amend().await?;
+        let raised = schema::raise_log_base(self.client(), &options.schema).await;
+        raised.map_err(|error| failed(options, error))?;
+        Ok(amendment)
+    }
+
+    /// Creates the tables. Returns what exists then.
+    async fn create(&mut self, before: &Found) -> Result<Found, OpenError> {
+        let statements = schema::sql(&self.options.schema, before.has_schema);
+        let created = self.client().batch_execute(&statements).await;
+        let created = self.go_on(created).await?;
+        // Another sidecar may have created the tables at the same time. Then this attempt has failed.
+        let found = self.look().await?;
+        if !found.has_tables {
+            created.map_err(|error| failed(self.options, error))?;
+        }
+        Ok(found)
+    }
+
+    /// Amends the tables of an older version, if this user may. The store also works without that. Returns the amendment that it has.
+    async fn amend(&mut self) -> Result<Amendment, OpenError> {
+        let options = self.options;
+        let found = schema::amended(self.client(), &options.schema).await;
+        let Amended { amendment, may_amend, .. } = found.map_err(|error| failed(options, error))?;
+        if amendment == Amendment::Excerpts {
+            return Ok(amendment);
+        }
+        let why = if may_amend {
+            let amended = schema::amend(self.client(), &options.schema).await;
+            let Err(error) = self.go_on(amended).await? else { return Ok(Amendment::Excerpts) };
+            fault::Fault::from(error).failure.text().to_owned()
+        } else {
+            "this user does not own them".to_owned()
+        };
+        tracing::warn!(
+            event = "format.not_amended",
+            "cannot amend the tables in PostgreSQL: {why}. Reads, commits and consumers are slower, and with tables of version 0.2.0, a publication makes sweeps and serializable listings fail. Start one sidecar as their owner"
+        );
+        Ok(amendment)
+    }
+
+    /// Upgrades the tables of an older version.
+    async fn upgrade(&mut self) -> Result<(), OpenError> {
+        // Without the privilege to read the format, `check` names the missing privileges.
+        if self.format().await? != Some(FORMAT - 1) {
+            return Ok(());
+        }
+        tracing::info!(
+            event = "format.converting",
+            "upgrading the tables in PostgreSQL to format {FORMAT}"
+        );
+        let statements = schema::upgrade_sql(&self.options.schema);
+        let upgraded = self.client().batch_execute(&statements).await;
+        let upgraded = self.go_on(upgraded).await?;
+        // Another sidecar may have upgraded the tables at the same time. Then this attempt has failed.
+        match self.format().await? {
+            Some(found) if found >= FORMAT => Ok(()),
+            _ => upgraded.map_err(|error| failed(self.options, error)),
+        }
+    }
+
+    /// The format of the tables, if it can be read.
+    async fn format(&mut self) -> Result<Option<i32>, OpenError> {
+        let format = schema::format(self.client(), &self.options.schema).await;
+        Ok(self.go_on(format).await?.ok())
+    }
+
+    async fn look(&self) -> Result<Found, OpenError> {
+        let found =
+            in_time(self.options, schema::look(self.client(), &self.options.schema)).await?;
+        found.map_err(|error| failed(self.options, error))
+    }
+
+    async fn check(&self, found: &Found) -> Result<(), OpenError> {
+        let options = self.options;
+        let address = || options.address.to_string();
+        if found.version < VERSION_MIN {
+            return Err(OpenError::Old { address: address() });
+        }
+        if !found.has_tables {
+            let sql = schema::sql(&options.schema, found.has_schema);
+            return Err(OpenError::Missing {
+                address: address(),
+                schema: options.schema.clone(),
+                sql,
+            });
+        }
+        if !found.missing.is_empty() {
+            return Err(OpenError::Privileges {
+                address: address(),
+                missing: found.missing.clone(),
+            });
+        }
+        let format = schema::format(self.client(), &options.schema).await;
+        let format = format.map_err(|error| failed(options, error))?;
+        let place = || format!("the schema {:?} at {}", options.schema, options.address);
+        refuse_newer(format.max(0) as u64, FORMAT as u64, place)?;
+        // A store without a number was emptied.
+        if (1..FORMAT).contains(&format) {
+            let (schema, sql) = (options.schema.clone(), schema::upgrade_sql(&options.schema));
+            return Err(OpenError::Older { address: address(), schema, found: format, sql });
+        }
+        Ok(())
+    }
 }
 
 async fn in_time<T>(
@@ -300,32 +370,8 @@ async fn in_time<T>(
     tokio::time::timeout(options.timeout, answer).await.map_err(|_| OpenError::of(options, silent))
 }
 
-async fn check(options: &ConnectOptions, client: &Client, found: &Found) -> Result<(), OpenError> {
-    let address = || options.address.to_string();
-    if found.version < VERSION_MIN {
-        return Err(OpenError::Old { address: address() });
-    }
-    if !found.has_tables {
-        let sql = schema::sql(&options.schema, found.has_schema);
-        return Err(OpenError::Missing { address: address(), schema: options.schema.clone(), sql });
-    }
-    if !found.missing.is_empty() {
-        return Err(OpenError::Privileges { address: address(), missing: found.missing.clone() });
-    }
-    let format = schema::format(client, &options.schema).await;
-    let format = format.map_err(|error| failed(options, error))?;
-    let place = || format!("the schema {:?} at {}", options.schema, options.address);
-    refuse_newer(format.max(0) as u64, FORMAT as u64, place)?;
-    // A store without a number was emptied.
-    if (1..FORMAT).contains(&format) {
-        let (schema, sql) = (options.schema.clone(), schema::upgrade_sql(&options.schema));
-        return Err(OpenError::Older { address: address(), schema, found: format, sql });
-    }
-    Ok(())
-}
-
 /// The error for a statement that failed while the store was opened.
-fn failed(options: &ConnectOptions, error: tokio_postgres::Error) -> OpenError {
+fn failed(options: &ConnectOptions, error: Error) -> OpenError {
     let is_read_only = fault::is_read_only(&error);
     match OpenError::of(options, fault::Fault::from(error).failure) {
         OpenError::Away { address, why } if is_read_only => OpenError::ReadOnly { address, why },
