@@ -135,6 +135,31 @@ async fn a_job_that_hangs_loses_its_message() {
     assert_eq!(other.next().await.unwrap().unwrap().deliveries, 2);
 }
 
+#[tokio::test]
+async fn a_paused_loop_begins_no_job_that_it_has_lost_meanwhile() {
+    const LEASE: Duration = Duration::from_millis(300);
+    let [(_sidecar, client), ..] = all_ways();
+    let mail = client.consumer("orders", "mail");
+    mail.declare_with(&GroupOptions::default().shared()).await.unwrap();
+    emit(&client, "first").await;
+    let mut messages = mail.consume(&ConsumeOptions::default().lease(LEASE).wait(HOUR)).unwrap();
+    messages.next().await.unwrap().unwrap();
+
+    // The request that acknowledges this message waits for the next one. A future that is not polled is paused.
+    let mut next = std::pin::pin!(messages.next());
+    let acknowledged =
+        async { while client.groups(Some("orders")).await.unwrap()[0].backlog > 0 {} };
+    tokio::select! {
+        message = &mut next => panic!("no message waits: {message:?}"),
+        () = acknowledged => {}
+    }
+    emit(&client, "lost").await;
+    tokio::time::sleep(LEASE * 2).await;
+    assert_eq!(mail.purge().await.unwrap(), 1);
+    emit(&client, "next").await;
+    assert_eq!(next.await.unwrap().unwrap().payload, "next");
+}
+
 async fn emit(client: &Client, payload: &'static str) {
     let work = async |it: Transaction| it.emit("orders", payload).await;
     client.run_once(&Once::default(), work).await.unwrap();

@@ -140,6 +140,7 @@ impl Messages {
         let (began, wait) = (Instant::now(), self.wait);
         let left = || wait.saturating_sub(began.elapsed());
         let mut outage = Outage::default();
+        let mut has_asked_again = false;
         while !self.is_closed {
             let Some(held_max) = self.room((!wait.is_zero()).then(left)).await else {
                 self.end().await?;
@@ -147,6 +148,7 @@ impl Messages {
             };
             let wait_ms = millis(left().min(self.request_wait_max()));
             let step = v1::Consume { limit: 1, wait_ms, held_max, ..self.step.clone() };
+            let asked = Instant::now();
             let mut result = match self.client.try_step(self.request(step)).await {
                 Ok(result) => result,
                 // No outage: other consumers of the group were faster, and the store works.
@@ -163,6 +165,11 @@ impl Messages {
             self.step.error.clear();
             self.pool.iter().for_each(|pool| pool.forget(&result.ended));
             if let Some(message) = result.messages.pop() {
+                // The sidecar sends the message again if this consumer still holds it.
+                if !has_asked_again && self.may_have_outlived_delivery(asked) {
+                    has_asked_again = true;
+                    continue;
+                }
                 return Ok(Some(self.hold(message)));
             }
             let must_wait = result.is_pending || result.is_held_up && wait.is_zero();
@@ -211,6 +218,12 @@ impl Messages {
             }
             sleep(ROOM_PAUSE).await;
         }
+    }
+
+    /// Whether the reply to a request of this time may be older than a delivery lasts, as in a process that was paused.
+    fn may_have_outlived_delivery(&self, asked: Instant) -> bool {
+        let age_ms = millis(asked.elapsed());
+        age_ms > self.step.lease_ms || (1..age_ms).contains(&self.step.job_timeout_ms)
     }
 
     /// Only a new request tells the sidecar that a job has ended after its time-out.
