@@ -248,8 +248,10 @@ fn work_that_grows_faster_than_what_is_asked_is_caught() {
 
 #[test]
 fn inexact_guards_are_caught_within_100_seeds() {
+    // A failover must fall between a read and its commit. That is rare in a short run with crashes.
+    let long = Options { nodes: 2, keys: 3, requests: 1_600, fair: true, ..Options::default() };
     for store in [StoreKind::Memory, StoreKind::Redis, StoreKind::Postgres] {
-        let options = Options { nodes: 2, flaw: Some(Flaw::InexactGuards), ..on(store) };
+        let options = Options { store, flaw: Some(Flaw::InexactGuards), ..long.clone() };
         assert_caught_within(100, "guarded commits rest on what survives", &options);
     }
 }
