@@ -49,7 +49,7 @@ def _turns(
 
 
 def distant_redis(rig: Rig) -> list[Figure]:
-    """A transfer and the paper's batches, through `aft.start` and a daemon, with Redis 0.5 ms away."""
+    """A transfer, batches and a chain, through `aft.start` and a daemon, with Redis 0.5 ms away."""
     store, keys = Distant(rig, "Redis"), work.popular_keys()
     values, redis = dict.fromkeys(work.KEYS, work.VALUE), store.redis()
     clients = _filled(store, BALANCES | values)
@@ -57,10 +57,16 @@ def distant_redis(rig: Rig) -> list[Figure]:
         redis.set(key, value)
     transfers = _turns(rig, clients, work.transfer_once, partial(on_redis.watched_transfer, redis))
     in_batches = partial(work.paper_in_batches, keys=keys)
-    batches = _turns(rig, clients, in_batches, partial(on_redis.pipelined_commands, redis, keys))
+    pipelines = partial(on_redis.pipelined_commands, redis, keys)
+    batches = _turns(rig, clients, in_batches, pipelines)
+    seconds = [store.client(kind) for kind in KINDS]
+    pairs = zip(clients, seconds, strict=True)
+    chains = [partial(work.paper_as_chain, here, there, keys) for here, there in pairs]
+    chained, plain = medians_us(rig.effort, *chains, pipelines), "pipelines, no guarantees"
     return [
         *_figures(store, ("transfer under an id", "`WATCH` and `MULTI`"), transfers, (1.4, 1.0)),
-        *_figures(store, ("the paper's batches", "pipelines, no guarantees"), batches, (2.1, 1.0)),
+        *_figures(store, ("the paper's batches", plain), batches, (2.1, 1.0)),
+        *_figures(store, ("the same as a chain over two sidecars", plain), chained, (2.3, 1.3)),
     ]
 
 

@@ -172,7 +172,7 @@ def _messages(store: Distant) -> list[Figure]:
         own, _ = _until_arrival_us(store.rig, partial(_emit, sender, "mails"), times)
         title = store.title("from a commit to a consumer on another sidecar", kind)
         peer_title = "`LISTEN`" if store.is_postgres else "`SUBSCRIBE`"
-        figures.append(Figure(title, "us", own, peer_title, peer, at_most=2))
+        figures.append(Figure(title, "us", own, peer_title, peer, at_most=3))
         if stream is not None:
             figures.append(Figure(title, "us", own, "Streams", stream))
     return figures

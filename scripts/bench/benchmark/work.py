@@ -46,6 +46,16 @@ def paper_in_batches(client: aft.Client, keys: Iterator[str]) -> None:
             txn.get_many((next(keys), next(keys)))
 
 
+def paper_as_chain(here: aft.Client, there: aft.Client, keys: Iterator[str]) -> None:
+    """Run each of these functions on a sidecar of its own. The token travels as text."""
+    with here.step() as first:
+        first.put(next(keys), VALUE)
+        first.get_many((next(keys), next(keys)))
+    with there.join(aft.Token.parse(str(first.token))) as second:
+        second.put(next(keys), VALUE)
+        second.get_many((next(keys), next(keys)))
+
+
 def two_accounts() -> list[str]:
     """Choose the payer and the payee of a transfer."""
     return random.sample(ACCOUNTS, 2)
