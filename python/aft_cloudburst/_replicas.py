@@ -8,6 +8,7 @@ import logging
 import random
 import time
 import types
+import weakref
 from typing import Any, Callable, Dict, Iterable, List, Optional
 
 import zmq
@@ -41,7 +42,8 @@ class Replicas:
     def __init__(self, client: Any) -> None:
         self._client = client
         self._choose = client._get_worker_address
-        client._get_worker_address = self._address
+        # If the client is freed as part of a cycle, pyzmq 17 waits for ever for its sockets to close.
+        client._get_worker_address = types.MethodType(Replicas._address, weakref.proxy(self))
         #: When each storage thread last left a request unanswered.
         self._silent_at: Dict[str, float] = {}
         #: For each key of the running request: the replicas to ask, the current one first.

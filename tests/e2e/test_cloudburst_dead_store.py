@@ -52,3 +52,11 @@ def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path)
         assert read() == keys
         empty.kill()
         assert read() == keys
+
+
+def test_a_dropped_connection_is_in_no_cycle(tmp_path: Path) -> None:
+    """In a cycle, pyzmq 17 ends the context first, and waits for ever for its sockets to close."""
+    installation = Installation()
+    command = installation.command("client", str(FILES / "programs/dropped_connection.py"))
+    environment = installation.environment(tmp_path)
+    assert subprocess.check_output(command, env=environment, text=True, timeout=PATIENCE_S) == "freed\n"
