@@ -125,6 +125,24 @@ class DagCalls:
                 self._pass_on(part.step, part.failure)
         return [not part.is_aside for part in parts]
 
+    def decline(self, schedule: Any, pushers: Any, schedulers: Sequence[str]) -> None:
+        """End a try that was placed here before this executor restarted, and lost the function.
+
+        Cloudburst would write an error into the future, although another branch may still commit.
+        """
+        step = Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers)
+        # A conditional function comes here for each trigger, and may be pinned again between two.
+        choice = self._choices.setdefault(_name_of(step), Choice(step))
+        if choice.is_made:
+            return
+        choice.is_made = True
+        name, later_sources = schedule.target_function, step.plan.later_sources
+        failure = Handover(RETRY, text=f"{name}: its executor has restarted")
+        if BEGIN in schedule.triggers and name not in later_sources:
+            begin = self._cloudburst.messages.DagTrigger(id=schedule.id, source=BEGIN)
+            self._send(step, begin, failure, later_sources)
+        self._pass_on(step, failure)
+
     def _part_for(self, step: Step, triggers: List[Any]) -> _Part:
         waited = self._aside.pop(_name_of(step, triggers), None) if self._aside else None
         part = waited or self._enter(step, triggers)

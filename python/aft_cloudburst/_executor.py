@@ -7,7 +7,7 @@ from ._answers import Answers
 from ._copies import Copies
 from ._dag import DagCalls
 from ._functions import Functions
-from ._link import Link
+from ._link import Link, Pushers
 from ._repairs import repair_empty_receives
 from ._sidecar import Sidecar
 from ._single import SingleCalls
@@ -45,7 +45,11 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         cloudburst, store, copies, functions, answers, waiting, conf["ip"]
     ).execute
     sink = Sink(cloudburst, store, answers)
-    server.exec_dag_function = DagCalls(cloudburst, sidecar, copies, functions, sink, waiting).execute
+    dags, pushers = DagCalls(cloudburst, sidecar, copies, functions, sink, waiting), Pushers()
+    server.exec_dag_function = dags.execute
+    cloudburst.executor_utils.generate_error_response = lambda schedule, *_: dags.decline(
+        schedule, pushers, schedulers
+    )
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
     server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)

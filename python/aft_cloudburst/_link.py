@@ -68,6 +68,22 @@ def receive(socket: Any) -> Iterator[List[bytes]]:
         yield socket.recv_multipart()
 
 
+class Pushers:
+    """Like Cloudburst's cache of PUSH sockets, for places where its main loop does not pass that on."""
+
+    def __init__(self) -> None:
+        self._context: Any = zmq.Context.instance()
+        self._sockets: Dict[str, Any] = {}
+
+    def get(self, endpoint: str) -> Any:
+        if endpoint not in self._sockets:
+            socket = self._context.socket(zmq.PUSH)
+            socket.linger = 0
+            socket.connect(endpoint)
+            self._sockets[endpoint] = socket
+        return self._sockets[endpoint]
+
+
 class Link:
     """The sockets by which the calls of an executor reach the schedulers."""
 

@@ -1,4 +1,4 @@
-"""Keeps Cloudburst's policy from choosing executors without a sidecar."""
+"""Keeps Cloudburst's policy from choosing executors without a sidecar, and replaces lost pins."""
 
 import contextlib
 import logging
@@ -32,9 +32,12 @@ def avoiding(policy: Any, presence: Presence) -> Any:
 
 
 def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
-    """Give each function whose executors have all lost their sidecars a free executor that has one."""
+    """Give each function that has no executor with a sidecar a free executor that has one.
+
+    An executor that restarts has lost its function, and Cloudburst's scheduler never pins it again.
+    """
     away = presence.away()
-    for function in dag.functions if away else ():
+    for function in dag.functions:
         locations = policy.function_locations.get(function.name, ())
         is_stranded = all(away.get(one, 0) >= _PINNED_ELSEWHERE_AFTER_S for one in locations)
         # In local mode, the pin of a batching function ends an executor that has other functions.
@@ -52,7 +55,7 @@ def _pin(policy: Any, presence: Presence, dag_name: str, function: Any) -> None:
         with _without(free, unfit):
             if policy.pin_function(dag_name, function, []):
                 policy.commit_dag(dag_name)
-                _log.warning("pinned %s again, because its executors have no sidecar", function.name)
+                _log.warning("pinned %s again, because it has no executor with a sidecar", function.name)
     except ValueError:
         _log.warning("all free executors have refused the function %s", function.name)
 

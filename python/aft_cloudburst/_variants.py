@@ -37,6 +37,7 @@ _OF_ROLE: Dict[str, Signatures] = {
         "executor.server.exec_function": "exec_socket, kvs, user_library, cache, function_cache",
         "executor.server.exec_dag_function": "pusher_cache, kvs, trigger_sets, function, schedules, "
         "user_library, dag_runtimes, cache, schedulers, batching",
+        "executor.utils.generate_error_response": "schedule, client, fname",
         "executor.utils.get_continuation_address": "schedulers",
         "utils.get_dag_trigger_address": "address",
     },

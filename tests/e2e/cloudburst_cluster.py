@@ -210,6 +210,16 @@ class Cloudburst:
         """The processes of the executors."""
         return [one for log, one in self._processes.items() if log.parent.name.startswith("executor")]
 
+    @contextlib.contextmanager
+    def without_executor(self, pid: int) -> Iterator[None]:
+        """Kill an executor, and start it again after the block."""
+        [(log, process)] = (one for one in self._processes.items() if one[1].pid == pid)
+        del self._processes[log]
+        process.kill()
+        process.wait()
+        yield
+        self._spawn(log.parent, process.args)
+
     def logs(self) -> str:
         """All that the executors have printed or logged."""
         return "".join(log.read_text() for log in self.place.glob("executor*/log*"))
@@ -311,7 +321,10 @@ class Cloudburst:
         home.mkdir()
         (home / "conf.yml").write_text(json.dumps(conf))
         command = self.installation.command(role, "conf.yml", "--ipc-dir", str(sidecar.ipc), *options)
-        with (home / "log").open("wb") as log:
+        self._spawn(home, command)
+
+    def _spawn(self, home: Path, command: Any) -> None:
+        with (home / "log").open("ab") as log:
             process = subprocess.Popen(command, cwd=home, env=self.environment, stdout=log, stderr=log)
         self._processes[home / "log"] = process
         self._cleanup.callback(process.wait)

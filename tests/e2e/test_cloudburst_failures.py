@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import time
 from pathlib import Path
+
+import pytest
 
 from cloudburst_cluster import PATIENCE_S, Installation, Steps, dump, error_of, gate, running, runs
 from daemon import until
@@ -38,6 +41,28 @@ def test_calls_go_on_without_a_dead_sidecar(prefix: str, tmp_path: Path) -> None
             lambda: cloudburst.result(cloudburst.single([]))["ip"] == cloudburst.nodes[1].name,
             PATIENCE_S,
         )
+
+
+@pytest.mark.parametrize(
+    ("links", "conditional", "lost"),
+    [("ab", "", "b"), ("ac bc", "", "a"), ("ab ac bd cd", "d", "d")],
+    ids=["sink", "first source", "conditional join"],
+)
+def test_a_dag_goes_on_after_an_executor_has_restarted(
+    prefix: str, links: str, conditional: str, lost: str
+) -> None:
+    with running(Installation(), "--deadline", str(PATIENCE_S)) as cloudburst:
+        dag = cloudburst.dag(links, special={letter: {"type": 1} for letter in conditional})
+        result = cloudburst.run(dag.call({}))
+        [process] = (one["process"] for one in [result, *result["inputs"]] if one["name"] == lost)
+        call = dag.call({lost: [["count", prefix]]})
+        with cloudburst.without_executor(process):
+            # The scheduler then knows that the connection has closed, and keeps the schedule.
+            time.sleep(0.5)
+            future = cloudburst.submit(call)
+        for answer in (cloudburst.result(future), cloudburst.run(call)):
+            assert isinstance(answer, dict), answer
+        assert cloudburst.result(prefix) == 2
 
 
 def test_an_error_reaches_a_future_through_another_node(prefix: str) -> None:

@@ -4,6 +4,7 @@ import os
 import zmq
 
 PIN_PORT, EXECUTE_PORT, QUEUE_PORT, TRIGGER_PORT, CONTINUATION_PORT = 4000, 4020, 4030, 4040, 5011
+STATUS_PORT = 5007
 #: Cloudburst listens on all addresses. Tests that run at once need one each.
 BIND_ADDR_TEMPLATE = f"tcp://{os.environ.get('STANDIN_SCHEDULER')}:%d"
 

@@ -8,7 +8,7 @@ import zmq
 
 from cloudburst import HAS_TAGS
 from cloudburst.server import utils
-from cloudburst.server.executor.utils import retrieve_function
+from cloudburst.server.executor import utils as executor_utils
 from cloudburst.shared.anna_ipc_client import AnnaIpcClient
 from cloudburst.shared.proto.cloudburst_pb2 import MULTIEXEC, DagSchedule, DagTrigger, Member
 from cloudburst.shared.serializer import Serializer
@@ -67,6 +67,10 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         keys = [key for key in keys if key in schedules and _can_run(schedules[key], triggers[key])]
         for name, group in itertools.groupby(keys, lambda key: key[1]):
             group = list(group)
+            if name not in functions:
+                for key in group:
+                    executor_utils.generate_error_response(schedules[key], kvs, name)
+                continue
             for batch in [group] if name in batching else [[key] for key in group]:
                 work = (
                     [triggers.pop(key) for key in batch],
@@ -85,7 +89,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
     def pin(socket):
         member = Member.FromString(socket.recv())
         while not functions.get(member.name):
-            functions[member.name] = retrieve_function(member.name, kvs, library)
+            functions[member.name] = executor_utils.retrieve_function(member.name, kvs, library)
         if member.batching:
             batching.add(member.name)
         socket.send(b"")
@@ -123,6 +127,8 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         (zmq.PULL, utils.TRIGGER_PORT, take_triggers),
     ]:
         sockets.listen(kind, utils.endpoint(f"{ip}:{thread_id}", port), handler)
+    for scheduler in schedulers:
+        sockets.get(f"tcp://{scheduler}:{utils.STATUS_PORT}").send_json([ip, thread_id])
     sockets.serve()
 
 

@@ -7,6 +7,11 @@ def get_continuation_address(schedulers):
     return f"tcp://{schedulers[0]}:{CONTINUATION_PORT}"
 
 
+def generate_error_response(schedule, client, fname):
+    error = f"ERROR: {fname} not in function cache", b""
+    client.put(schedule.output_key or schedule.id, Serializer().dump_lattice(error))
+
+
 def _retrieve(key, kvs, **options):
     found = kvs.get(key, **options)[key]
     return found and Serializer().load_lattice(found)

@@ -32,6 +32,8 @@ def call_function(func_call_socket, pusher_cache, policy):
 def call_dag(call, pusher_cache, dags, policy, request_id=None):
     dag, sources = dags[call.name]
     schedule_id = request_id or str(uuid.uuid4())
+    if not all(policy.function_locations[function.name] for function in dag.functions):
+        return messages.GenericResponse(error=messages.NO_RESOURCES)
     places = {function.name: _pick(policy, function.name) for function in dag.functions}
     copied = ("response_address", "output_key", "client_id", "continuation", "consistency")
     for name, place in places.items():
@@ -102,4 +104,9 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
     )
     sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CALL_PORT}", call)
     sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)
+    sockets.listen(
+        zmq.PULL,
+        f"tcp://{ip}:{utils.STATUS_PORT}",
+        lambda socket: policy.process_status(tuple(socket.recv_json())),
+    )
     sockets.serve(update)

@@ -18,7 +18,7 @@ class DefaultCloudburstSchedulerPolicy:
         self.unpinned_gpu_executors = set()
         self.function_locations = collections.defaultdict(list)
         self.local, self.kvs_client = local, kvs_client
-        self._turns, self._pending = itertools.count(), []
+        self._turns, self._pending, self._started = itertools.count(), [], set()
 
     def pick_executor(self, references, function_name=None):
         if function_name:
@@ -38,6 +38,12 @@ class DefaultCloudburstSchedulerPolicy:
         while self._pending:
             name, executor = self._pending.pop()
             self.function_locations[name].append(executor)
+
+    def process_status(self, executor):
+        """Forget the functions of an executor that starts again. Nothing here pins them again."""
+        for locations in self.function_locations.values() if executor in self._started else ():
+            locations[:] = [one for one in locations if one != executor]
+        self._started.add(executor)
 
     def update(self):
         for ip in {ip for ip, _ in self.unpinned_cpu_executors}:
