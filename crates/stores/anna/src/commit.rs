@@ -93,6 +93,7 @@ impl<K: KeyValue> AnnaStore<K> {
     ) -> Result<Outcome, StorageError> {
         let found = DecodedOutcome::decode(id, stored)?;
         if let Some(commit) = found.commit().filter(|commit| !commit.keys.is_empty()) {
+            self.admit_decided(commit).await?;
             // The entry comes first, because a published value without an entry counts as a loss.
             let flush_point = self.log.append(commit, LogState::Committed);
             self.flush_log(flush_point).await?;

@@ -22,7 +22,8 @@
 //!
 //! A later incarnation takes over the logs of the earlier ones (`recover.rs`), and looks after their tombstones
 //! (`inherited.rs`). Other nodes take over the logs of nodes that do not come back (`adopt.rs`).
-//! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`).
+//! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`), and
+//! a commit that has outlived its log entry must not hide them (`unlogged.rs`).
 //! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
 //! The backend reads the data of the original AFT where it is (`original.rs`).
 //!
@@ -89,6 +90,7 @@ mod salvage;
 mod signal;
 mod sweep;
 mod tombstones;
+mod unlogged;
 mod upgrade;
 mod usage;
 mod values;
@@ -135,6 +137,7 @@ use salvage::Losses;
 use signal::Signal;
 use sweep::SweepCursor;
 use tombstones::TombstoneList;
+use unlogged::Unlogged;
 use upgrade::Upgrade;
 use witnesses::Witnesses;
 
@@ -207,6 +210,7 @@ pub struct AnnaStore<K> {
     duties: Option<Mutex<Duties>>,
     outage: Mutex<Outage>,
     losses: Losses,
+    unlogged: Unlogged,
     witnesses: Mutex<Witnesses>,
     signal: Signal,
     upgrade: Mutex<Upgrade>,
@@ -289,6 +293,7 @@ impl<K: KeyValue> AnnaStore<K> {
             duties: None,
             outage: Mutex::default(),
             losses: Losses::default(),
+            unlogged: Unlogged::default(),
             witnesses: Mutex::default(),
             signal: Signal::default(),
             upgrade: Mutex::default(),
@@ -358,6 +363,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         position: &LogPosition,
         scope: LogScope,
     ) -> Result<LogPage, StorageError> {
+        self.unlogged.is_following.fetch_or(scope == LogScope::Others, Ordering::Relaxed);
         self.ensure_readable().await?;
         let skip = (scope == LogScope::Others).then_some(&self.log.name);
         let read::Found { mut page, is_whole, unpublished, lost_buckets, idle_reads } =
@@ -390,7 +396,9 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             let why = "a part of the commit log cannot be read, so the latest version is unknown";
             return Err(StorageError::Unconfirmed(why.into()));
         }
-        together(keys.iter().map(|key| self.latest_version(key))).await
+        let found = together(keys.iter().map(|key| self.latest_version(key))).await?;
+        self.admit_looked_up(found.iter().flatten().cloned().collect()).await?;
+        Ok(found)
     }
 
     async fn set_latest_versions(&self, newest: &[(Key, Arc<Commit>)]) -> Result<(), StorageError> {
@@ -471,7 +479,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
-        together(keys.iter().map(|key| self.read_plain(key))).await
+        let found = together(keys.iter().map(|key| self.read_plain(key))).await?;
+        let commits = found.iter().flatten().filter_map(|plain| plain.commit.clone());
+        self.admit_looked_up(commits.collect()).await?;
+        Ok(found)
     }
 
     async fn report_cached_keys(&self, cached: Vec<Key>, wall_ns: u64) -> Result<(), StorageError> {

@@ -53,6 +53,8 @@ pub(super) struct Losses {
     lacks_commits: AtomicBool,
     /// Whether the node must still be told not to rely on its version index.
     is_index_in_doubt: AtomicBool,
+    /// Whether the node has been told so, at least once.
+    is_index_distrusted: AtomicBool,
     is_operator_told: AtomicBool,
     /// The timestamps of commits that a search of all logs has not found.
     lost_commits: Mutex<BTreeSet<u64>>,
@@ -137,6 +139,14 @@ impl Losses {
         lost_commits.insert(timestamp);
     }
 
+    pub(super) fn has_scanned(&self) -> bool {
+        self.has_scanned.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_index_distrusted(&self) -> bool {
+        self.is_index_distrusted.load(Ordering::Relaxed)
+    }
+
     fn is_suspected(&self) -> bool {
         self.is_suspected.load(Ordering::Relaxed)
     }
@@ -159,6 +169,7 @@ impl<K: KeyValue> AnnaStore<K> {
         // The node then asks for the latest version of each key, and so finds the commits that lie behind a gap.
         if scope == LogScope::Others && losses.is_index_in_doubt.swap(false, Ordering::Relaxed) {
             page.damaged += 1;
+            losses.is_index_distrusted.store(true, Ordering::Relaxed);
             self.check_ended_again();
         }
     }
@@ -166,6 +177,11 @@ impl<K: KeyValue> AnnaStore<K> {
     fn note_from_before_start(&self, commit: &Commit) {
         self.losses.newest_at_start.fetch_max(commit.version.timestamp.0, Ordering::Relaxed);
         self.note_ending(commit, &self.losses.ended);
+    }
+
+    /// Whether a version is no newer than the commits of the first log scan.
+    pub(super) fn is_from_before_start(&self, version: &Version) -> bool {
+        version.timestamp.0 <= self.losses.newest_at_start.load(Ordering::Relaxed)
     }
 
     /// Takes note of a commit of this node or of another one.
@@ -222,7 +238,7 @@ impl<K: KeyValue> AnnaStore<K> {
     }
 
     /// A stand-in, if a lost commit has superseded this version.
-    async fn stand_in_after(
+    pub(super) async fn stand_in_after(
         &self,
         key: &Key,
         version: &Version,
@@ -270,8 +286,7 @@ impl<K: KeyValue> AnnaStore<K> {
         version: &Version,
     ) -> Result<bool, StorageError> {
         // The node has seen the commits since its start. A process that only reads must get what the logs have.
-        let is_from_before =
-            version.timestamp.0 <= self.losses.newest_at_start.load(Ordering::Relaxed);
+        let is_from_before = self.is_from_before_start(version);
         if self.duties.is_none() || !(is_from_before || self.losses.is_suspected()) {
             return Ok(false);
         }

@@ -43,6 +43,11 @@ impl KeyValue for Objects {
         Ok(read(&self.map.lock(), key))
     }
 
+    async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        let found = self.get(key).await?;
+        Ok(found.or_else(|| self.map.lock().get(key).cloned()))
+    }
+
     async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
         self.factors.trip(key).await?;
         if self.refused.lock().is_some_and(|prefix| key.starts_with(prefix)) {

@@ -31,12 +31,19 @@ pub(super) struct Witnesses {
     scans_owed: u64,
     /// The first witness of the next run.
     next: u64,
+    /// Whether this node has proven a loss that the other nodes must learn of, and has not raised the epoch yet.
+    has_loss_to_report: bool,
 }
 
 impl Witnesses {
     /// A scan has claimed to have found all commits. That is true only if Anna has lost none.
     pub(super) fn note_scan(&mut self) {
         self.scans_owed = SCANS_OWED_MAX.min(self.scans_owed + 1);
+    }
+
+    /// Makes the next check raise the epoch, as if a witness were missing.
+    pub(super) fn report_loss(&mut self) {
+        self.has_loss_to_report = true;
     }
 
     /// The witnesses that this run reads.
@@ -88,12 +95,16 @@ impl<K: KeyValue> AnnaStore<K> {
         let mut epoch = found.iter().copied().fold(known, u64::max);
         // A witness goes back if Anna has restored it, or if a new sidecar has found Anna empty.
         let is_lost = found.iter().any(|one| *one < known);
+        let has_loss_to_report = self.witnesses.lock().has_loss_to_report;
         if is_lost || epoch > known {
             self.suspect_unheard_commits();
         }
-        if is_lost {
+        if is_lost || has_loss_to_report {
             epoch += 1;
             write_all(&*self.kv, epoch).await?;
+        }
+        if has_loss_to_report {
+            self.witnesses.lock().has_loss_to_report = false;
         }
         self.witnesses.lock().advance(epoch);
         Ok(())

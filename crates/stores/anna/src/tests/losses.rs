@@ -141,10 +141,15 @@ async fn a_gap_in_a_log_makes_the_node_distrust_its_index_once() {
 }
 
 fn deletion() -> CommitBatch {
-    let mut deletion = batch("deletion", 100, &[("k", Bytes::new())]);
-    let deleted = vec![WrittenKey { expires: Timestamp(0), ..deletion.commit.keys[0].clone() }];
-    deletion.commit = Arc::new(Commit::new(deletion.commit.version.clone(), deleted, "a".into()));
-    deletion
+    deleting("k", batch("deletion", 100, &[("k", Bytes::new())]))
+}
+
+/// Turns the write of one key into a deletion.
+fn deleting(key: &str, mut batch: CommitBatch) -> CommitBatch {
+    let mut keys = batch.commit.keys.to_vec();
+    keys.iter_mut().find(|one| one.key.as_str() == key).unwrap().expires = Timestamp(0);
+    batch.commit = Arc::new(Commit::new(batch.commit.version.clone(), keys, "a".into()));
+    batch
 }
 
 #[tokio::test]
@@ -255,4 +260,109 @@ async fn a_large_value_that_is_gone_from_a_commit_is_reported_as_lost() {
     lose(&kv, "aft~v~");
     let read = store.versions(&[(key(), large.commit.version.clone())]).await;
     assert_eq!(read, Err(StorageError::Lost(key())));
+}
+
+/// Publishes a commit that deletes `k` and writes `l`, and a later one that writes `k` and deletes `l`. Then Anna loses their
+/// log. The older commit is left in its outcome and as the latest version of `l`. Returns that commit.
+async fn lose_log_of_deletion(kv: &Arc<Objects>) -> Arc<Commit> {
+    let writer = open_as(kv, "a", "1").await;
+    let older = deleting("k", batch("older", 100, &[("k", Bytes::new()), ("l", "1".into())]));
+    let newer = deleting("l", batch("newer", 200, &[("k", "2".into()), ("l", Bytes::new())]));
+    for one in [&older, &newer] {
+        writer.commit(one.clone()).await.unwrap();
+        writer.publish_commit(one).await.unwrap();
+    }
+    writer.set_latest_versions(&[(other_key(), older.commit.clone())]).await.unwrap();
+    lose(kv, "aft~l~a");
+    older.commit
+}
+
+fn other_key() -> Key {
+    Key::parse("l").unwrap()
+}
+
+/// A node that has started after the commits of these tests.
+async fn started_later(kv: &Arc<Objects>, node: &str) -> Store {
+    let store = open_with(kv, AnnaOptions { started_ns: 1_000, ..options(node, "1") }).await;
+    assert!(!distrusts(&store).await);
+    store
+}
+
+/// Checks that a request fails until a scan has made the node distrust its index. Returns the answer afterwards.
+async fn after_distrust<T: std::fmt::Debug>(
+    store: &Store,
+    request: impl AsyncFn() -> Result<T, StorageError>,
+) -> T {
+    for _ in 0..2 {
+        let early = request().await;
+        assert!(matches!(early, Err(StorageError::Unconfirmed(_))), "{early:?}");
+    }
+    let page = store.commits_since(&LogPosition::default(), LogScope::Others).await.unwrap();
+    assert_eq!(page.damaged, 1);
+    request().await.unwrap()
+}
+
+#[tokio::test]
+async fn the_commit_that_comes_with_an_emptied_key_hides_no_survivor() {
+    let kv = Arc::new(Objects::default());
+    let older = lose_log_of_deletion(&kv).await;
+    let store = started(&kv).await;
+    let mut found = after_distrust(&store, async || store.plain_values(&[other_key()]).await).await;
+    assert_eq!(found.remove(0).unwrap().commit, Some(older));
+    let latest = store.latest_versions(&[key()]).await.unwrap().remove(0).unwrap();
+    assert_eq!(value(&store, &latest).await, Some("2".into()));
+}
+
+#[tokio::test]
+async fn the_latest_version_of_another_key_hides_no_survivor() {
+    let kv = Arc::new(Objects::default());
+    let older = lose_log_of_deletion(&kv).await;
+    let store = started(&kv).await;
+    let found = after_distrust(&store, async || store.latest_versions(&[other_key()]).await).await;
+    assert_eq!(found, [Some(older)]);
+}
+
+#[tokio::test]
+async fn an_outcome_that_enters_a_log_again_hides_no_survivor_on_any_node() {
+    let kv = Arc::new(Objects::default());
+    let older = lose_log_of_deletion(&kv).await;
+    let store = started_later(&kv, "b").await;
+    let peer = started_later(&kv, "c").await;
+    let id = older.version.writer.transaction_id();
+    let outcome = after_distrust(&store, async || store.outcome(&id).await).await;
+    assert_eq!(outcome, Some(Outcome::Committed(older)));
+    store.maintain().await.unwrap();
+    assert!(distrusts(&peer).await);
+}
+
+#[tokio::test]
+async fn a_commit_without_a_log_entry_is_compared_once_and_served_if_it_hides_nothing() {
+    let kv = Arc::new(Objects::default());
+    let older = lose_log_of_deletion(&kv).await;
+    lose(&kv, "k");
+    let store = started(&kv).await;
+    kv.gets.lock().clear();
+    for _ in 0..2 {
+        assert_eq!(store.latest_versions(&[other_key()]).await.unwrap(), [Some(older.clone())]);
+    }
+    assert_eq!(kv.gets.lock().iter().filter(|name| *name == "k").count(), 1);
+    assert!(!has_found_loss(&store));
+}
+
+#[tokio::test]
+async fn a_publication_that_lands_after_the_loss_of_its_commit_counts_from_the_next_start() {
+    let kv = Arc::new(Objects::default());
+    let writer = open_with(&kv, AnnaOptions { bucket_entries: 1, ..options("a", "1") }).await;
+    let again = batch("again", 200, &[("k", "again".into())]);
+    writer.commit(deletion()).await.unwrap();
+    writer.commit(again.clone()).await.unwrap();
+    lose(&kv, "aft~l~a~1~1");
+    assert_eq!(log(&*open_as(&kv, "b", "1").await).await, [deletion().commit]);
+
+    let late =
+        plain::published(PublishedForm::Bytes, &key(), &again.commit.version, &again.values[0]);
+    kv.put("k", late).await.unwrap();
+    let store = open_as(&kv, "b", "2").await;
+    let latest = log(&store).await.into_iter().max_by_key(|one| one.version.clone()).unwrap();
+    assert_eq!(value(&store, &latest).await, Some("again".into()));
 }
