@@ -1,15 +1,16 @@
 //! The last step of some runs: a storage node loses data that has no replica.
 //!
 //! The other promises end with such a loss, so the judge sees nothing of this step. One promise is left: no node shows less
-//! than the published values that have survived.
+//! than the published values that have survived. A value that a dead process's write brings after the loss has not survived: it
+//! was in no object at the loss, and no node can learn of its arrival without reading the key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Flaw;
-use super::backend::SimulatedStore;
+use super::backend::{Request, SimulatedStore};
 use super::history::{Floor, Observation, OperationKind, Value};
-use super::world::{World, decode, key};
+use super::world::{SimEvent, World, decode, key};
 use aft_core::{AttemptId, Key, Timestamp, Version};
 
 /// Time within which a node has registered its log again.
@@ -20,6 +21,9 @@ const PUBLISHED_WITHIN: Duration = Duration::from_millis(20);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 /// Number of reads of all keys on one node. The first ones may be refused, or may change what the node knows.
 const READS: usize = 3;
+
+/// The published value of each key that has one.
+type Published = BTreeMap<Key, Value>;
 
 impl World<'_> {
     pub(super) fn look_after_data_loss(&mut self) {
@@ -33,15 +37,16 @@ impl World<'_> {
         let mut hidden = Vec::new();
         let has_last_commit = self.rng.bool() && self.commit_unheard();
         service.lose_data();
+        let at_loss = self.has_write_of_dead_process().then(|| self.published(&*service));
         if has_last_commit {
             self.restart_one();
         }
         self.advance(MENDED_WITHIN);
         if let Some(site) = self.remaining_sites().last() {
-            hidden.extend(self.hidden_survivors(&*service, *site));
+            hidden.extend(self.hidden_survivors(&*service, *site, at_loss.as_ref()));
         }
         match self.restart_one() {
-            Some(site) => hidden.extend(self.hidden_survivors(&*service, site)),
+            Some(site) => hidden.extend(self.hidden_survivors(&*service, site, at_loss.as_ref())),
             None => hidden.push("a node did not start after a loss of data".to_owned()),
         }
         self.history = history;
@@ -58,16 +63,36 @@ impl World<'_> {
         true
     }
 
-    /// Reads all keys on a node. Describes each answer that is older than the key's published value.
-    fn hidden_survivors(&mut self, service: &dyn SimulatedStore, site: usize) -> Vec<String> {
+    /// Whether a write is still on its way whose sender has died.
+    fn has_write_of_dead_process(&self) -> bool {
+        self.is_scheduled(|what| {
+            let SimEvent::Execute { site, incarnation, call, .. } = what else { return false };
+            matches!(call.request(), Request::Write { .. }) && !self.is_current(*site, *incarnation)
+        })
+    }
+
+    fn published(&self, service: &dyn SimulatedStore) -> Published {
+        let with_value = |key: Key| {
+            let value = decode(&service.published(&key)?)?;
+            Some((key, value))
+        };
+        (0..self.options.keys).map(key).filter_map(with_value).collect()
+    }
+
+    /// Reads all keys on a node. Describes each answer that is older than the key's published value. With `at_loss`, only these
+    /// values count.
+    fn hidden_survivors(
+        &mut self,
+        service: &dyn SimulatedStore,
+        site: usize,
+        at_loss: Option<&Published>,
+    ) -> Vec<String> {
         let mut hidden = Vec::new();
         for _ in 0..READS {
-            let survivor = |key: Key| {
-                let value = decode(&service.published(&key)?)?;
-                Some((key, value))
-            };
-            let survivors: BTreeMap<_, _> =
-                (0..self.options.keys).map(key).filter_map(survivor).collect();
+            let mut survivors = self.published(service);
+            if let Some(at_loss) = at_loss {
+                survivors.retain(|key, value| at_loss.get(key) == Some(value));
+            }
             let place = self.probe(site, Floor { promise: "", versions: BTreeMap::new() });
             self.advance(ANSWERED_WITHIN);
             let answered =
