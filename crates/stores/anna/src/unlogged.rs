@@ -78,7 +78,9 @@ impl<K: KeyValue> AnnaStore<K> {
     fn needs_comparison(&self, commit: &Commit) -> bool {
         let id = commit.version.writer.transaction_id();
         let catalog = &self.proposer.catalog;
-        let is_logged = catalog.has_seen(&id, false) || catalog.has_seen(&id, true);
+        let is_seen = catalog.has_seen(&id, false) || catalog.has_seen(&id, true);
+        // The catalog lacks the open buckets of this incarnation's log.
+        let is_logged = is_seen || self.log.has(&commit.version.writer);
         self.losses.has_scanned()
             && !is_logged
             && !self.unlogged.compared.lock().contains(&commit.version)

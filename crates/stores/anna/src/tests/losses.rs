@@ -366,3 +366,18 @@ async fn a_publication_that_lands_after_the_loss_of_its_commit_counts_from_the_n
     let latest = log(&store).await.into_iter().max_by_key(|one| one.version.clone()).unwrap();
     assert_eq!(value(&store, &latest).await, Some("again".into()));
 }
+
+#[tokio::test]
+async fn a_look_up_reads_no_other_key_of_a_commit_in_a_log() {
+    for is_own in [false, true] {
+        let kv = Arc::new(Objects::default());
+        let writer = started(&kv).await;
+        let both = batch("both", 100, &[("k", "1".into()), ("l", "1".into())]);
+        writer.commit(both.clone()).await.unwrap();
+        writer.set_latest_versions(&[(other_key(), both.commit)]).await.unwrap();
+        let store = if is_own { writer } else { started_later(&kv, "c").await };
+        kv.gets.lock().clear();
+        store.latest_versions(&[other_key()]).await.unwrap();
+        assert_eq!(*kv.gets.lock(), ["aft~h~k~l", "l"], "{is_own}");
+    }
+}
