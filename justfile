@@ -10,7 +10,7 @@ test-long:
 
 # Run all linters and type checkers
 lint:
-    scripts/lint
+    scripts/checks/lint
 
 # Everything CI runs
 ci:
@@ -19,7 +19,7 @@ ci:
 # Format Rust and Python
 fmt:
     cargo fmt
-    scripts/check-files --list --only format | cut -d ' ' -f 2- | xargs target/venv/bin/ruff format
+    scripts/checks/check-files --list --only format | cut -d ' ' -f 2- | xargs target/venv/bin/ruff format
 
 # Run the simulator over many seeds
 sim seeds="10000":
@@ -39,7 +39,7 @@ benchmark:
 
 # Show the documentation as a site
 site:
-    scripts/site serve
+    scripts/checks/site serve
 
 # Measure the sidecar next to an echo
 bench:

@@ -1,4 +1,4 @@
-# The documentation as a site; `scripts/site` builds it. Pages are named by their paths in the repository.
+# The documentation as a site; `scripts/checks/site` builds it. Pages are named by their paths in the repository.
 site_name: aft
 site_description: Read-atomic transactions for serverless functions
 docs_dir: docs/site/static

@@ -1,4 +1,4 @@
-# Sourced by the scripts beside it: installs what is missing and says so. Needs Debian or Ubuntu with Rust and
+# Sourced by the other scripts: installs what is missing and says so. Needs Debian or Ubuntu with Rust and
 # Python; the oldest versions are those that Cargo.toml and python/pyproject.toml name.
 # shellcheck shell=bash
 

@@ -66,7 +66,7 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v7.0.1
-      - run: scripts/site
+      - run: scripts/checks/site
       - uses: actions/upload-artifact@v4
         with:
           name: site
@@ -115,7 +115,7 @@ jobs:
       - run: scripts/release
       - run: git clone . "$RUNNER_TEMP/again" && AFT_PROFILES=$PWD/target/profiles "$RUNNER_TEMP/again/scripts/release"
       - run: diff target/dist/SHA256SUMS "$RUNNER_TEMP/again/target/dist/SHA256SUMS"
-      - run: sudo scripts/check-release
+      - run: sudo scripts/packaging/check-release
 
   # Also at night: a new advisory can concern a dependency that did not change.
   advisories:
@@ -136,7 +136,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7.0.1
       - run: rustup toolchain install stable --profile minimal && rustup default stable
-      - run: scripts/campaign --minutes 60
+      - run: scripts/testing/campaign --minutes 60
       # The report names the seeds that failed, and how to repeat them.
       - if: always()
         run: cat target/campaign/report.md >> "$GITHUB_STEP_SUMMARY"

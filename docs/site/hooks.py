@@ -25,7 +25,7 @@ ROOT = Path(__file__).parents[2]
 # The navigation must have each of these files.
 PAGES = ("*.md", "docs/**/*.md", "python/*.md", "examples/*/*.md", "cluster/**/*.md")
 PICTURES = (".svg", ".png", ".jpg", ".gif", ".webp")
-# The program that draws the diagrams. scripts/site names its file; the theme would download it.
+# The program that draws the diagrams. scripts/checks/site names its file; the theme would download it.
 MERMAID = "assets/javascripts/mermaid.min.js"
 # The path in a link to a file of the repository.
 LINK = re.compile(r"(?<=\]\()(?![a-z]+:)[^)#\s]+")

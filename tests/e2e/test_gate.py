@@ -69,12 +69,12 @@ FAILED tests/test_some.py::test_fails - assert 1 == 2
 @pytest.fixture
 def project(place):
     """A repository that has only the scripts under test."""
-    for folder in ("scripts", "tests"):
-        (place / folder).mkdir()
-    for name in ("check-skips", "check-files"):
-        shutil.copy(ROOT / "scripts" / name, place / "scripts")
+    for folder in ("scripts/checks", "scripts/testing", "tests"):
+        (place / folder).mkdir(parents=True)
+    for name in ("scripts/testing/check-skips", "scripts/checks/check-files"):
+        shutil.copy(ROOT / name, place / name)
     (place / "tests/allowed-skips.ini").write_text(ALLOWED)
-    (place / "scripts/unchecked.txt").write_text("scripts/check-* ruff format mypy\n")
+    (place / "scripts/checks/unchecked.txt").write_text("scripts/*/check-* ruff format mypy\n")
     subprocess.run(["git", "init", "--quiet"], cwd=place, check=True)
     return place
 
@@ -85,7 +85,7 @@ def python(project, *arguments):
 
 
 def unlisted(project, *arguments):
-    ended = python(project, "scripts/check-skips", *arguments)
+    ended = python(project, "scripts/testing/check-skips", *arguments)
     names = [line.split(": ")[1] for line in ended.stdout.splitlines() if line.startswith("not in")]
     assert ended.returncode == bool(names), ended.stderr
     return names
@@ -114,7 +114,9 @@ def test_the_tests_that_need_root_are_listed_for_their_runners(project):
     (project / "tests/test_some.py").write_text(SKIPPING + of_root)
     assert python(project, "-m", "pytest", "--junitxml=report.xml").returncode == 0
     for runner, test in (("pytest", "tests/test_some.py::test_mounts"), ("cargo", "store::mounts")):
-        listed = python(project, "scripts/check-skips", f"--for-root={runner}", "report.xml", "log")
+        listed = python(
+            project, "scripts/testing/check-skips", f"--for-root={runner}", "report.xml", "log"
+        )
         assert listed.stdout.splitlines() == [test]
 
 
@@ -124,13 +126,13 @@ def test_an_ordinary_user_reaches_a_checkout_in_a_closed_folder(place, mode):
     if subprocess.run(["unshare", "--mount", "true"], check=False).returncode != 0:
         pytest.skip("even root cannot mount here")
     checkout = place / "closed/checkout"
-    (checkout / "scripts").mkdir(parents=True)
+    (checkout / "scripts/testing").mkdir(parents=True)
     checkout.chmod(mode)
-    shutil.copy(ROOT / "scripts/unprivileged", checkout / "scripts")
+    shutil.copy(ROOT / "scripts/testing/unprivileged", checkout / "scripts/testing")
     (checkout / "source").write_text("public\n")
     (place / "private").write_text("private\n")
     script = "id -u; cat source ../../private; touch new target/tmp/new ~/new; python3 -c 'print(1)'"
-    command = [checkout / "scripts/unprivileged", "sh", "-c", script]
+    command = [checkout / "scripts/testing/unprivileged", "sh", "-c", script]
     kept = {name: text for name, text in os.environ.items() if name != "CARGO_TARGET_DIR"}
     ended = subprocess.run(command, cwd=checkout, env=kept, capture_output=True, text=True, check=False)
     assert ended.stdout.split() == ["65534", "public", "1"], ended.stderr
@@ -149,7 +151,7 @@ def test_new_files_are_found_by_extension_and_first_line(project):
     }
     for name, text in files.items():
         (project / name).write_text(text)
-    assert python(project, "scripts/check-files", "--list").stdout.splitlines() == [
+    assert python(project, "scripts/checks/check-files", "--list").stdout.splitlines() == [
         "rustfmt main.rs",
         "shellcheck common.sh",
         "shellcheck run",
@@ -164,12 +166,12 @@ def test_new_files_are_found_by_extension_and_first_line(project):
 def test_a_finding_fails_the_check(project):
     for text, status in (("print(unknown)\n", 1), ("print(1)\n", 0)):
         (project / "new.py").write_text(text)
-        assert python(project, "scripts/check-files", "--only=ruff").returncode == status
+        assert python(project, "scripts/checks/check-files", "--only=ruff").returncode == status
 
 
 def test_an_exemption_without_a_file_is_refused(project):
-    (project / "scripts/unchecked.txt").write_text("gone.py mypy\n")
-    ended = python(project, "scripts/check-files", "--list")
+    (project / "scripts/checks/unchecked.txt").write_text("gone.py mypy\n")
+    ended = python(project, "scripts/checks/check-files", "--list")
     assert (ended.returncode, "gone.py" in ended.stderr) == (1, True)
 
 

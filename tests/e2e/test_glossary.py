@@ -1,4 +1,4 @@
-"""The glossary has each term that a page sets in italics, as `scripts/check-words` finds."""
+"""The glossary has each term that a page sets in italics, as `scripts/checks/check-words` finds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ GLOSSARY = "**Canary, fence**: a fault. A *ready list* is an index. A lane is no
 
 
 def check(root: Path) -> tuple[int, str]:
-    command = [sys.executable, str(ROOT / "scripts/check-words"), str(root)]
+    command = [sys.executable, str(ROOT / "scripts/checks/check-words"), str(root)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
 

@@ -46,7 +46,7 @@ def test_each_worker_gets_another_network(place):
     ).returncode:
         pytest.skip(tried.stderr.strip())
     (place / "test_networks.py").write_text(NOTES_ITS_NETWORK)
-    workers = [sys.executable, SCRIPT.with_name("workers"), "2", SCRIPT]
+    workers = [sys.executable, SCRIPT.parent / "testing/workers", "2", SCRIPT]
     kept = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
     subprocess.run(
         [*workers, "--", "--dist=each", "-p", "no:schemathesis"], cwd=place, env=kept, check=True

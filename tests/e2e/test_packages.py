@@ -1,4 +1,4 @@
-"""`scripts/package` with the program under test: what is packed can be installed and used."""
+"""`scripts/packaging/package` with the program under test: what is packed can be installed and used."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def output(*command: str | Path, cwd: Path | None = None) -> str:
 
 def pack(out: Path) -> str:
     """Compression would take most of the time."""
-    script = ROOT / "scripts/package"
+    script = ROOT / "scripts/packaging/package"
     return output(sys.executable, script, "--compression", "0", BINARY, out, "--", "--all-features")
 
 
@@ -150,7 +150,7 @@ def test_both_python_packages_describe_the_same_client() -> None:
 
 
 def test_another_program_is_not_packed(place: Path) -> None:
-    command = [sys.executable, str(ROOT / "scripts/package"), sys.executable, str(place)]
+    command = [sys.executable, str(ROOT / "scripts/packaging/package"), sys.executable, str(place)]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (ended.returncode, list(place.iterdir())) == (1, [])
     assert "but this tree is aft" in ended.stderr
@@ -169,7 +169,7 @@ def test_a_program_that_needs_a_newer_glibc_is_not_packed(place: Path) -> None:
         "    return getentropy(&count, 1);\n}\n"
     )
     output("cc", "-o", "aft", "aft.c", cwd=place)
-    command = [sys.executable, str(ROOT / "scripts/package"), "--glibc", "2.17", "aft", "out"]
+    command = [sys.executable, str(ROOT / "scripts/packaging/package"), "--glibc", "2.17", "aft", "out"]
     ended = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)
     assert (ended.returncode, list(place.glob("out/*manylinux*"))) == (1, [])
     assert "manylinux_2_17" in ended.stderr

@@ -14,6 +14,16 @@ from surface import signatures
 LISTED = surface.parse(surface.LIST.read_text())
 #: These releases are older than the list. Each value is a hash of the lines that the release has added.
 DIGESTS = {"0.1.0": "8fdfd7f246b6b10b", "0.2.0": "8ce0fdd235608a7a"}
+#: The lists of the releases have these scripts of contributors. No page promises them.
+NOT_PUBLIC = {
+    "0.1.0": "bench/client.py bench/plot_soak.py bench/run.sh",
+    "0.2.0": "bench/compare.py bench/figures.py bench/pictures.py bench/rig.py bench/rivals.py "
+    "campaign check-release check-rust-version check-words compare fuzz generate-grpc "
+    "mutants package site",
+    "0.3.0": "built-cargo check-files check-skips lint typescript update-surface",
+    "0.4.0": "unprivileged",
+    "0.5.0": "optimize workers zig",
+}
 
 
 @pytest.fixture(scope="module")
@@ -23,24 +33,29 @@ def product():
 
 def test_the_product_keeps_each_listed_line(product):
     gone = [f"{version} {line}" for line, version in LISTED.items() if not product.keeps(line)]
-    advice = "Restore the lines of a release. scripts/update-surface drops the other lines."
+    advice = "Restore the lines of a release. scripts/generators/update-surface drops the other lines."
     assert not gone, "\n".join(["The product has lost these lines:", *gone, advice])
 
 
 def test_the_list_has_each_line_of_the_product(product):
     new = sorted(product.lines - LISTED.keys())
-    assert not new, "\n".join(["Run scripts/update-surface, and commit these new lines:", *new])
+    assert not new, "\n".join(
+        ["Run scripts/generators/update-surface, and commit these new lines:", *new]
+    )
 
 
 @pytest.mark.parametrize("version", RELEASES)
 def test_the_list_keeps_each_line_of_a_release(version):
     advice = f"Lines of {version} have changed: see git log -p tests/public-surface.txt"
+    listed = LISTED | {
+        f"script scripts/{name}": first for first, names in NOT_PUBLIC.items() for name in names.split()
+    }
     if version in DIGESTS:
-        lines = sorted(line for line, first in LISTED.items() if first == version)
+        lines = sorted(line for line, first in listed.items() if first == version)
         assert hashlib.sha256("\n".join(lines).encode()).hexdigest()[:16] == DIGESTS[version], advice
     else:
         released = git("show", f"{RELEASES[version]}:tests/public-surface.txt").decode()
-        assert not surface.parse(released).items() - LISTED.items(), advice
+        assert not surface.parse(released).items() - listed.items(), advice
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """The TypeScript client: its own tests, its package, and its work together with Python.
 
-`scripts/typescript` builds what these tests run.
+`scripts/testing/typescript` builds what these tests run.
 """
 
 from __future__ import annotations

@@ -157,7 +157,7 @@ def transfer(rig: Rig) -> list[Figure]:
 
 
 def typescript(rig: Rig) -> list[Figure]:
-    """The same from the TypeScript client, which `scripts/typescript` builds."""
+    """The same from the TypeScript client, which `scripts/testing/typescript` builds."""
     url = rig.redis()
     rig.on_redis(url)
     transfers = str(int(rig.effort.rounds * rig.effort.turn_s * 4000))

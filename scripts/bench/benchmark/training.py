@@ -1,4 +1,4 @@
-"""The work from which `scripts/optimize` learns which code of a sidecar runs often."""
+"""The work from which `scripts/packaging/optimize` learns which code of a sidecar runs often."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from surface import commands, crates, daemons, signatures, sources
 LIST = ROOT / "tests/public-surface.txt"
 HEAD = """\
 # The public surface of aft. Each line begins with the version that first had the line.
-# scripts/update-surface adds lines. The lines of a release stay for ever.
+# scripts/generators/update-surface adds lines. The lines of a release stay for ever.
 """
 #: Signatures that one line cannot show, and the signature that takes their calls: the second positional
 #: argument may also be `options`. `python/tests/test_earlier_programs.py` makes such calls.

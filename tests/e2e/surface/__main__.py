@@ -1,4 +1,4 @@
-"""Updates the list. `scripts/update-surface` runs this."""
+"""Updates the list. `scripts/generators/update-surface` runs this."""
 
 from daemon import BINARY
 from releases import ROOT

@@ -35,8 +35,8 @@ def lines(root):
         yield from _proto(path.read_text())
     yield from _in_page(root / "docs/errors.md", "error")
     yield from _in_page(root / "docs/log-events.md", "log-event")
-    scripts = [*root.glob("scripts/*"), *root.glob("scripts/bench/*")]
-    scripts = [path for path in scripts if path.is_file() and path.suffix != ".txt"]
+    # The folders below `scripts` are for contributors.
+    scripts = [path for path in root.glob("scripts/*") if path.is_file()]
     yield from (f"script {path.relative_to(root)}" for path in scripts)
 
 

@@ -17,6 +17,6 @@ pub const TRANSACT_KIND: u8 = 8;
 
 #[allow(missing_docs, clippy::all)]
 pub mod v1 {
-    //! The service `aft.v1.Aft`. `scripts/generate-grpc` makes this code from `proto/aft/v1/aft.proto`.
+    //! The service `aft.v1.Aft`. `scripts/generators/generate-grpc` makes this code from `proto/aft/v1/aft.proto`.
     include!("generated/aft.v1.rs");
 }

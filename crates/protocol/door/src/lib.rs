@@ -61,7 +61,7 @@ mod watch;
 
 #[allow(clippy::all)]
 mod records {
-    //! The values of reserved keys, and the contents of tokens. `scripts/generate-grpc` makes this code from `proto/aft`.
+    //! The values of reserved keys, and the contents of tokens. `scripts/generators/generate-grpc` makes this code from `proto/aft`.
     include!("generated/records.rs");
 }
 

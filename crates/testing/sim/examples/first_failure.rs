@@ -1,4 +1,4 @@
-//! Runs seeds until one fails, and prints that seed and its failure. `scripts/mutants` uses this program, because it
+//! Runs seeds until one fails, and prints that seed and its failure. `scripts/testing/mutants` uses this program, because it
 //! builds in a fraction of the time that `aft sim` needs.
 
 use std::panic::catch_unwind;

@@ -1,7 +1,7 @@
 //! The sidecar over gRPC: the service `aft.v1.Aft`, and the service of the original AFT.
 //!
 //! `proto/aft/v1/aft.proto` and `proto/original.proto` describe the services. The code and the descriptors in
-//! `src/generated`, here and in `aft_api`, are made from these files by `scripts/generate-grpc`.
+//! `src/generated`, here and in `aft_api`, are made from these files by `scripts/generators/generate-grpc`.
 
 mod call;
 mod original;

@@ -1,8 +1,8 @@
-# Sourced by the checks beside it. scripts/check-release runs the checks in /check of a tree that it throws away.
+# Sourced by the checks beside it. scripts/packaging/check-release runs the checks in /check of a tree that it throws away.
 # shellcheck shell=bash
 
 set -euo pipefail
-[ -d /check/dist ] || { echo "$0 changes the system; run scripts/check-release instead" >&2 && exit 1; }
+[ -d /check/dist ] || { echo "$0 changes the system; run scripts/packaging/check-release instead" >&2 && exit 1; }
 cd /check
 trap 'echo "FAILED in line $LINENO of $0: $BASH_COMMAND" >&2' ERR
 export DEBIAN_FRONTEND=noninteractive PIP_NO_INDEX=1 PIP_FIND_LINKS=/check/requirements
