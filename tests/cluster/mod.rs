@@ -23,7 +23,7 @@
 //! | H15 | a write arrives on a node after the transaction has left it | `branches::a_write_after_the_migration_is_not_lost_silently`, `branches::a_reader_sees_no_write_of_a_branch_that_it_has_not_merged` |
 //! | H16 | only a part of the transaction is committed | `branches::a_commit_on_an_earlier_node_includes_all_writes`, `branches::a_commit_merges_the_named_branches`, `branches::a_named_node_contributes_later_merges` |
 //! | H17 | a lost write reads as an older value | `failures::the_upstream_dies_between_the_continue_and_the_read`, `failures::a_node_that_lost_its_part_does_not_commit_the_rest`, `failures::a_node_does_not_go_on_with_what_is_older_than_itself`, `failures::a_node_does_not_go_on_with_what_it_may_have_forgotten` |
-//! | H18 | one clock that is far ahead moves the timestamps of all nodes | `a_commit_ahead_of_time_is_readable_and_moves_no_clock` in `tests/clocks.rs` |
+//! | H18 | one clock that is far ahead moves the timestamps of all nodes | `a_commit_ahead_of_time_is_readable_and_moves_no_clock` in `tests/nodes/clocks.rs` |
 //! | H19 | two commits with equal timestamps have different orders on two nodes | `sessions::commits_with_equal_timestamps_have_one_order_on_all_nodes`, `sessions::plain_values_follow_the_order_of_equal_timestamps` |
 //! | H20 | on Anna: orphans, incomplete commits, and late writes of dead processes | not here, because a commit is one step: `the_next_incarnation_takes_over_what_a_crash_left` and `a_commit_that_is_in_no_log_gets_into_one_before_anybody_is_told` in `crates/stores/anna/src/tests.rs`, and the simulated Anna |
 //! | H21 | a version is deleted, and the newer one cannot be found yet | `stale::a_node_whose_known_version_was_deleted_finds_the_latest` |

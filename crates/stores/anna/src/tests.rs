@@ -1,5 +1,5 @@
 //! Tests of the backend on a map in memory, for an Anna that works correctly. The simulator tests the behaviour with
-//! faults. `tests/storage_anna.rs` tests the real protocol.
+//! faults. `tests/stores/anna/storage_anna.rs` tests the real protocol.
 
 use std::collections::BTreeMap;
 

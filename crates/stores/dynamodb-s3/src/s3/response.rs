@@ -1,5 +1,5 @@
 //! Decides what a response says about a request, and which responses are trusted.
-//! `tests/storage_s3/answers.rs` tests each class of response to each kind of request.
+//! `tests/stores/s3/answers.rs` tests each class of response to each kind of request.
 //!
 //! Proxies without a backend, login pages and wrong addresses send responses, too. So the store trusts only responses
 //! that follow S3's protocol: a status together with the headers or the document that the protocol prescribes. After

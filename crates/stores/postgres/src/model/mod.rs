@@ -1,6 +1,6 @@
 //! A model of the server: does for each [`Call`] what the statements do to the tables, in memory.
 //!
-//! The simulator runs the store on this model. `tests/storage_postgres_model.rs` compares the answers of the model with
+//! The simulator runs the store on this model. `tests/stores/postgres/storage_postgres_model.rs` compares the answers of the model with
 //! those of a real server.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@
 //! - `engine`, `journal`, `data_file`: a small engine in the place of fjall, with the same journal.
 //! - `workers`: runs the store's reads and writes on the virtual clock.
 //!
-//! Tests of `tests/storage_embedded` run fjall itself on a disk that loses its power.
+//! Tests of `tests/stores/embedded` run fjall itself on a disk that loses its power.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The simulated Redis, under the real backend. The store's own Lua scripts run in it.
 //!
-//! [`Server`] is a model of one Redis server. A test compares it with a real server: `tests/storage_redis/model.rs`.
+//! [`Server`] is a model of one Redis server. A test compares it with a real server: `tests/stores/redis/model.rs`.
 
 mod cluster;
 mod connection;

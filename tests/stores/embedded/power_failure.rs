@@ -199,7 +199,7 @@ impl History {
 /// Compiles the library that records system calls.
 fn recorder(place: &Path) -> std::path::PathBuf {
     let library = place.join("recorder.so");
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/storage_embedded/recorder.c");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stores/embedded/recorder.c");
     let mut compiler = Command::new("cc");
     compiler.args(["-Wall", "-Werror", "-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(source);
     assert!(compiler.status().unwrap().success());

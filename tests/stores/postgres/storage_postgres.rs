@@ -603,7 +603,7 @@ async fn what_keeps_the_store_closed_is_named() {
     );
 }
 
-const DOCS: &str = include_str!("../docs/stores/postgres.md");
+const DOCS: &str = include_str!("../../../docs/stores/postgres.md");
 
 /// The privileges in the docs are enough, and each of them is needed.
 #[tokio::test(flavor = "multi_thread")]

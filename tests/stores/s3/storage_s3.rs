@@ -45,7 +45,7 @@ struct Bucket {
 impl CloudStore for Bucket {
     const METRICS: &str = "s3";
     const EXTERNAL: &str = "AFT_TEST_S3";
-    const PAGE: &str = include_str!("../docs/stores/s3.md");
+    const PAGE: &str = include_str!("../../../docs/stores/s3.md");
     const PRICES: &[(&str, f64)] = &[("puts", 5.0), ("lists", 5.0), ("gets", 0.4)];
 
     fn new(url: String) -> Self {

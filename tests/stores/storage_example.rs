@@ -1,6 +1,6 @@
 //! Runs the conformance suite on the worked example of `docs/adding-a-store.md`.
 
-#[path = "../examples/store_in_a_file.rs"]
+#[path = "../../examples/store_in_a_file.rs"]
 #[allow(dead_code)]
 mod store_in_a_file;
 

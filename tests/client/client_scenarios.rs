@@ -109,7 +109,7 @@ async fn perform(client: &Client, call: &Call) -> Result<(Value, bool), Code> {
 
 #[tokio::test]
 async fn the_shared_scenarios_hold_on_each_way() {
-    let file: Value = serde_json::from_str(include_str!("scenarios.json")).unwrap();
+    let file: Value = serde_json::from_str(include_str!("../scenarios.json")).unwrap();
     let scenarios = BTreeMap::<String, Vec<Call>>::deserialize(&file["scenarios"]).unwrap();
     for (name, calls) in scenarios {
         for (sidecar, client) in all_ways() {

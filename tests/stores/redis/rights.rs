@@ -6,7 +6,7 @@ use aft_core::KeyRange;
 use aft_storage::{Storage, StorageError, conformance};
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
-const DOCS: &str = include_str!("../../docs/stores/redis.md");
+const DOCS: &str = include_str!("../../../docs/stores/redis.md");
 
 /// The words after `ACL SETUSER aft` in the docs.
 fn documented() -> Vec<String> {

@@ -37,7 +37,7 @@ struct Table {
 impl CloudStore for Table {
     const METRICS: &str = "dynamodb";
     const EXTERNAL: &str = "AFT_TEST_DYNAMODB";
-    const PAGE: &str = include_str!("../docs/stores/dynamodb.md");
+    const PAGE: &str = include_str!("../../../docs/stores/dynamodb.md");
     // The test server reports no read units. Each request here has one small item, so it costs a read or a write.
     const PRICES: &[(&str, f64)] = &[("requests", 0.125), ("write_units", 0.625 - 0.125)];
 
