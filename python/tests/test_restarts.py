@@ -1,6 +1,6 @@
 """The wait for a sidecar that restarts: bounded, paced, free of charge, and only for a known sidecar.
 
-tests/e2e/test_rolling_restart.py restarts real sidecars under load.
+tests/e2e/cluster/test_rolling_restart.py restarts real sidecars under load.
 """
 
 from __future__ import annotations

@@ -218,12 +218,12 @@ def executor(sidecar: Daemon) -> Iterator[Raw]:
 
 @pytest.fixture(scope="session")
 def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A disk that can be told to fail: see `disk.c`."""
+    """A disk that can be told to fail: see `helpers/disk.c`."""
     compiler = shutil.which("cc")
     if compiler is None:
         pytest.skip("a C compiler is needed")
     library = tmp_path_factory.mktemp("disk") / "disk.so"
-    source = Path(__file__).with_name("disk.c")
+    source = Path(__file__).parent / "helpers/disk.c"
     subprocess.run([compiler, "-shared", "-fPIC", "-o", str(library), str(source), "-ldl"], check=True)
     return library
 

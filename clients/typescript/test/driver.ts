@@ -1,4 +1,4 @@
-/** Makes the calls of the differential test, one for each line. `tests/e2e/differential/programs.py` describes them. */
+/** Makes the calls of the differential test, one for each line. `tests/e2e/helpers/differential/programs.py` describes them. */
 
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -1,0 +1,76 @@
+"""`scripts/benchmark` measures each row, and changes only the marked parts of the manual."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from daemon import BINARY
+
+ROOT = Path(__file__).parents[3]
+PAGES = ("README.md", "docs/performance.md")
+MARKED = re.compile(r"(?s)<!-- figures -->\n(.*)<!-- /figures -->")
+
+
+def run(*command: object, **variables: str) -> subprocess.CompletedProcess[str]:
+    paths = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(ROOT / "scripts/bench")]))
+    environment = {**os.environ, "AFT_BIN": str(BINARY), "PYTHONPATH": paths, **variables}
+    arguments = [sys.executable, *map(str, command)]
+    return subprocess.run(arguments, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.timeout(600)
+def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
+    (tmp_path / "docs/pictures").mkdir(parents=True)
+    for page in PAGES:
+        shutil.copy(ROOT / page, tmp_path / page)
+    listed = run("-m", "benchmark", "--help").stdout.partition("\nrows:\n")[2]
+    # The TypeScript client has a build of its own.
+    rows = [name for name in re.findall(r"^  (\S+)", listed, re.MULTILINE) if name != "typescript"]
+    for chosen in (["--cores=all", *rows], ["--cores=one", "paper"]):
+        done = run("-m", "benchmark", "--short", "--write", f"--root={tmp_path}", *chosen)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    results = json.loads((tmp_path / "benchmark.json").read_text())
+    assert (list(results["all"]), list(results["one"])) == (rows, ["paper"])
+    headlines, table = (MARKED.findall((tmp_path / page).read_text())[0] for page in PAGES)
+    picture = (tmp_path / "docs/pictures/performance.svg").read_text()
+    for figure in (figure for row in results["all"].values() for figure in row):
+        assert f"| {figure['title']} |" in table
+        if figure["unit"] in ("us", "/s"):
+            ratio = figure["own"] / figure["peer"]
+            assert f"| {1 / ratio if figure['unit'] == '/s' else ratio:.2f} |" in table
+            assert figure["title"] in picture
+    (on_one,) = results["one"]["paper"]
+    assert f"| {on_one['own'] / on_one['peer']:.2f} |\n" in table
+    assert results["all"]["anomalies"][0]["own"] == 0
+    assert len(headlines.splitlines()) == 3
+    for page in PAGES:
+        assert MARKED.sub("", (tmp_path / page).read_text()) == MARKED.sub("", (ROOT / page).read_text())
+
+
+def test_an_unknown_row_is_refused() -> None:
+    done = run("-m", "benchmark", "papr")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "there is no row papr" in done.stderr
+
+
+def test_a_row_that_fails_is_named_and_stops_no_other() -> None:
+    done = run("-m", "benchmark", "--short", "--cores=all", "get", "large", AFT_BIN="false")
+    assert done.returncode == 1
+    assert "Failed: get on all cores, large on all cores" in done.stdout
+
+
+def test_the_earlier_names_reach_their_commands() -> None:
+    assert "instructions of each kind of call" in run(ROOT / "python/tools/measure.py").stderr
+    settings = {"COMPARE_STORES": "embedded", "COMPARE_ROUNDS": "1", "COMPARE_SECONDS": "0.2"}
+    options = ("--keys=10", "--clients=1", "--warm-up=0")
+    done = run(ROOT / "scripts/bench/compare.py", BINARY, *options, **settings)
+    assert "| aft, embedded store |" in done.stdout, done.stderr

@@ -1,0 +1,186 @@
+"""`aft cluster` as operators use it, with the examples that need a cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import aft
+import pytest
+
+from daemon import BINARY, run, until
+from manifests import program
+from ports import free_offset
+
+ROOT = Path(__file__).parents[3]
+WAIT_S = 120
+
+
+class LocalCluster:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.environment = {
+            **os.environ,
+            "AFT_CLUSTER_DIR": str(directory),
+            "AFT_CLUSTER_OFFSET": free_offset(),
+            # An option in the user's shell must not reach the nodes.
+            "AFT_CONFIG": "/nonexistent",
+        }
+
+    def run(self, *command: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            command, env=self.environment, capture_output=True, text=True, timeout=300, check=False
+        )
+
+    def nodes(self, *arguments: str) -> list[dict[str, Any]]:
+        """Run a command, and return the state of the nodes after it."""
+        ended = self.run(BINARY, "cluster", "--json", *arguments)
+        assert ended.returncode == 0, ended.stderr
+        return list(json.loads(ended.stdout)["nodes"])
+
+    def refusal(self, *arguments: str) -> str:
+        ended = self.run(BINARY, "cluster", *arguments)
+        assert (ended.returncode != 0, ended.stdout) == (True, "")
+        return ended.stderr
+
+    def succeeds(self, node: int, *command: str) -> bool:
+        return run(*command, AFT_IPC_DIR=str(self.directory / f"{node}/ipc")).returncode == 0
+
+    def processes(self) -> list[str]:
+        """The processes whose command line names the directory."""
+        found = []
+        for path in Path("/proc").glob("[0-9]*/cmdline"):
+            try:
+                command = path.read_bytes().replace(b"\0", b" ").decode(errors="replace")
+            except OSError:
+                continue
+            if f"{self.directory}/" in command:
+                found.append(command)
+        return found
+
+
+@pytest.fixture
+def local(place: Path) -> Iterator[LocalCluster]:
+    cluster = LocalCluster(place / "c")
+    yield cluster
+    cluster.run(BINARY, "cluster", "down")
+
+
+def column(nodes: list[dict[str, Any]], name: str) -> list[Any]:
+    return [node[name] for node in nodes]
+
+
+def test_a_cluster_is_run(local: LocalCluster) -> None:
+    first = local.nodes("up")
+    assert column(first, "node") == [1, 2, 3]
+    for name, says in (
+        ("chain.py", "node 3 reads all three"),
+        ("fan_in.py", "at try 2"),
+        ("session.py", "with it none"),
+    ):
+        ended = local.run(sys.executable, "-W", "error", str(ROOT / "python/examples" / name))
+        assert (ended.returncode, ended.stderr) == (0, "")
+        assert says in ended.stdout
+    assert column(local.nodes("up"), "pid") == column(first, "pid"), "a running cluster stays as it is"
+    assert column(local.nodes("kill", "2"), "pid") == [first[0]["pid"], None, first[2]["pid"]]
+    table = local.run(BINARY, "cluster", "status").stdout.splitlines()
+    assert table[2].split()[:3] == ["2", "dead", first[1]["address"]]
+    assert "does not run" in local.refusal("kill", "2")
+    # The offset is that of `up`, even if a later shell has another one in its environment.
+    del local.environment["AFT_CLUSTER_OFFSET"]
+    again = local.nodes("restart", "2")
+    assert column(again, "address") == column(first, "address")
+    assert local.nodes("restart", "3")[2]["pid"] not in (None, first[2]["pid"])
+    ended = local.run(sys.executable, str(ROOT / "python/examples/chain.py"))
+    assert ended.returncode == 0, ended.stderr
+    assert len(local.processes()) == 4
+    assert local.nodes("down") == []
+    assert local.processes() == []
+    assert not local.directory.exists()
+
+
+def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCluster) -> None:
+    program("redis-server")
+    local.nodes("up", "1")
+    with aft.Client(local.directory / "1/ipc", deadline=WAIT_S) as client:
+        client.run(lambda txn: txn.put("alice", txn.get("alice") or b"1"), isolation="serializable")
+    local.nodes("restart", "1")
+    assert local.succeeds(1, "get", "alice")
+    assert "is up already" in local.refusal("up", "--store", "anna")
+
+
+def test_a_cluster_without_redis_warns_and_keeps_its_anna(local: LocalCluster) -> None:
+    path, local.environment["PATH"] = local.environment["PATH"], "/nonexistent"
+    assert "install Redis" in local.refusal("up", "1", "--store", "redis")
+    ended = local.run(BINARY, "cluster", "up", "1")
+    assert (ended.returncode, "no isolation level but read-atomic" in ended.stderr) == (0, True)
+    # A release writes no such field.
+    state = json.loads((local.directory / "cluster.json").read_text())
+    del state["redis"]
+    (local.directory / "cluster.json").write_text(json.dumps(state))
+    local.environment["PATH"] = path
+    local.nodes("restart", "1")
+    assert 'storage="anna' in (local.directory / "1/ready").read_text()
+
+
+def test_what_is_wrong_is_said(local: LocalCluster) -> None:
+    assert "nothing is up" in local.refusal("status")
+    assert local.run(BINARY, "cluster", "down").stdout == "nothing is up\n"
+    assert "'many'" in local.refusal("up", "many")
+    assert (
+        f"export AFT_IPC_DIR={local.directory}/1/ipc" in local.run(BINARY, "cluster", "up", "1").stdout
+    )
+    assert "cluster of 1 is up" in local.refusal("up", "2")
+    assert "from 1 to 1" in local.refusal("kill", "2")
+    reason = "up --namespaces" if os.geteuid() == 0 else "only root"
+    assert reason in local.refusal("partition", "1")
+
+
+def test_what_cannot_be_started_leaves_nothing(local: LocalCluster) -> None:
+    assert "port-offset" in local.refusal("up", "2", "--port-offset", "60000"), "the node's own error"
+    assert local.processes() == []
+    assert not local.directory.exists()
+
+
+def test_a_directory_with_other_files_is_left_alone(local: LocalCluster) -> None:
+    (local.directory / "1").mkdir(parents=True)
+    assert "is not empty" in local.refusal("up")
+    assert local.nodes("down") == []
+    assert (local.directory / "1").exists()
+    local.directory.chmod(0o777)
+    assert "all users may write" in local.refusal("down")
+
+
+def test_a_process_with_a_reused_id_is_not_killed(local: LocalCluster) -> None:
+    local.nodes("up", "1")
+    local.nodes("kill", "1")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as stranger:
+        state = json.loads((local.directory / "cluster.json").read_text())
+        state["processes"]["1"]["pid"] = stranger.pid
+        (local.directory / "cluster.json").write_text(json.dumps(state))
+        local.nodes("down")
+        assert stranger.poll() is None
+
+
+def test_a_partition_cuts_a_node_off_until_it_is_healed(local: LocalCluster) -> None:
+    probe = ["unshare", "--net", "--mount", "ip", "link", "add", "probe", "type", "bridge"]
+    if not shutil.which("ip") or not shutil.which("unshare") or local.run(*probe).returncode != 0:
+        pytest.skip("network namespaces need root and iproute2")
+    local.nodes("up", "2", "--namespaces")
+    until(lambda: column(local.nodes("status"), "live_peers") == [1, 1], WAIT_S)
+    assert local.nodes("partition", "2")[1]["state"] == "partitioned"
+    until(lambda: local.succeeds(1, "put", "k", "v"), WAIT_S)
+    until(lambda: column(local.nodes("status"), "live_peers") == [0, 0], WAIT_S)
+    assert "heal 2" in local.refusal("restart", "2")
+    assert local.nodes("heal", "2")[1]["state"] != "partitioned"
+    until(lambda: local.succeeds(2, "get", "k"), WAIT_S)
+    names = f"aft-{json.loads((local.directory / 'cluster.json').read_text())['network']['id']:08x}-*"
+    assert len(list(Path("/run/netns").glob(names))) == 3
+    local.nodes("down")
+    assert list(Path("/run/netns").glob(names)) == []

@@ -1,0 +1,347 @@
+"""Cloudburst on two nodes, started by aft's command, and a caller that speaks its protocol.
+
+Cloudburst is on no registry, so the tests use the stand-in in `tests/cloudburst`. docs/cloudburst.md
+says how to run them with a checkout.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import os
+import pickle
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, TypeVar
+
+import pytest
+import zmq
+from google.protobuf import descriptor_pb2, message_factory
+
+from anna import EXTERNAL, Reader, Server
+from cluster import Cluster, on_this_machine
+from daemon import Daemon, until
+from places import temporary_place
+
+T = TypeVar("T")
+
+ROOT = Path(__file__).parents[3]
+FILES = ROOT / "tests/cloudburst"
+#: An interpreter with the libraries of Cloudburst's images. `scripts/test` makes one if it can.
+OLD_PYTHON = os.environ.get("AFT_TEST_PYTHON36")
+PATIENCE_S = 180
+#: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
+_STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
+
+
+@dataclass(frozen=True)
+class Installation:
+    """Where Cloudburst is, and which Python runs it."""
+
+    path: str = str(FILES / "standin")
+    variant: str = "master"
+    python: str = sys.executable
+
+    def command(self, *arguments: str) -> list[str]:
+        module = "aft.cloudburst" if self.python == sys.executable else "aft_cloudburst"
+        return [self.python, "-m", module, *arguments]
+
+    def environment(self, place: Path) -> dict[str, str]:
+        (place / "messages").write_bytes(_descriptors())
+        return {
+            **os.environ,
+            "PYTHONPATH": os.pathsep.join([self.path, str(ROOT / "python"), str(FILES / "programs")]),
+            "STANDIN_VARIANT": self.variant,
+            "STANDIN_MESSAGES": str(place / "messages"),
+        }
+
+
+def checkout() -> Installation:
+    """The real Cloudburst that the environment names."""
+    if not (path := os.environ.get("AFT_TEST_CLOUDBURST")):
+        pytest.skip("AFT_TEST_CLOUDBURST names no checkout of Cloudburst")
+    return Installation(path, python=os.environ.get("AFT_TEST_CLOUDBURST_PYTHON", sys.executable))
+
+
+@functools.cache
+def _descriptors() -> bytes:
+    if shutil.which("protoc") is None:
+        pytest.skip("protoc is not installed")
+    with tempfile.NamedTemporaryFile() as made:
+        subprocess.run(["protoc", f"-I{FILES}", f"-o{made.name}", "messages.proto"], check=True)
+        return made.read()
+
+
+@functools.cache
+def messages() -> SimpleNamespace:
+    """The classes of Cloudburst's messages."""
+    files: Any = list(descriptor_pb2.FileDescriptorSet.FromString(_descriptors()).file)
+    classes = message_factory.GetMessages(files)
+    return SimpleNamespace(**{name.rpartition(".")[2]: made for name, made in classes.items()})
+
+
+@dataclass(frozen=True)
+class Reference:
+    """An argument that stands for the value of a key."""
+
+    key: str
+
+
+def dump(value: object) -> Any:
+    """Make a `Value` that Python 3.6 can load."""
+    if isinstance(value, Reference):
+        call = f"ccloudburst.shared.reference\nCloudburstReference\n(V{value.key}\nI01\ntR."
+        return messages().Value(body=call.encode())
+    return messages().Value(body=pickle.dumps(value, protocol=4))
+
+
+def load(data: bytes) -> Any:
+    """Read a value as a client of Cloudburst's branch master does."""
+    value = messages().Value.FromString(data)
+    return value.body.decode() if value.type == _STRING else pickle.loads(value.body)
+
+
+#: What a function does: see `tests/cloudburst/programs/functions.py`.
+Steps = Sequence[Sequence[object]]
+
+
+@dataclass(frozen=True)
+class Dag:
+    """A registered DAG whose functions have one letter each."""
+
+    name: str
+    letters: str
+
+    def call(self, steps: Mapping[str, Steps], **fields: Any) -> Any:
+        """Make a `DagCall`."""
+        call = messages().DagCall(name=self.name, **fields)
+        for letter in self.letters:
+            orders = {"name": letter, "steps": steps.get(letter, [])}
+            call.function_args[self.name + letter].values.append(dump(orders))
+        return call
+
+
+class Cloudburst:
+    """A scheduler, executors, sidecars and a store. The test is the caller."""
+
+    def __init__(
+        self, installation: Installation, cleanup: contextlib.ExitStack, *sidecars: str
+    ) -> None:
+        if EXTERNAL:
+            pytest.skip("Cloudburst needs a loopback address for each node")
+        self.installation, self._cleanup = installation, cleanup
+        self.place = cleanup.enter_context(temporary_place("aft-"))
+        self.environment = installation.environment(self.place)
+        machines = on_this_machine(2)
+        #: The address of the scheduler and of the store. Cloudburst's ports are fixed.
+        self.ip = machines[0][0]
+        self.environment["STANDIN_SCHEDULER"] = self.ip
+        self.server = server = Server(ip=self.ip, offset="0", routing_threads=4)
+        cleanup.callback(server.kill)
+        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1", *sidecars)
+        cleanup.callback(self.nodes.close)
+        self.store = cleanup.enter_context(Reader(server.routing))
+        self._processes: dict[Path, subprocess.Popen[bytes]] = {}
+        self._responses = self.store.context.socket(zmq.PULL)
+        self._response_port = self._responses.bind_to_random_port("tcp://127.0.0.1")
+
+    def start(
+        self,
+        *options: str,
+        executors: int = 2,
+        is_local: bool = True,
+        of_scheduler: Sequence[str] = (),
+        of_executors: Sequence[str] = (),
+        scheduler_at: str = "",
+    ) -> None:
+        """Start Cloudburst. Only in local mode can an executor hold several functions.
+
+        `scheduler_at` is the address under which the executors know the scheduler.
+        """
+        conf = {"mgmt_ip": None if is_local else self.ip}
+        places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
+        self.environment["STANDIN_EXECUTORS"] = " ".join(f"{node.name}:{n}" for node, n in places)
+        own = {"routing_address": self.ip, "policy": "locality"}
+        self._run(
+            "scheduler",
+            {**conf, "ip": self.ip, "scheduler": own},
+            self.nodes[0].daemon,
+            [*options, *of_scheduler],
+        )
+        for node, thread in places:
+            executor = {"scheduler_ips": [scheduler_at or self.ip], "thread_id": thread}
+            self._run(
+                "executor",
+                {**conf, "ip": node.name, "executor": executor},
+                node.daemon,
+                [*options, *of_executors],
+            )
+        if is_local:
+            self._wait_for(executors)
+
+    def _wait_for(self, executors: int) -> None:
+        """The real scheduler places functions only on executors that have reported to it."""
+        name, seen = self.function(), set()
+
+        def have_all_answered() -> bool:
+            call = messages().FunctionCall(name=name, arguments={"values": [dump({"steps": []})]})
+            response = self._ask(_CALL_FUNCTION, call)
+            if response.success and isinstance(result := self.result(response.response_id), dict):
+                seen.add(result["process"])
+            return len(seen) == executors
+
+        until(have_all_answered, PATIENCE_S)
+
+    def reports(self) -> set[str]:
+        """The executors that a real scheduler has heard of, by its log."""
+        log = self.place / "scheduler0/log_scheduler.txt"
+        return self._checked(set(re.findall(r"executor (\S+)", log.read_text() if log.exists() else "")))
+
+    def executors(self) -> list[subprocess.Popen[bytes]]:
+        """The processes of the executors."""
+        return [one for log, one in self._processes.items() if log.parent.name.startswith("executor")]
+
+    def logs(self) -> str:
+        """All that the executors have printed or logged."""
+        return "".join(log.read_text() for log in self.place.glob("executor*/log*"))
+
+    def function(self, name: str = "") -> str:
+        """Register `functions.obey`, under the keys of both variants."""
+        name = name or uuid.uuid4().hex
+        value = messages().Value(body=b"cfunctions\nobey\n.").SerializeToString()
+        for prefix in ("funcs/", "funcs:"):
+            self.store.put_object(prefix + name, value)
+        return name
+
+    def register(self, function: Any) -> bool:
+        """Register a `Function` at the scheduler, and return whether that has succeeded."""
+        return bool(self._ask(_CREATE_FUNCTION, function).success)
+
+    def dag(
+        self, links: str, batched: str = "", special: Mapping[str, Any] | None = None, **member: Any
+    ) -> Dag:
+        """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d.
+
+        `special` has further fields of single members.
+        """
+        dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
+        message = messages().Dag(name=dag.name)
+        for letter in dag.letters:
+            own = {**member, "batching": True} if letter in batched else member
+            message.functions.add(
+                name=self.function(dag.name + letter), **own, **(special or {}).get(letter, {})
+            )
+        for link in links.split():
+            if len(link) == 2:
+                message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])
+        assert self._ask(_CREATE_DAG, message).success
+        return dag
+
+    def submit(self, call: Any) -> str:
+        """Send a `DagCall` or a `FunctionCall`, and return the key of its future."""
+        is_dag = isinstance(call, messages().DagCall)
+        response = self._ask(_CALL_DAG if is_dag else _CALL_FUNCTION, call)
+        assert response.success
+        return str(response.response_id)
+
+    def single(self, steps: Steps, *inputs: object, **fields: Any) -> str:
+        """Call a single function, and return the key of its future."""
+        arguments = {"values": [dump(one) for one in ({"steps": steps}, *inputs)]}
+        fields = {"name": self.function(), **fields}
+        return self.submit(messages().FunctionCall(arguments=arguments, **fields))
+
+    def stored(self, key: str) -> Any:
+        """Wait for a plain key in the store, and return its `LWWValue`."""
+        return until(lambda: self._checked(self.store.lww(key)), PATIENCE_S)
+
+    def result(self, key: str) -> Any:
+        """Wait for the value of a future or of another key."""
+        return load(self.stored(key).value)
+
+    def run(self, call: Any) -> Any:
+        """Call a DAG, and wait for its future."""
+        return self.result(self.submit(call))
+
+    def run_directly(self, call: Any) -> Any:
+        """Call a DAG, and wait for its direct response."""
+        self.submit_directly(call)
+        return self.response()
+
+    def submit_directly(self, call: Any) -> None:
+        """Call a DAG, and ask for a direct response."""
+        call.response_address = f"tcp://127.0.0.1:{self._response_port}"
+        if call.continuation.name:
+            call.continuation.call.response_address = call.response_address
+        self.submit(call)
+
+    def response(self) -> Any:
+        """Wait for the next direct response."""
+        until(lambda: self._checked(self._responses.poll(100)), PATIENCE_S)
+        return load(self._responses.recv())
+
+    def _ask(self, port: int, request: Any) -> Any:
+        with self.store.context.socket(zmq.REQ) as socket:
+            socket.linger = 0
+            socket.connect(f"tcp://{self.ip}:{port}")
+            socket.send(request.SerializeToString())
+            until(lambda: self._checked(socket.poll(100)), PATIENCE_S)
+            return messages().GenericResponse.FromString(socket.recv())
+
+    def _checked(self, value: T) -> T:
+        for log, process in self._processes.items():
+            assert process.poll() is None, f"a process of Cloudburst has ended: {log.read_text()}"
+        return value
+
+    def _launch(self, *arguments: str, **how: Any) -> Daemon:
+        daemon = Daemon(self.place, arguments, {}, **how)
+        self._cleanup.callback(daemon.kill)
+        return daemon
+
+    def _run(self, role: str, conf: object, sidecar: Daemon, options: Sequence[str]) -> None:
+        home = self.place / f"{role}{len(self._processes)}"
+        home.mkdir()
+        (home / "conf.yml").write_text(json.dumps(conf))
+        command = self.installation.command(role, "conf.yml", "--ipc-dir", str(sidecar.ipc), *options)
+        with (home / "log").open("wb") as log:
+            process = subprocess.Popen(command, cwd=home, env=self.environment, stdout=log, stderr=log)
+        self._processes[home / "log"] = process
+        self._cleanup.callback(process.wait)
+        self._cleanup.callback(process.kill)
+
+
+def error_of(result: Any) -> str:
+    """The text of Cloudburst's error tuple."""
+    text, response = result
+    assert not messages().GenericResponse.FromString(response).success
+    assert text.startswith("ERROR: ")
+    return str(text)
+
+
+def runs(notes: Path) -> int:
+    """How often a step has noted a run in this file."""
+    return len(notes.read_text().splitlines()) if notes.exists() else 0
+
+
+def gate(place: Path) -> Steps:
+    """Steps that note a run in `arrived`, and then wait for the file `open`."""
+    return [["note", str(place / "arrived")], ["wait for", str(place / "open")]]
+
+
+@contextlib.contextmanager
+def running(
+    installation: Installation, *options: str, of_sidecars: Sequence[str] = (), **how: Any
+) -> Iterator[Cloudburst]:
+    """Run Cloudburst with these options of aft's command."""
+    with contextlib.ExitStack() as cleanup:
+        cloudburst = Cloudburst(installation, cleanup, *of_sidecars)
+        cloudburst.start(*options, **how)
+        yield cloudburst
