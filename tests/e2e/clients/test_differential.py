@@ -1,6 +1,7 @@
 """All clients and the fake answer a random program as the model does.
 
-`AFT_SEED` chooses another program. `scripts/testing/typescript` and `cargo build --examples` build the drivers.
+`AFT_SEED` chooses another program.
+`scripts/testing/typescript` and `cargo build --examples` build the drivers.
 """
 
 from __future__ import annotations
