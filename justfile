@@ -1,10 +1,10 @@
 # Daily commands; `just --list` shows them.
 
-# Run the first tests; `just test --all` runs all tests
+# Run the first tests; `just test --all` runs all but the long ones
 test *options:
     scripts/test {{options}}
 
-# Before a release: all seeds, the mutants, and the upgrade from the last release
+# Before a release: all seeds, the long tests, the mutants, and the upgrade from the last release
 test-long:
     scripts/test-long
 

@@ -19,6 +19,7 @@ from children import Stores
 from cluster import Cluster, on_this_machine
 from daemon import Daemon
 from door import Door
+from long_tests import is_long
 from loopback import confine
 from namespaces import Network, needs_namespaces
 from places import temporary_place
@@ -32,11 +33,17 @@ from wire import Raw
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "own_network: runs in a network namespace with only loopback")
     config.addinivalue_line("markers", "timed: bounds elapsed time, so scripts/test runs it alone")
+    config.addinivalue_line("markers", "long: is in tests/long-tests.txt, so scripts/test-long runs it")
     # Otherwise these programs would ask the cloud's metadata service or a registry of packages.
     os.environ.update(
         AWS_EC2_METADATA_DISABLED="true", CARGO_NET_OFFLINE="true", npm_config_offline="true"
     )
     raise_file_limit()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if is_long(item.path, item.name):
+        item.add_marker("long")
 
 
 @pytest.hookimpl(trylast=True)
