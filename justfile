@@ -1,16 +1,16 @@
 # Daily commands; `just --list` shows them.
 
-# Run the first tests; `just test --all` runs all tests
+# Run the first tests; `just test --all` runs all but the long ones
 test *options:
     scripts/test {{options}}
 
-# Before a release: all seeds, the mutants, and the upgrade from the last release
+# Before a release: all seeds, the long tests, the mutants, and the upgrade from the last release
 test-long:
     scripts/test-long
 
 # Run all linters and type checkers
 lint:
-    scripts/lint
+    scripts/checks/lint
 
 # Everything CI runs
 ci:
@@ -19,7 +19,7 @@ ci:
 # Format Rust and Python
 fmt:
     cargo fmt
-    scripts/check-files --list --only format | cut -d ' ' -f 2- | xargs target/venv/bin/ruff format
+    scripts/checks/check-files --list --only format | cut -d ' ' -f 2- | xargs target/venv/bin/ruff format
 
 # Run the simulator over many seeds
 sim seeds="10000":
@@ -39,7 +39,7 @@ benchmark:
 
 # Show the documentation as a site
 site:
-    scripts/site serve
+    scripts/checks/site serve
 
 # Measure the sidecar next to an echo
 bench:
