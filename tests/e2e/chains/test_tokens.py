@@ -82,6 +82,26 @@ def test_a_second_join_of_the_same_tokens_says_so(clients):
             commit(client, token)
 
 
+@pytest.mark.parametrize("work", ["increment", "ack"])
+def test_a_second_join_does_not_conflict_with_the_first_one(start, place, work):
+    """A new sidecar sees what the commit has changed before it asks for the id."""
+
+    def end(client):
+        with client.join(token) as txn:
+            txn.increment("orders") if work == "increment" else txn.ack(message)
+
+    daemon = start(data=place / "data")
+    with aft.Client(daemon.ipc, deadline=PATIENCE_S) as client:
+        client.run(lambda txn: txn.emit("mail", b"1"))
+        message = next(loop := client.consume("mail", "readers", auto_ack=False))
+        token = step(client, None, lambda txn: txn.increment("orders") if work == "increment" else 0)
+        end(client)
+        loop.close()
+    daemon.terminate()
+    with aft.Client(start(data=place / "data").ipc) as client, pytest.raises(aft.AlreadyCommitted):
+        end(client)
+
+
 @pytest.mark.parametrize("isolation", ["update-atomic", "serializable"])
 def test_parallel_additions_count_and_parallel_updates_are_not_retried(clients, isolation):
     one, two, three = clients

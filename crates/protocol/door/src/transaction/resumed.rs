@@ -7,6 +7,7 @@ use crate::dag::{self, Function, Opened};
 use crate::failure::{mismatch, refused};
 use crate::plan::{End, Plan, Target};
 use crate::task::Task;
+use crate::{locks, queue};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State};
 use aft_node::Refusal;
@@ -61,12 +62,16 @@ impl Request<'_> {
             Some(function) => function.has_relatives(),
             None => matches!(self.plan.target, Target::Resumed),
         };
-        is_of_first_id
-            && failure.error_code() == ErrorCode::Aborted
-            && failure.reason != Refusal::SettledAborted.label()
+        let may_follow_commit = match failure.error_code() {
+            ErrorCode::Aborted => failure.reason != Refusal::SettledAborted.label(),
+            ErrorCode::Conflict => true,
+            _ => queue::refuses_receipt(failure) || locks::as_lost(failure).is_some(),
+        };
+        is_of_first_id && may_follow_commit
     }
 
-    /// An abort says that nothing took effect. But another run may have committed with these tokens, before they grew too old.
+    /// The failure says that nothing took effect. But another run may have committed with these tokens: before they grew too old, or
+    /// as the very commit that has changed a key or handled a message.
     pub(super) async fn replay_if_committed(&mut self, failure: Failure) -> Result<(), Failure> {
         let first = match (&self.function, &self.plan.resume) {
             (Some(function), _) => function.first_attempt().clone(),
