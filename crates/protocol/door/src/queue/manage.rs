@@ -127,13 +127,15 @@ impl Dropping<'_> {
             return Ok(next);
         }
         let (topic, suffix) = (&self.group.topic, if folder == LATER { DELAYED } else { "" });
-        let (mut ids, next) = list(task, &messages_of(topic, suffix), after, PAGE).await?;
+        let prefix = messages_of(topic, suffix);
+        let (mut ids, next) = list(task, &prefix, after, PAGE).await?;
         ids.retain(is_meant);
         let mut dropped = BTreeSet::new();
         for group in &self.groups {
             let own = ids.iter().filter(|id| group.gets(id)).cloned().collect();
-            let (_, open) =
+            let (_, mut open) =
                 super::split_by_value(task, own, |id| group.acknowledgement_key(id)).await?;
+            retain_stored(task, &prefix, after, &mut open).await?;
             dropped.extend(open.iter().cloned());
             acknowledge(task, group, open).await?;
         }
@@ -142,6 +144,20 @@ impl Dropping<'_> {
         // Messages that keep coming must not keep a purge going.
         Ok(next.filter(|next| folder == LATER || ids::due_ns(next) < end_ns))
     }
+}
+
+/// Lists a page again. A handled message may have left the store meanwhile, and its acknowledgements with it.
+async fn retain_stored(
+    task: &Task,
+    prefix: &str,
+    after: &str,
+    ids: &mut Vec<String>,
+) -> Result<(), Failure> {
+    if !ids.is_empty() {
+        let (stored, next) = list(task, prefix, after, PAGE).await?;
+        ids.retain(|id| stored.contains(id) || next.as_ref().is_some_and(|next| id > next));
+    }
+    Ok(())
 }
 
 async fn acknowledge(task: &Task, group: &Group, acknowledged: Vec<String>) -> Result<(), Failure> {
