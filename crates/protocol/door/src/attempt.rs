@@ -206,11 +206,10 @@ impl Task {
     /// Which of an id and its successors a question for the outcome must abort, counted from 0.
     ///
     /// After the answer "aborted", only an attempt that begins later may take effect. No probe finds the attempts of an ephemeral
-    /// node, nor a transaction in a token. So on a store that may have either, the question aborts the successor in use.
+    /// node, the delayed commit of a dead node, nor a transaction in a token. So on a store that may have one of these, the question
+    /// aborts the successor in use.
     async fn place_to_settle(&self, id: &str) -> Result<usize, Failure> {
-        let node = &self.shared.node;
-        let may_have_ephemeral_nodes = node.shares_store && node.mode().store_answers_alone();
-        if !may_have_ephemeral_nodes && !dag::has_sealed(self).await.unwrap_or(true) {
+        if !self.shared.node.shares_store && !dag::has_sealed(self).await.unwrap_or(true) {
             return Ok(0);
         }
         let mut tried = id.to_owned();

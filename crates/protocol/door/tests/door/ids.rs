@@ -42,6 +42,18 @@ fn the_answer_aborted_stops_an_attempt_of_a_successor_on_a_stranger() {
 }
 
 #[test]
+fn the_answer_aborted_stops_the_delayed_commit_of_a_successor() {
+    let mut asked = Driver::with(true, Default::default());
+    let mut dead = asked.beside();
+    assert_eq!(asked.ask(1, question()).state(), State::Aborted);
+    let begun = dead.ask(1, work());
+    // The store gets this commit only with the next round of its node.
+    let delayed = dead.send(1, commit(&begun, put(["l"])));
+    assert_eq!(asked.ask(1, question()).state(), State::Aborted);
+    assert_eq!(dead.response(delayed).state(), State::Aborted);
+}
+
+#[test]
 fn questions_do_not_use_an_id_up() {
     let mut driver = Driver::among_strangers();
     let mut id_after = |questions: usize| {
