@@ -28,8 +28,10 @@ use super::{AnnaStore, futures, latest_versions, names, together};
 use aft_core::{AttemptId, Commit, Key, Timestamp, TransactionId, Version, WrittenKey};
 use aft_storage::{LogPage, LogScope, PlainValue, StorageError, StoreMetric};
 
-/// The beginning of the id of a stand-in.
-const STAND_IN: &str = "aft-salvaged-";
+/// The beginning of the id of a stand-in. The hyphen orders it before all letters and digits.
+const STAND_IN: &str = "-aft-salvaged-";
+/// The same in the latest versions that release 0.5.0 has stored. Such a stand-in is one nanosecond older than its lost commit.
+const EARLY_STAND_IN: &str = "aft-salvaged-";
 /// Most lost commits that are remembered. For each further one, a read searches the logs again.
 const LOST_COMMITS_MAX: usize = 65_536;
 /// Most ended versions that one log scan compares with their plain values.
@@ -337,7 +339,7 @@ impl<K: KeyValue> AnnaStore<K> {
         key: &Key,
         version: &Version,
     ) -> Result<Option<Bytes>, StorageError> {
-        let published_at = version.timestamp.0 + u64::from(is_stand_in(version));
+        let published_at = published_at(version);
         let found = self.published(key).await?.filter(|plain| plain.timestamp == published_at);
         if found.is_some() {
             self.losses.note_loss(&format!("the commit of the key {:?} is gone", key.as_str()));
@@ -352,7 +354,7 @@ impl<K: KeyValue> AnnaStore<K> {
         key: &Key,
         version: Option<&Version>,
     ) -> Result<Option<u64>, StorageError> {
-        let known = version.map_or(0, |version| version.timestamp.0.saturating_add(1));
+        let known = version.map_or(0, published_at);
         Ok(self.published(key).await?.map(|plain| plain.timestamp).filter(|at| *at > known))
     }
 
@@ -428,12 +430,13 @@ impl<K: KeyValue> AnnaStore<K> {
         Ok(None)
     }
 
-    /// A stand-in is just older than its lost commit. So that commit wins if a storage node brings it back.
+    /// A stand-in has the timestamp of its lost commit, because the version before may be only one nanosecond older. Its id lets
+    /// that commit win if a storage node brings it back.
     fn stand_in(&self, key: &Key, published_at: u64) -> Result<Arc<Commit>, StorageError> {
         let hash = xxhash_rust::xxh3::xxh3_128_with_seed(key.as_str().as_bytes(), published_at);
         let writer = AttemptId::parse(&format!("{STAND_IN}{hash:032x}.1"))
             .map_err(|error| StorageError::Damaged(error.to_string()))?;
-        let version = Version { timestamp: Timestamp(published_at - 1), writer };
+        let version = Version { timestamp: Timestamp(published_at), writer };
         let keys = vec![WrittenKey::new(key.clone(), false)];
         Ok(Arc::new(Commit::new(version, keys, self.options.node.as_str().into())))
     }
@@ -441,5 +444,11 @@ impl<K: KeyValue> AnnaStore<K> {
 
 /// Whether a version is that of a stand-in, which has no outcome in the store.
 pub(super) fn is_stand_in(version: &Version) -> bool {
-    version.writer.as_str().starts_with(STAND_IN)
+    [STAND_IN, EARLY_STAND_IN].iter().any(|prefix| version.writer.as_str().starts_with(prefix))
+}
+
+/// The timestamp with which the value of a version is published.
+fn published_at(version: &Version) -> u64 {
+    let is_early = version.writer.as_str().starts_with(EARLY_STAND_IN);
+    version.timestamp.0.saturating_add(is_early.into())
 }

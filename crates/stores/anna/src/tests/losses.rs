@@ -93,6 +93,37 @@ async fn an_older_version_does_not_take_the_place_of_a_lost_one() {
     assert_eq!(value(&store, &latest).await, Some("2".into()));
 }
 
+/// A node whose clock is behind gives a commit the next timestamp after the version that it supersedes.
+#[tokio::test]
+async fn a_lost_commit_may_be_one_nanosecond_newer_than_the_version_before() {
+    let kv = Arc::new(Objects::default());
+    let writer = open_with(&kv, AnnaOptions { bucket_entries: 1, ..options("a", "1") }).await;
+    let older = batch("z", 100, &[("k", "1".into())]);
+    let lost = batch("a", 101, &[("k", "2".into())]);
+    for one in [&older, &lost] {
+        writer.commit(one.clone()).await.unwrap();
+        writer.publish_commit(one).await.unwrap();
+    }
+    lose(&kv, "aft~l~a~1~1");
+    let store = started(&kv).await;
+    assert_eq!(value(&store, &older.commit).await, None);
+    let latest = store.latest_versions(&[key()]).await.unwrap().remove(0).unwrap();
+    assert!(older.commit.version < latest.version && latest.version < lost.commit.version);
+    assert_eq!(value(&store, &latest).await, Some("2".into()));
+}
+
+#[tokio::test]
+async fn a_stored_stand_in_of_the_last_release_keeps_its_value() {
+    let kv = Arc::new(Objects::default());
+    count_to(&kv, 2).await;
+    lose(&kv, "aft~l~a~1~1");
+    let store = started(&kv).await;
+    let stand_in = batch("aft-salvaged-0", 199, &[("k", Bytes::new())]).commit;
+    store.set_latest_versions(&[(key(), stand_in.clone())]).await.unwrap();
+    assert_eq!(store.latest_versions(&[key()]).await.unwrap(), [Some(stand_in.clone())]);
+    assert_eq!(value(&store, &stand_in).await, Some("2".into()));
+}
+
 #[tokio::test]
 async fn without_garbage_collection_the_read_of_an_older_version_names_the_loss() {
     let kv = Arc::new(Objects::default());
