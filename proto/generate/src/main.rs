@@ -26,7 +26,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         if !is_check {
             fs::write(&path, &text)?;
         } else if fs::read(&path)? != text {
-            return Err(format!("{committed} is old; write it with: scripts/generators/generate-grpc").into());
+            return Err(format!(
+                "{committed} is old; write it with: scripts/generators/generate-grpc"
+            )
+            .into());
         }
     }
     Ok(())
