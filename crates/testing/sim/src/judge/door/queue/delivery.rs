@@ -20,7 +20,9 @@ impl Judge<'_> {
         for delivery in &group.deliveries {
             let Some(message) = self.message_of(delivery) else { continue };
             let is_stored = message.emit.confirmed().is_some_and(|emit| self.is_stored(emit));
-            if is_stored && message.id != delivery.id {
+            // A replay whose result has expired tells no id.
+            let is_untold = message.id.is_empty() && self.circumstances.had_wild_clock;
+            if is_stored && !is_untold && message.id != delivery.id {
                 self.broken_in(group, ONE_ID, format!("{delivery:?} is {message:?}"));
             }
         }
