@@ -21,7 +21,7 @@ CONSTANTS = {
     "SCOPE_BYTES_MAX": ("protocol/door", "SCOPE_BYTES_MAX"),
     "DIGITS_MAX": ("protocol/door", "DIGITS_MAX"),
     "RESULT_BYTES_MAX": ("protocol/door", "RESULT_BYTES_MAX"),
-    "TOPIC_BYTES_MAX": ("protocol/door/src/queue", "BYTES_MAX"),
+    "TOPIC_BYTES_MAX": ("protocol/door", "TOPIC_BYTES_MAX"),
 }
 """For each limit, the folder and the name of its constant."""
 

@@ -52,6 +52,7 @@ pub mod outcome_object;
 pub mod position;
 mod profile;
 pub mod progress;
+pub mod queue;
 pub mod range_set;
 pub mod ready;
 pub mod remains;

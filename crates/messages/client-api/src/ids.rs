@@ -16,6 +16,18 @@ pub fn escaped(text: &str) -> String {
     name
 }
 
+/// The text that [`escaped`] has made this name of.
+pub fn unescaped(name: &str) -> String {
+    let mut parts = name.split('=');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2).unwrap_or(("", part));
+        bytes.extend(u8::from_str_radix(digits, 16));
+        bytes.extend(rest.as_bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
 /// The id under which work goes on after `id` was aborted. It has the age of `id`, so the sidecar forgets both at once.
 pub fn successor(id: &str) -> String {
     let digest = Sha256::new().chain_update("aft successor ").chain_update(id).finalize();

@@ -2,7 +2,7 @@
 
 use crate::config::NAMES_MAX;
 use crate::dag;
-use crate::failure::{invalid, refused};
+use crate::failure::{invalid, mismatch, refused};
 use crate::plan::{Commit, Plan, name_of};
 use crate::task::{Task, failure_in};
 use aft_api::v1::{Failure, ResultFormat};
@@ -95,6 +95,14 @@ impl Task {
         }
         let why = format!("this id and its next {SUCCESSORS_MAX} successors are aborted");
         Err(invalid("successors", why))
+    }
+
+    /// Begins an attempt for a change of the door's own records.
+    pub(crate) async fn begin_own(&self) -> Result<Attempt, Failure> {
+        let (_, Found::Running(attempt)) = self.begin_new(&[]).await? else {
+            return Err(mismatch());
+        };
+        Ok(attempt)
     }
 
     /// Begins the first attempt at a new id.

@@ -7,6 +7,7 @@ use aft_api::reserved::{ACKNOWLEDGED, MESSAGES};
 use aft_api::v1::Failure;
 use aft_core::{Key, abbreviated};
 use aft_node::{Advice, Refusal};
+use aft_storage::GuardSupport;
 
 /// The code of a refusal.
 pub fn code_of(why: &Refusal) -> ErrorCode {
@@ -90,6 +91,20 @@ pub(crate) fn invalid(reason: &str, why: impl Display) -> Failure {
 
 pub(crate) fn too_large(reason: &str, why: String) -> Failure {
     Failure::new(ErrorCode::TooLarge, reason, why)
+}
+
+/// Refuses a feature on a store without isolation levels.
+pub(crate) fn require_guards(guards: GuardSupport, feature: &str) -> Result<(), Failure> {
+    let GuardSupport::Nothing(why) = guards else { return Ok(()) };
+    let why = format!("{feature} needs a store with isolation levels: {why}");
+    Err(Failure::new(ErrorCode::Unsupported, "not_guarded", why))
+}
+
+/// The outcome of a change is unknown, and repeating its request does no harm.
+pub(crate) fn unconfirmed(reason: &str, subject: &str) -> Failure {
+    let why =
+        format!("the store has not confirmed the change of the {subject}; send the request again");
+    Failure::new(ErrorCode::StoreTimeout, reason, why)
 }
 
 /// The node's answer does not fit the event.

@@ -54,6 +54,7 @@ mod remembered;
 mod steps;
 mod task;
 pub mod tokens;
+mod topic_rights;
 mod transaction;
 mod turns;
 mod views;

@@ -119,6 +119,11 @@ impl Task {
         self.asked_at + self.shared.node.request_timeout / 2
     }
 
+    /// Whether the request may begin a further round.
+    pub(crate) fn has_time(&self) -> bool {
+        self.now().elapsed < self.last_round_at()
+    }
+
     pub(crate) fn restart_deadline(&mut self) {
         self.asked_at = self.now().elapsed;
     }
@@ -186,6 +191,11 @@ impl Task {
         let consultation = move |now, node: &mut Node| *slot.lock() = Some(question(now, node));
         self.state().consultations.push_back((self.id, Box::new(consultation)));
         poll_fn(|_| answer.lock().take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    /// The time by which leases, pauses and delays end, in nanoseconds since the Unix epoch.
+    pub(crate) async fn time(&self) -> Result<u64, Failure> {
+        self.consult(|now, node| node.agreed_time(now)).await.map_err(|why| refused(&why))
     }
 
     /// Asks the store something that needs no transaction. `is_idle`: the task only polls.

@@ -154,6 +154,11 @@ impl NodeConfig {
         self.shares_store && self.mode().store_answers_alone()
     }
 
+    /// Whether the store has isolation levels, so that a commit can guard its reads.
+    pub fn has_guards(&self) -> bool {
+        !matches!(self.guards, GuardSupport::Nothing(_))
+    }
+
     /// Whether deleted keys leave the store. In a store with plain keys, an older foreign value would return.
     pub(crate) fn forgets_keys(&self) -> bool {
         self.collects && !self.plain_keys

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Finding, LANE_HOLD, ListName, MESSAGE_HOLD, Pick, Picked, Purpose, QueueKey, Verdict, due_ms,
-    tag, time_ms,
+    ids, time_ms,
 };
 
 /// A handled message is named to a node after this time. As a rule, the node of its consumer has deleted it by then.
@@ -196,7 +196,7 @@ impl List {
 
     /// Makes the entry of a message fit its keys. The keys count, and not the order of their changes.
     fn examine(&mut self, id: &str, now_ms: u64, has_value: HasValue<'_>) {
-        if tag(id, 'o').is_some_and(|digest| digest != self.name.digest) {
+        if !self.name.gets(id) {
             return;
         }
         let is_listed = self.state_of(id).is_some_and(|state| state != State::Handled);
@@ -370,7 +370,7 @@ impl List {
     }
 
     fn lane_of<'a>(&self, id: &'a str) -> Option<&'a str> {
-        tag(id, 'k').filter(|_| self.is_shared)
+        ids::ordering_key(id).filter(|_| self.is_shared)
     }
 
     fn in_lane<'a>(&'a self, lane: &'a str) -> impl Iterator<Item = &'a str> {

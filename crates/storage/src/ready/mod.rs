@@ -13,37 +13,18 @@ mod list;
 mod local;
 
 use crate::LatestVersion;
+use crate::queue::ids;
 use aft_core::Key;
-use aft_core::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
 
+pub use crate::queue::ids::tag;
+pub use crate::queue::{
+    DELAYED, HISTORY, LANE_HOLD, ListName, MESSAGE_HOLD, QueueKey, STATES, is_moved_message,
+};
 pub use list::Lists;
 pub use local::LocalLists;
 
-/// Follows the topic in the keys of delayed messages.
-pub const DELAYED: &str = ".delayed";
-/// The folder of the groups' states, below [`GROUPS`].
-pub const STATES: &str = ".state/";
-/// Follows the group in the key of a message's history.
-pub const HISTORY: &str = ".deliveries";
-/// Begins the name of a hold on a lane.
-pub const LANE_HOLD: &str = "k/";
-/// Begins the name of a hold on a message without a lane.
-pub const MESSAGE_HOLD: &str = "m/";
-/// The length of the random end of an id.
-const RANDOM_DIGITS: usize = 8;
 /// The first digits of an id are its due time in milliseconds.
 const MS_DIGITS: usize = 14;
-
-/// Names the list of a group.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ListName {
-    /// The escaped topic.
-    pub topic: String,
-    /// The escaped name of the group.
-    pub group: String,
-    /// Stands for both names.
-    pub digest: String,
-}
 
 /// Why a list is asked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -182,63 +163,6 @@ impl Picked {
     }
 }
 
-/// What a written key means to the groups of a topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueueKey<'a> {
-    /// The message with this id.
-    Message(&'a str),
-    /// The acknowledgement of a group for the message with this id.
-    Acknowledgement(&'a str, &'a str),
-    /// The history of a group for the message with this id.
-    History(&'a str, &'a str),
-    /// The hold of a group with this name.
-    Hold(&'a str, &'a str),
-    /// The record of one consumer of a shared group.
-    Consumer,
-    /// The existence, the declaration or the state of a group.
-    Group(&'a str),
-}
-
-impl<'a> QueueKey<'a> {
-    /// The topic and the meaning of a key. `None` if the key is not about a topic.
-    pub fn parse(key: &'a str) -> Option<(&'a str, Self)> {
-        // An escaped topic has no dot, so the dot begins the name of a folder.
-        let topic_in = |folder: &'a str| folder.split('.').next().filter(|name| !name.is_empty());
-        if let Some(rest) = key.strip_prefix(MESSAGES) {
-            let (folder, id) = rest.split_once('/')?;
-            return Some((topic_in(folder)?, Self::Message(id)));
-        }
-        if let Some(rest) = key.strip_prefix(ACKNOWLEDGED) {
-            let (folder, rest) = rest.split_once('/')?;
-            let (id, group) = rest.split_once('/')?;
-            let meaning = match group.strip_suffix(HISTORY) {
-                Some(group) => Self::History(group, id),
-                None => Self::Acknowledgement(group, id),
-            };
-            return Some((topic_in(folder)?, meaning));
-        }
-        let rest = key.strip_prefix(GROUPS)?;
-        let (folder, rest) = rest.strip_prefix(STATES).unwrap_or(rest).split_once('/')?;
-        let meaning = match rest.split_once('/') {
-            None => Self::Group(rest),
-            Some((group, name)) if name.starts_with(LANE_HOLD) => Self::Hold(group, name),
-            Some((group, name)) if name.starts_with(MESSAGE_HOLD) => Self::Hold(group, name),
-            Some(_) => Self::Consumer,
-        };
-        Some((topic_in(folder)?, meaning))
-    }
-}
-
-/// The text behind a tag in the id of a message.
-pub fn tag(id: &str, name: char) -> Option<&str> {
-    let (tags, random) = id.rsplit_once('~')?;
-    // Release 0.3.0 names a dead letter by appending the group to the id. The tags of that id do not hold for the dead letter.
-    if random.len() != RANDOM_DIGITS {
-        return None;
-    }
-    tags.split('~').skip(1).find_map(|tag| tag.strip_prefix(name))
-}
-
 /// The time with which an id begins.
 fn time_ms(id: &str) -> u64 {
     id.get(..MS_DIGITS).and_then(|digits| digits.parse().ok()).unwrap_or(0)
@@ -246,39 +170,5 @@ fn time_ms(id: &str) -> u64 {
 
 /// The first whole millisecond at which a delayed message is due. `None` for a message without a delay.
 fn due_ms(id: &str) -> Option<u64> {
-    tag(id, 'd').map(|_| time_ms(id) + 1)
-}
-
-/// Whether a key is that of a dead letter or a redriven message, whose payload the store has taken before.
-pub fn is_moved_message(key: &str) -> bool {
-    key.starts_with(MESSAGES) && tag(key, 'i').is_some()
-}
-
-impl ListName {
-    /// The key of a message of the topic.
-    pub fn message_key(&self, id: &str) -> String {
-        [MESSAGES, &self.topic, folder_of(id), "/", id].concat()
-    }
-
-    /// The key of the group's acknowledgement of a message.
-    pub fn acknowledgement_key(&self, id: &str) -> String {
-        [ACKNOWLEDGED, &self.topic, folder_of(id), "/", id, "/", &self.group].concat()
-    }
-
-    /// The keys that decide about the delivery of a message: hold, acknowledgement, history and payload.
-    pub fn keys_of(&self, id: &str) -> [String; 4] {
-        let hold = tag(id, 'k').map_or([MESSAGE_HOLD, id], |lane| [LANE_HOLD, lane]).concat();
-        let acknowledgement = self.acknowledgement_key(id);
-        let history = acknowledgement.clone() + HISTORY;
-        [self.hold_key(&hold), acknowledgement, history, self.message_key(id)]
-    }
-
-    /// The key of a hold of the group.
-    pub fn hold_key(&self, name: &str) -> String {
-        [GROUPS, STATES, &self.topic, "/", &self.group, "/", name].concat()
-    }
-}
-
-fn folder_of(id: &str) -> &'static str {
-    if tag(id, 'd').is_some() { DELAYED } else { "" }
+    ids::is_delayed(id).then(|| time_ms(id) + 1)
 }

@@ -7,9 +7,9 @@ use prost::Message;
 
 use super::rules::{Answer, DEPARTED_FOR};
 use super::{Name, fence, millis};
-use crate::attempt::{Attempt, Found, Verdict};
+use crate::attempt::{Attempt, Verdict};
 use crate::contest::Contest;
-use crate::failure::{mismatch, refused};
+use crate::failure::{mismatch, refused, unconfirmed};
 use crate::plan::{Commit, Plan};
 use crate::records::Lock;
 use crate::task::Task;
@@ -45,10 +45,7 @@ pub(super) async fn time(task: &Task) -> Result<(u64, Duration), Failure> {
 /// Repeating a request about a lock does no harm, so an unknown outcome is a reason to try again.
 pub(super) fn repeatable(failure: Failure, name: &Name) -> Failure {
     match failure.error_code() {
-        ErrorCode::OutcomeUnknown => {
-            let why = "the store has not confirmed the change of the lock; send the request again";
-            Failure::new(ErrorCode::StoreTimeout, &failure.reason, why)
-        }
+        ErrorCode::OutcomeUnknown => unconfirmed(&failure.reason, "lock"),
         ErrorCode::Conflict => {
             let why = "other nodes have changed the lock again and again; send the request again";
             Failure::new(ErrorCode::Conflict, &failure.reason, why).about(&name.text)
@@ -70,7 +67,7 @@ pub(super) async fn transact(
         let why = "the request about the lock has waited for too long; send it again";
         return Err(Failure::new(ErrorCode::Overloaded, "late", why));
     }
-    let (_, Found::Running(attempt)) = task.begin_new(&[]).await? else { return Err(mismatch()) };
+    let attempt = task.begin_own().await?;
     contest.enter(task, plan, &attempt, true).await;
     if let Some(look) = look {
         task.use_look_up(&attempt, look).await;

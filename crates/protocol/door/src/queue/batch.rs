@@ -62,7 +62,6 @@ pub(super) struct Outcome {
     pub(super) consumers: BTreeSet<String>,
     /// The consumers whose records the round has looked for, if consumers have records of their own.
     pub(super) looked_for: Option<BTreeSet<String>>,
-    pub(super) has_pool: bool,
     pub(super) is_paused: bool,
     /// When a lease, a pause or a delay ends, as [`Now::elapsed`](aft_node::Now::elapsed).
     pub(super) next_change: Option<Duration>,

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 
+use super::MESSAGES_MAX;
+use super::access::{Context, Listed, Result, list, read, record_in, value_of};
 use super::change::{Change, Tries};
-use super::group::{Group, causes_key, hiding_topic, message_key, messages_of};
+use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, Tags};
-use super::{MESSAGES_MAX, list_up_to, record_in, value_of};
 use crate::failure::invalid;
 use crate::records::{Declaration, History};
 use crate::task::Task;
-use aft_api::v1::{self, Failure, StepResult};
-use aft_node::NewValue;
+use crate::topic_rights::hiding_topic;
+use aft_api::v1::{self, StepResult};
+use aft_storage::queue::{Group, causes_key, message_key, messages_of};
 
 /// The messages of the dead-letter topic that one request looks at.
 const PAGE: usize = 256;
-/// The most payloads in one commit.
-const MOVED_AT_ONCE: usize = 16;
 /// The length of an id without tags.
 const PLAIN_ID_BYTES: usize = 36;
 
@@ -26,86 +26,55 @@ pub(super) struct DeadLetter {
     pub(super) history: History,
 }
 
-/// Adds a dead letter to the commit that acknowledges its message.
-pub(super) async fn add(
-    task: &Task,
-    group: &Group,
-    declaration: &Declaration,
-    DeadLetter { id, payload, history }: DeadLetter,
-    change: &mut Change,
-) -> Result<(), Failure> {
-    let (topic, failed_in) =
-        (&declaration.dead_letter_topic, Some((&*group.digest, history.count)));
-    let tags = Tags {
-        ordering_key: ids::ordering_key(&id),
-        failed_in,
-        moved_from: Some(&id),
-        ..Tags::default()
-    };
-    let dead = ids::new_id(task, &tags).await;
-    change.write(message_key(topic, &dead)?, payload.into());
-    change.write(causes_key(topic, &dead)?, value_of(&history).into());
-    Ok(())
-}
-
-impl Group {
-    /// Whether a message of the group's dead-letter topic has failed in this group.
-    fn owns_dead_letter(&self, id: &str) -> bool {
-        if let Some(digest) = ids::failed_in(id) {
-            return digest == self.digest;
-        }
-        // Releases before 0.4.0 append the group to the id.
-        let original = id.strip_suffix(&self.name).and_then(|rest| rest.strip_suffix('-'));
-        original.is_some_and(|original| original.len() >= PLAIN_ID_BYTES)
-    }
-
-    /// The escaped topic. `None` if the group has none.
-    pub(super) async fn dead_letter_topic(&self, task: &Task) -> Result<Option<String>, Failure> {
-        let declared = task.get_one(None, self.declaration_key()?).await?;
-        let topic = record_in::<Declaration>(declared.value.as_ref()).dead_letter_topic;
-        Ok((!topic.is_empty()).then_some(topic))
-    }
-
-    /// The group's dead letters in one page of their topic, and the text after which the next page begins.
-    pub(super) async fn dead_letters(
-        &self,
-        task: &Task,
-        topic: &str,
-        (after, up_to): (&str, Option<&str>),
-        limit: usize,
-    ) -> Result<(Vec<String>, Option<String>), Failure> {
-        let (mut ids, next) =
-            list_up_to(task, &messages_of(topic, ""), after, up_to, limit).await?;
-        ids.retain(|id| self.owns_dead_letter(id));
-        Ok((ids, next))
+impl DeadLetter {
+    /// Adds the letter to the commit that acknowledges its message.
+    pub(super) async fn add(self, cx: Context<'_>, topic: &str, change: &mut Change) {
+        let (ordering_key, moved_from) = (ids::ordering_key(&self.id), Some(&*self.id));
+        let failed_in = Some((&*cx.group.digest, self.history.count));
+        let tags = Tags { ordering_key, failed_in, moved_from, ..Tags::default() };
+        let id = ids::new_id(cx.task, &tags).await;
+        change.write(message_key(topic, &id), self.payload.into());
+        change.write(causes_key(topic, &id), value_of(&self.history).into());
     }
 }
 
-pub(super) async fn redrive(
-    task: &mut Task,
-    group: &Group,
-    redrive: &v1::Redrive,
-) -> Result<StepResult, Failure> {
-    let Some(topic) = group.dead_letter_topic(task).await? else {
-        return Ok(StepResult::default());
-    };
-    hiding_topic(task.caller.may_write(&messages_of(&topic, "")))?;
+/// Whether a message of the group's dead-letter topic has failed in this group.
+pub(super) fn has_failed_in(group: &Group, id: &str) -> bool {
+    if let Some(digest) = ids::failed_in(id) {
+        return digest == group.digest;
+    }
+    // Releases before 0.4.0 append the group to the id.
+    let original = id.strip_suffix(group.name()).and_then(|rest| rest.strip_suffix('-'));
+    original.is_some_and(|original| original.len() >= PLAIN_ID_BYTES)
+}
+
+/// The dead letters of a group, in their escaped topic.
+pub(super) struct DeadLetters<'a> {
+    pub(super) cx: Context<'a>,
+    pub(super) topic: String,
+}
+
+pub(super) async fn redrive(cx: Context<'_>, redrive: &v1::Redrive) -> Result<StepResult> {
+    let Some(letters) = DeadLetters::writable(cx).await? else { return Ok(StepResult::default()) };
     let (end, after) = match redrive.start_after.split_once('.') {
         Some((end, after)) => (end.to_owned(), after),
-        None if redrive.start_after.is_empty() => (end_of_messages(task), ""),
+        None if redrive.start_after.is_empty() => (end_of_messages(cx.task), ""),
         None => return Err(invalid("start_after", "start_after is not the next of a redrive")),
     };
     let (ids, mut next) = match redrive.message_ids.is_empty() {
-        true => group.dead_letters(task, &topic, (after, Some(&end)), PAGE).await?,
-        false => named(task, group, &topic, &redrive.message_ids, (after, &end)).await?,
+        true => letters.page(after, Some(&end), PAGE).await?,
+        false => letters.named(&redrive.message_ids, after, &end).await?,
     };
-    let (mut redriven, mut rest) = (0, &ids[..]);
+    let (mut redriven, mut rest, mut tries) = (0, &ids[..], Tries::new(cx.task));
     while !rest.is_empty() {
-        let (looked_at, moved) = send_again(task, group, &topic, rest).await?;
-        redriven += moved;
+        let counts = letters.send_again(rest, &mut tries).await;
+        let Some((looked_at, moved)) = tries.end(counts).await? else { continue };
         let done;
-        (done, rest) = rest.split_at(looked_at);
-        if !rest.is_empty() && task.now().elapsed >= task.last_round_at() {
+        ((done, rest), tries) = (rest.split_at(looked_at), Tries::new(cx.task));
+        redriven += moved;
+        // The groups of the dead-letter topic may have acknowledged the letters.
+        cx.task.state().queues.untidy.note(&letters.topic, done.to_vec());
+        if !rest.is_empty() && !cx.task.has_time() {
             next = done.last().cloned();
             break;
         }
@@ -123,85 +92,75 @@ pub(super) fn end_of_messages(task: &Task) -> String {
     ids::position(now_ns.saturating_add(u64::try_from(ahead).unwrap_or(0)))
 }
 
-/// The letters with these ids. Their keys have other ids, so this searches the topic for as long as a request may take.
-async fn named(
-    task: &Task,
-    group: &Group,
-    topic: &str,
-    wanted: &[String],
-    (after, end): (&str, &str),
-) -> Result<(Vec<String>, Option<String>), Failure> {
-    let (mut found, mut next) = (Vec::new(), Some(after.to_owned()));
-    while let Some(after) = &next {
-        let (page, rest) =
-            group.dead_letters(task, topic, (after, Some(end)), MESSAGES_MAX).await?;
-        found.extend(page.into_iter().filter(|id| ids::is_among(id, wanted)));
-        next = rest;
-        if task.now().elapsed >= task.last_round_at() {
-            break;
+impl<'a> DeadLetters<'a> {
+    /// For a caller that changes them. `None` if the group has no dead-letter topic.
+    pub(super) async fn writable(cx: Context<'a>) -> Result<Option<Self>> {
+        let declared = read(cx.task, vec![cx.group.declaration_key()]).await?.pop().flatten();
+        let topic = record_in::<Declaration>(declared.as_ref()).dead_letter_topic;
+        if topic.is_empty() {
+            return Ok(None);
         }
+        hiding_topic(cx.task.caller.may_write(&messages_of(&topic, "")))?;
+        Ok(Some(Self { cx, topic }))
     }
-    Ok((found, next))
-}
 
-/// Moves the first letters in one commit. Returns how many ids it has looked at, and how many letters it has moved.
-async fn send_again(
-    task: &Task,
-    group: &Group,
-    topic: &str,
-    ids: &[String],
-) -> Result<(usize, u32), Failure> {
-    let mut tries = Tries::default();
-    loop {
-        let counts = try_once(task, group, topic, ids, &mut tries).await;
-        if let Some((looked_at, moved)) = tries.end(task, counts).await? {
-            // The groups of the dead-letter topic may have acknowledged the letters.
-            let gone = ids.iter().take(looked_at).cloned().collect();
-            task.state().queues.untidy.note(topic, gone);
-            return Ok((looked_at, moved));
-        }
+    pub(super) async fn page(
+        &self,
+        after: &str,
+        up_to: Option<&str>,
+        limit: usize,
+    ) -> Result<Listed> {
+        let prefix = messages_of(&self.topic, "");
+        let (ids, next) = list(self.cx.task, &prefix, (after, up_to), limit).await?;
+        Ok((ids.into_iter().filter(|id| has_failed_in(self.cx.group, id)).collect(), next))
     }
-}
 
-async fn try_once(
-    task: &Task,
-    group: &Group,
-    topic: &str,
-    ids: &[String],
-    tries: &mut Tries,
-) -> Result<(usize, u32), Failure> {
-    tries.prepare(task).await?;
-    let keys = ids.iter().take(MOVED_AT_ONCE).map(|id| message_key(topic, id));
-    let keys: Vec<_> = keys.collect::<Result<_, _>>()?;
-    let reads = task.get(None, keys.clone()).await?;
-    let causes = ids.iter().take(MOVED_AT_ONCE).map(|id| causes_key(topic, id));
-    let mut causes = task.get(None, causes.collect::<Result<_, _>>()?).await?.into_iter();
-    let mut change = Change::default();
-    let (mut looked_at, mut moved, mut bytes) = (0, 0, 0);
-    for ((id, key), read) in ids.iter().zip(keys).zip(reads) {
-        bytes += read.value.as_ref().map_or(0, |payload| payload.len());
-        if moved > 0 && bytes > task.shared.node.txn_bytes_max / 2 {
-            break;
+    /// The letters with these ids. Their keys have other ids, so this searches the topic for as long as a request may take.
+    async fn named(&self, wanted: &[String], after: &str, end: &str) -> Result<Listed> {
+        let (mut found, mut after) = (Vec::new(), after.to_owned());
+        loop {
+            let (page, next) = self.page(&after, Some(end), MESSAGES_MAX).await?;
+            found.extend(page.into_iter().filter(|id| ids::is_among(id, wanted)));
+            match next {
+                Some(next) if self.cx.task.has_time() => after = next,
+                next => return Ok((found, next)),
+            }
         }
-        looked_at += 1;
-        let history = causes.next().and_then(|read| read.value);
-        let Some(payload) = read.value else { continue };
-        let (only_for, moved_from) = (Some(&*group.digest), Some(&**id));
-        let tags =
-            Tags { ordering_key: ids::ordering_key(id), only_for, moved_from, ..Tags::default() };
-        let new_id = ids::new_id(task, &tags).await;
-        if history.is_some() {
-            // The counts begin again. Only a delivery with a number deletes the history.
-            let past = History::of(history.as_ref()).past;
-            let kept = History { ended: 1, past, ..History::default() };
-            change.write(group.history_key(&new_id)?, value_of(&kept).into());
-            change.write(causes_key(topic, id)?, NewValue::DELETION);
-        }
-        change.write(message_key(&group.topic, &new_id)?, payload.clone().into());
-        change.write(key.clone(), NewValue::DELETION);
-        change.guard(key, Some(payload));
-        moved += 1;
     }
-    tries.commit(task, change).await?;
-    Ok((looked_at, moved))
+
+    /// Moves the first letters in one commit. Returns how many ids it has looked at, and how many letters it has moved.
+    async fn send_again(&self, ids: &[String], tries: &mut Tries<'_>) -> Result<(usize, u32)> {
+        let (Context { task, group }, topic) = (self.cx, &self.topic);
+        tries.prepare().await?;
+        let first = || ids.iter().take(PAYLOADS_AT_ONCE);
+        let payloads = read(task, first().map(|id| message_key(topic, id)).collect()).await?;
+        let causes = read(task, first().map(|id| causes_key(topic, id)).collect()).await?;
+        let mut change = Change::default();
+        let (mut looked_at, mut moved, mut bytes) = (0, 0, 0);
+        for ((id, payload), history) in ids.iter().zip(payloads).zip(causes) {
+            bytes += payload.as_ref().map_or(0, Bytes::len);
+            if moved > 0 && bytes > task.shared.node.txn_bytes_max / 2 {
+                break;
+            }
+            looked_at += 1;
+            let Some(payload) = payload else { continue };
+            let (only_for, moved_from) = (Some(&*group.digest), Some(&**id));
+            let ordering_key = ids::ordering_key(id);
+            let tags = Tags { ordering_key, only_for, moved_from, ..Tags::default() };
+            let new_id = ids::new_id(task, &tags).await;
+            if history.is_some() {
+                // The counts begin again. Only a delivery with a number deletes the history.
+                let past = History::of(history.as_ref()).past;
+                let kept = History { ended: 1, past, ..History::default() };
+                change.write(group.history_key(&new_id), value_of(&kept).into());
+                change.delete([causes_key(topic, id)]);
+            }
+            change.write(group.message_key(&new_id), payload.clone().into());
+            change.delete([message_key(topic, id)]);
+            change.guard(message_key(topic, id), Some(payload));
+            moved += 1;
+        }
+        tries.commit(change).await?;
+        Ok((looked_at, moved))
+    }
 }

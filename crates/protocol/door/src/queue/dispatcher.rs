@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use super::MESSAGES_MAX;
+use super::access::{Context, Result};
 use super::batch::{Batch, Outcome, Pending, Reply};
-use super::change::{Tries, unconfirmed};
-use super::group::Group;
 use super::idle::{Idle, RARE_POLL};
 use super::registry::{Binding, Departure, Queue, Waiting};
 use super::request::{Call, LOOP};
-use super::round::Round;
+use super::round;
 use super::source::Source;
-use crate::failure::refused;
+use crate::failure::{refused, unconfirmed};
 use crate::log_scans::STUCK_AFTER;
 use crate::task::{State, Task};
 use aft_api::v1::{Entry, Failure, StepResult};
 use aft_node::Refusal;
+use aft_storage::queue::Group;
 
 /// A request without a wait still waits so long for a paused message.
 const PAUSE_WAIT: Duration = Duration::from_secs(2);
@@ -23,8 +23,8 @@ const PAUSE_WAIT: Duration = Duration::from_secs(2);
 const ASK_AGAIN: &str = "again";
 
 /// Serves a Consume or a Receive.
-pub(super) async fn ask(task: &Task, group: &Group, call: &Call) -> Result<StepResult, Failure> {
-    let mut call = call.clone();
+pub(super) async fn ask(cx: Context<'_>, call: &Call) -> Result<StepResult> {
+    let (Context { task, group }, mut call) = (cx, call.clone());
     if call.begins_loop {
         call.consumer = format!("{LOOP}{:016x}", task.state().random.u64(..));
     }
@@ -34,7 +34,7 @@ pub(super) async fn ask(task: &Task, group: &Group, call: &Call) -> Result<StepR
     let queues = &mut task.state().queues;
     queues.results.remove(&task.id).unwrap_or_else(|| {
         queues.of(group).waiting.remove(&task.id);
-        Err(unconfirmed("undecided"))
+        Err(unconfirmed("undecided", "group"))
     })
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn run(mut task: Task, group: Group) {
         let Some(batch) = next_batch(task.state().queues.of(&group)) else { break };
         task.restart_deadline();
         source.begin_batch(task.now().elapsed);
-        let outcome = serve(&task, &group, source, idle, &batch).await;
+        let outcome = serve(Context { task: &task, group: &group }, source, idle, &batch).await;
         let has_polled = outcome.is_ok() && batch.has_taker();
         let has_none = outcome.iter().flat_map(|it| &it.replies).all(|it| it.messages.is_empty());
         let is_idle = has_none && batch.takers().any(|call| !call.wait.is_zero());
@@ -57,23 +57,22 @@ pub(super) async fn run(mut task: Task, group: Group) {
             Err(failure) => task.state().fail(&group, &batch, &failure),
         };
         task.restart_deadline();
-        source.end_batch(&task, &group, has_polled && next_round.is_none()).await;
-        if has_polled && audit(&task, &group, source, is_idle).await {
+        let cx = Context { task: &task, group: &group };
+        source.end_batch(cx, has_polled && next_round.is_none()).await;
+        if has_polled && source.audit(cx, is_idle).await {
             *idle = None;
         } else if let Some(until) = next_round {
             let rare = idle.as_ref().map_or(RARE_POLL, |idle| idle.pause_at(task.now().elapsed));
-            wait(&task, &group, until, rare).await;
+            wait(cx, until, rare).await;
         }
     }
     let mut state = task.state();
     let queue = state.queues.of(&group);
-    queue.source = Some(kept);
-    queue.dispatcher = None;
-    queue.is_served = false;
+    (queue.source, queue.dispatcher, queue.is_served) = (Some(kept), None, false);
 }
 
 /// Waits for a reason for the next round. A store that is away is one: the consumers must learn of that.
-async fn wait(task: &Task, group: &Group, until: Duration, rare: Duration) {
+async fn wait(Context { task, group }: Context<'_>, until: Duration, rare: Duration) {
     let has_news = |state: &State| state.queues.has_news(group);
     if !task.shared.node.mode().hears_of_commits() {
         task.wait_for_news(until, rare, has_news).await;
@@ -102,13 +101,8 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
         }
         ends += if is_new { waiting.call.reports.ends() } else { 0 };
         let takes = waiting.call.limit > 0 && !waiting.is_abandoned;
-        requests.push(Pending {
-            task: *task,
-            call: waiting.call.clone(),
-            is_new,
-            takes,
-            until: waiting.until,
-        });
+        let (call, until) = (waiting.call.clone(), waiting.until);
+        requests.push(Pending { task: *task, call, is_new, takes, until });
     }
     let departures = std::mem::take(&mut queue.departures);
     if requests.is_empty() && departures.is_empty() {
@@ -118,35 +112,21 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
 }
 
 async fn serve(
-    task: &Task,
-    group: &Group,
+    cx: Context<'_>,
     source: &mut Source,
     idle: &mut Option<Idle>,
     batch: &Batch,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome> {
     if let Some(idle) = idle
-        && !task.state().is_log_stuck()
-        && let Some(outcome) = idle.serve(task, group, source, batch).await
+        && !cx.task.state().is_log_stuck()
+        && let Some(outcome) = idle.serve(cx, source, batch).await
     {
         return Ok(outcome);
     }
     let earlier = idle.take();
-    let mut tries = Tries::default();
-    loop {
-        let outcome = Round::new(task, group, source, batch, &mut tries).run().await;
-        if let Some(outcome) = tries.end(task, outcome).await? {
-            *idle = Idle::after(task, batch, &outcome, earlier);
-            return Ok(outcome);
-        }
-    }
-}
-
-/// Returns whether a round may find more now.
-async fn audit(task: &Task, group: &Group, source: &mut Source, is_idle: bool) -> bool {
-    source.audit(task, group, is_idle).await.unwrap_or_else(|failure| {
-        tracing::debug!(group = group.name, "no audit of old messages: {}", failure.detail);
-        false
-    })
+    let outcome = round::run(cx, source, batch).await?;
+    *idle = Idle::after(cx.task, batch, &outcome, earlier);
+    Ok(outcome)
 }
 
 impl State {
@@ -158,7 +138,6 @@ impl State {
             let is_unknown = outcome.looked_for.as_ref().is_some_and(|names| !names.contains(name));
             outcome.consumers.contains(name) || is_unknown && !binding.is_receive
         });
-        queue.has_pool = outcome.has_pool;
         let mut next_round = None;
         for (request, reply) in batch.requests.iter().zip(outcome.replies) {
             let is_known = outcome.consumers.contains(&request.call.consumer);
@@ -221,7 +200,7 @@ impl State {
         None
     }
 
-    fn answer(&mut self, request: &Pending, result: Result<StepResult, Failure>) {
+    fn answer(&mut self, request: &Pending, result: Result<StepResult>) {
         self.queues.results.insert(request.task, result);
         self.ready.push_back(request.task);
     }
@@ -279,10 +258,7 @@ fn result_of(waiting: Waiting, reply: Reply, is_known: bool) -> StepResult {
         (false, _) if reply.messages.is_empty() && call.limit > 0 => String::new(),
         _ => call.consumer.clone(),
     };
-    let entries = reply.messages.into_iter().map(|message| Entry {
-        key: message.id,
-        value: Some(message.payload),
-        ..Entry::default()
-    });
-    StepResult { entries: entries.collect(), next, ..StepResult::default() }
+    let entry = |(key, payload)| Entry { key, value: Some(payload), ..Entry::default() };
+    let entries = reply.messages.into_iter().map(|it| entry((it.id, it.payload))).collect();
+    StepResult { entries, next, ..StepResult::default() }
 }

@@ -6,10 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::access::Context;
 use super::batch::{Batch, Outcome, Pending, Reply};
-use super::group::Group;
 use super::source::Source;
-use super::time;
 use crate::task::Task;
 use aft_storage::hints::Reach;
 
@@ -58,35 +57,26 @@ impl Idle {
         let takers =
             batch.requests.iter().map(|one| (one.call.consumer.clone(), one.call.connection));
         let outcome = Outcome { replies: Vec::new(), ..outcome.clone() };
-        Some(Self {
-            takers: takers.collect(),
-            outcome,
-            renewal_at,
-            polled_at: now,
-            put_off: BTreeSet::new(),
-        })
+        let (takers, put_off) = (takers.collect(), BTreeSet::new());
+        Some(Self { takers, outcome, renewal_at, polled_at: now, put_off })
     }
 
     /// The outcome of a batch, unless it needs a round.
     pub(super) async fn serve(
         &mut self,
-        task: &Task,
-        group: &Group,
+        cx: Context<'_>,
         source: &mut Source,
         batch: &Batch,
     ) -> Option<Outcome> {
-        let now = task.now().elapsed;
+        let now = cx.task.now().elapsed;
         let needs_round = |request: &Pending| {
             let is_known =
                 self.takers.get(&request.call.consumer) == Some(&request.call.connection);
             !is_known || request.is_new && now + request.call.wait > self.renewal_at
         };
         let is_due = self.outcome.next_change.is_some_and(|at| now >= at);
-        if batch.has_changed
-            || is_due
-            || !batch.only_waits()
-            || batch.requests.iter().any(needs_round)
-        {
+        let has_news = batch.has_changed || is_due || !batch.only_waits();
+        if has_news || batch.requests.iter().any(needs_round) {
             return None;
         }
         // Only a poll can say that no message has come. But the client may be told to ask again, though not twice in a row.
@@ -96,26 +86,18 @@ impl Idle {
             call.wait == REQUEST_WAIT && !call.is_receive && !self.put_off.contains(&call.consumer)
         };
         let can_put_off = now < self.polled_at + RARE_POLL
-            && task.state().hints.arrive_for(Reach::Work)
+            && cx.task.state().hints.arrive_for(Reach::Work)
             && ending.iter().all(can_ask_again);
-        if !can_put_off && !self.source_is_empty(task, group, source).await {
+        if !can_put_off && !self.source_is_empty(cx, source).await {
             return None;
         }
         for name in ending.iter().map(|request| &request.call.consumer) {
-            _ = if can_put_off {
-                self.put_off.insert(name.clone())
-            } else {
-                self.put_off.remove(name)
-            };
+            self.put_off.remove(name);
+            self.put_off.extend(can_put_off.then(|| name.clone()));
         }
-        let reply = |request: &Pending| Reply {
-            is_unfinished: can_put_off && request.until <= now,
-            ..Reply::default()
-        };
-        Some(Outcome {
-            replies: batch.requests.iter().map(reply).collect(),
-            ..self.outcome.clone()
-        })
+        let ask_again = batch.requests.iter().map(|request| can_put_off && request.until <= now);
+        let replies = ask_again.map(|is_unfinished| Reply { is_unfinished, ..Reply::default() });
+        Some(Outcome { replies: replies.collect(), ..self.outcome.clone() })
     }
 
     /// The time until the next poll, while hints arrive.
@@ -124,22 +106,17 @@ impl Idle {
         (self.polled_at + RARE_POLL + REQUEST_WAIT / 10).saturating_sub(now)
     }
 
-    async fn source_is_empty(&mut self, task: &Task, group: &Group, source: &mut Source) -> bool {
-        let (Some(rest), Ok(now_ns)) = (source.poll(task, group).await, time(task).await) else {
-            return false;
-        };
-        let mut state = task.state();
-        let now = state.now.elapsed;
+    async fn source_is_empty(&mut self, cx: Context<'_>, source: &mut Source) -> bool {
+        let (rest, now_ns) = (source.poll(cx).await, cx.task.time().await);
+        let (Some(rest), Ok(now_ns)) = (rest, now_ns) else { return false };
+        let now = cx.task.now().elapsed;
         self.polled_at = now;
-        if let Some(at_ns) = rest.next_ns {
-            let at = now + Duration::from_nanos(at_ns.saturating_sub(now_ns));
-            self.outcome.next_change =
-                Some(self.outcome.next_change.map_or(at, |other| other.min(at)));
-        }
+        let next = rest.next_ns.map(|ns| now + Duration::from_nanos(ns.saturating_sub(now_ns)));
+        self.outcome.next_change = self.outcome.next_change.into_iter().chain(next).min();
         // A standby always finds the messages of the active consumer, so only a group without one can have missed a hint.
         let has_standby = self.outcome.consumers.iter().any(|name| !self.takers.contains_key(name));
-        if rest.has_more && !has_standby && !state.queues.of(group).has_changed {
-            state.hints.note_missed(now);
+        if rest.has_more && !has_standby && !cx.queue().has_changed {
+            cx.task.state().hints.note_missed(now);
         }
         !rest.has_more
     }

@@ -1,24 +1,14 @@
-//! The ids of messages. An id says all about its message but the payload, so a listing of ids is enough to plan deliveries.
-//!
-//! An id begins with the due time in nanoseconds, as 20 digits, and ends with 8 random hexadecimal digits. Tags may stand in
-//! between, each behind a `~`:
-//!
-//! | tag | meaning |
-//! | --- | --- |
-//! | `d` | the message is delayed |
-//! | `kTEXT` | the key of the emit, in Base64 for URLs |
-//! | `fDIGEST`, `nCOUNT` | a dead letter: its group, and its deliveries there |
-//! | `oDIGEST` | only this group gets the message |
-//! | `iID` | a dead letter or a redriven message: the id that consumers see, with dots in place of `~` |
+//! Makes the [ids](aft_storage::queue::ids) of messages.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 
 use super::NS_PER_MS;
 use crate::task::Task;
-use aft_storage::ready::tag;
+use aft_api::v1::QueuedMessage;
 
-const TIME_DIGITS: usize = 20;
+pub(super) use aft_storage::queue::ids::*;
 
 /// What a new id says.
 #[derive(Default)]
@@ -61,59 +51,20 @@ pub(super) async fn new_id(task: &Task, tags: &Tags<'_>) -> String {
     format!("{id}{separator}{:08x}", state.random.u32(..))
 }
 
-pub(super) fn due_ns(id: &str) -> u64 {
-    id.get(..TIME_DIGITS).and_then(|digits| digits.parse().ok()).unwrap_or(0)
-}
-
-/// A text that sorts before the ids of this time, and behind all earlier ones.
-pub(super) fn position(time_ns: u64) -> String {
-    if time_ns == 0 { String::new() } else { format!("{time_ns:020}") }
-}
-
-pub(super) fn is_delayed(id: &str) -> bool {
-    tag(id, 'd').is_some()
-}
-
-/// The id that the emit has returned.
-pub(super) fn origin(id: &str) -> String {
-    tag(id, 'i').map_or_else(|| id.to_owned(), |origin| origin.replace('.', "~"))
-}
-
 /// Whether an operator means a message with one of these ids.
 pub(super) fn is_among(id: &str, wanted: &[String]) -> bool {
     let origin = origin(id);
     wanted.iter().any(|one| one == id || *one == origin)
 }
 
-/// When the message was sent.
-pub(super) fn sent_ns(id: &str) -> u64 {
-    due_ns(id.get(TIME_DIGITS + 1..).filter(|_| is_delayed(id)).unwrap_or(id))
+pub(super) fn encoded_key(key: &str) -> String {
+    URL_SAFE_NO_PAD.encode(key)
 }
 
-/// The key of a message, as its id has it. Messages with one key come in order.
-pub(super) fn ordering_key(id: &str) -> Option<&str> {
-    tag(id, 'k')
-}
-
-pub(super) fn encoded_key(key: &str) -> Option<String> {
-    (!key.is_empty()).then(|| URL_SAFE_NO_PAD.encode(key))
-}
-
-/// The key of the emit. Empty if the message has none.
-pub(super) fn emit_key(id: &str) -> String {
+/// What the id tells a consumer or an operator about its message.
+pub(super) fn message(id: &str, payload: Bytes) -> QueuedMessage {
     let bytes = ordering_key(id).and_then(|key| URL_SAFE_NO_PAD.decode(key).ok());
-    bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
-}
-
-pub(super) fn failed_in(id: &str) -> Option<&str> {
-    tag(id, 'f')
-}
-
-/// The deliveries of a dead letter in the group in which it has failed.
-pub(super) fn failed_deliveries(id: &str) -> u32 {
-    tag(id, 'n').and_then(|count| count.parse().ok()).unwrap_or(0)
-}
-
-pub(super) fn only_for(id: &str) -> Option<&str> {
-    tag(id, 'o')
+    let key = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
+    let due_ms = due_ns(id) / NS_PER_MS;
+    QueuedMessage { id: id.to_owned(), payload, key, due_ms, ..QueuedMessage::default() }
 }

@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::group::{GROUP_LIFETIME, Group, STATES};
+use super::access::{Result, keys};
+use super::group::GROUP_LIFETIME;
 use crate::task::Task;
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS};
 use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::{Lifetime, NewValue, ReadValue, ValueSource};
+use aft_storage::queue::{Group, HISTORY, STATES};
 
 /// Reads keys of the queue. A read of a lost value fails until its key is written again, which would stop the group for good. So
 /// this writes the keys again whose values a group can do without.
-pub(super) async fn read(task: &Task, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
+pub(super) async fn read(task: &Task, keys: Vec<Key>) -> Result<Vec<ReadValue>> {
     if task.shared.config.partial_loss_within.is_zero() {
         return task.get(None, keys).await;
     }
@@ -44,11 +46,8 @@ fn lacks_value(failure: &Failure) -> bool {
 fn substitute(key: &str) -> Option<NewValue> {
     if let Some(names) = key.strip_prefix(ACKNOWLEDGED) {
         // The commit of an acknowledgement is there, and its value is empty. A history only counts.
-        return Some(if names.ends_with(".deliveries") {
-            NewValue::DELETION
-        } else {
-            Bytes::new().into()
-        });
+        let is_history = names.ends_with(HISTORY);
+        return Some(if is_history { NewValue::DELETION } else { Bytes::new().into() });
     }
     let names = key.strip_prefix(GROUPS)?;
     let is_declaration = !names.starts_with('.') && names.contains('.');
@@ -67,13 +66,12 @@ pub(super) async fn take_unsettled(
     task: &Task,
     handled: &mut Vec<String>,
     groups: &BTreeSet<Group>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>> {
     let within = task.shared.config.partial_loss_within;
     let mut unsettled = Vec::new();
     for group in groups.iter().filter(|_| !within.is_zero()) {
-        let keys =
-            handled.iter().map(|id| group.acknowledgement_key(id)).collect::<Result<_, _>>()?;
-        let mut reads = read(task, keys).await?.into_iter();
+        let texts: Vec<_> = handled.iter().map(|id| group.acknowledgement_key(id)).collect();
+        let mut reads = read(task, keys(&texts)?).await?.into_iter();
         let now_ns = task.now().wall_ns;
         let is_young = |read: ReadValue| match read.source {
             ValueSource::Committed(version) => {

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::access::{Context, Result, list, record_in};
 use super::batch::Batch;
-use super::change::{Tries, has_guards};
-use super::group::{DELAYED, GROUP_LIFETIME, Group, Receipt, message_key, messages_of};
-use super::leases::holder_in;
+use super::change::Tries;
+use super::group::{GROUP_LIFETIME, Receipt};
+use super::leases::{consumer_key, holder_in};
 use super::request::Call;
 use super::source::has_lease_records;
-use super::{MESSAGES_MAX, ids, list_up_to, record_in};
+use super::{MESSAGES_MAX, ids};
 use crate::config::PAGE_BYTES;
 use crate::failure::mismatch;
-use crate::records::{Consumer, Declaration, GroupState, History};
+use crate::records::{Consumer, Declaration, GroupState};
 use crate::task::Task;
-use aft_api::v1::Failure;
-use aft_core::Key;
 use aft_node::ReadValue;
+use aft_storage::queue::{DELAYED, Group, messages_of};
 
 /// The most messages whose keys the first read of a round brings, and the most payloads in one read.
 pub(super) const READ_AHEAD_MAX: usize = 16;
@@ -44,7 +44,7 @@ pub(super) struct Records {
     /// The records of single consumers that were read, by name.
     pub(super) consumers: BTreeMap<String, Option<Bytes>>,
     /// The lease records that were read.
-    pub(super) leases: BTreeMap<Key, Option<Bytes>>,
+    pub(super) leases: BTreeMap<String, Option<Bytes>>,
     pub(super) progress: BTreeMap<String, Progress>,
     pub(super) payloads: BTreeMap<String, Option<Bytes>>,
     /// The messages that are known to be stored, and whose payloads were not read.
@@ -57,7 +57,7 @@ pub(super) struct Progress {
     pub(super) history: Option<Bytes>,
 }
 
-/// What a decision lacks of these messages. Their progress must be read first: a removal deletes a message together with its
+/// What a decision lacks. The progress of messages must be read first: a removal deletes a message together with its
 /// acknowledgements, so an earlier payload and a later progress would show a handled message as open.
 pub(super) enum Need {
     Progress(Vec<String>),
@@ -65,33 +65,36 @@ pub(super) enum Need {
     Payloads(Vec<String>),
     /// Whether the messages are stored.
     Presence(Vec<String>),
+    /// The records may only seem as they are, because the node is behind.
+    LogScan,
 }
 
-/// Reads for one try of a round.
+/// Reads records for one try of a round.
 pub(super) struct Reads<'a> {
-    pub(super) task: &'a Task,
-    pub(super) group: &'a Group,
-    pub(super) tries: &'a mut Tries,
+    pub(super) cx: Context<'a>,
+    pub(super) tries: Tries<'a>,
+    pub(super) records: Records,
 }
 
 impl Reads<'_> {
-    /// `may_have_holders`: consumers may have records from before the group got its limit.
-    pub(super) async fn group(
-        &mut self,
-        batch: &Batch,
-        candidates: &[String],
-        may_have_holders: bool,
-    ) -> Result<Records, Failure> {
-        let (task, group) = (self.task, self.group);
+    async fn values(&mut self, keys: Vec<String>) -> Result<Vec<Option<Bytes>>> {
+        Ok(self.tries.read(keys).await?.into_iter().map(|read| read.value).collect())
+    }
+
+    /// Begins the records anew.
+    pub(super) async fn group(&mut self, batch: &Batch, candidates: &[String]) -> Result<()> {
+        let Context { task, group } = self.cx;
+        // Consumers may have records from before the group got its limit.
+        let may_have_holders = !self.cx.queue().has_only_state;
         if task.shared.node.mode().looks_up_each_read() {
-            self.tries.read(task, expected_keys(group, batch, candidates)?).await?;
+            self.tries.read(expected_keys(group, batch, candidates)).await?;
         }
-        let reads = self.tries.read(task, group_keys(group)?).await?;
-        let [own, declared, state, pause] =
-            <[ReadValue; 4]>::try_from(reads).map_err(|_| mismatch())?;
+        let reads = self.tries.read(group.own_keys()).await?;
+        let [own, declared, state, pause]: [ReadValue; 4] =
+            reads.try_into().map_err(|_| mismatch())?;
         let left = Duration::from_nanos(own.expires.0.saturating_sub(task.now().wall_ns));
         let state_record: GroupState = record_in(state.value.as_ref());
-        let mut records = Records {
+        self.records = Records {
             is_due_for_renewal: own.value.is_none() || left < GROUP_LIFETIME - RENEWED_EACH,
             declaration: record_in(declared.value.as_ref()),
             declaration_value: declared.value,
@@ -101,136 +104,102 @@ impl Reads<'_> {
             state_value: state.value,
             ..Records::default()
         };
-        if has_lease_records(task) {
-            // No candidate leads to a dead consumer whose messages transactions have acknowledged. So each hour, one round looks at all.
-            let is_hourly = records.is_due_for_renewal && own.value.is_some();
-            let wants_all = is_hourly || may_have_holders && records.declaration.limit > 0;
-            let reads_all = wants_all && records.declaration.shared && batch.has_taker();
-            self.holders(&mut records, batch, candidates, reads_all).await?;
+        if !has_lease_records(task) {
+            return Ok(());
         }
-        Ok(records)
+        self.consumers(batch.consumers().cloned().collect()).await?;
+        let mut names = self.leases(batch.reported_ids().chain(candidates).collect()).await?;
+        // No candidate leads to a dead consumer whose messages transactions have acknowledged. So each hour, one round looks at all.
+        let is_hourly = self.records.is_due_for_renewal && own.value.is_some();
+        let Declaration { shared, limit, .. } = self.records.declaration;
+        if shared && batch.has_taker() && (is_hourly || may_have_holders && limit > 0) {
+            names.extend(self.cx.holders().await?.into_iter().map(|consumer| consumer.name));
+        }
+        self.consumers(names).await
     }
 
-    async fn holders(
-        &mut self,
-        records: &mut Records,
-        batch: &Batch,
-        candidates: &[String],
-        reads_all: bool,
-    ) -> Result<(), Failure> {
-        let (task, group) = (self.task, self.group);
-        self.consumers(records, batch.consumers().cloned().collect()).await?;
-        let held: BTreeSet<_> = records.deliveries().map(|(_, id)| id).collect();
-        let ids = batch.reported_ids().chain(candidates).filter(|id| !held.contains(id));
-        let keys: BTreeSet<_> = ids.map(|id| group.lease_key(id)).collect::<Result<_, _>>()?;
-        let reads = self.tries.read(task, keys.iter().cloned().collect()).await?;
-        records.leases = keys.into_iter().zip(reads.into_iter().map(|read| read.value)).collect();
-        let mut names: BTreeSet<_> = records.leases.values().flatten().map(holder_in).collect();
-        if reads_all {
-            names.extend(group.holders(task).await?.into_iter().map(|consumer| consumer.name));
-        }
-        self.consumers(records, names).await
+    /// Reads the lease records of those messages whose holders are not known, and returns the names in them.
+    async fn leases(&mut self, mut ids: Vec<&String>) -> Result<BTreeSet<String>> {
+        let held: BTreeSet<_> =
+            deliveries_of(&self.records.state.consumers).map(|(_, id)| id).collect();
+        ids.retain(|id| !held.contains(id));
+        let keys: BTreeSet<_> = ids.into_iter().map(|id| self.cx.group.lease_key(id)).collect();
+        let values = self.values(keys.iter().cloned().collect()).await?;
+        self.records.leases = keys.into_iter().zip(values).collect();
+        Ok(self.records.leases.values().flatten().map(holder_in).collect())
     }
 
-    async fn consumers(
-        &mut self,
-        records: &mut Records,
-        mut names: BTreeSet<String>,
-    ) -> Result<(), Failure> {
-        names.retain(|name| !records.consumers.contains_key(name));
-        let keys = names.iter().map(|name| self.group.consumer_key(name));
-        let keys = keys.collect::<Result<_, _>>()?;
-        for (name, read) in names.into_iter().zip(self.tries.read(self.task, keys).await?) {
-            if read.value.is_some() {
-                let mut consumer: Consumer = record_in(read.value.as_ref());
+    async fn consumers(&mut self, mut names: BTreeSet<String>) -> Result<()> {
+        names.retain(|name| !self.records.consumers.contains_key(name));
+        let keys = names.iter().map(|name| consumer_key(self.cx.group, name)).collect();
+        for (name, value) in names.into_iter().zip(self.values(keys).await?) {
+            if value.is_some() {
+                let mut consumer: Consumer = record_in(value.as_ref());
                 // The consumer may have used a sidecar before 0.5.0 in between, which knows only the group's state.
-                let twins = records.state.consumers.extract_if(.., |other| other.name == name);
+                let twins = self.records.state.consumers.extract_if(.., |other| other.name == name);
                 let mut more: Vec<_> = twins.flat_map(|twin| twin.held).collect();
-                more.retain(|one| consumer.held.iter().all(|own| own.message_id != one.message_id));
+                more.retain(|one| consumer.delivery_of(&one.message_id).is_none());
                 consumer.held.append(&mut more);
-                records.state.consumers.push(consumer);
+                self.records.state.consumers.push(consumer);
             }
-            records.consumers.insert(name, read.value);
+            self.records.consumers.insert(name, value);
         }
         Ok(())
     }
 
-    pub(super) async fn supply(
-        &mut self,
-        records: &mut Records,
-        need: Need,
-    ) -> Result<(), Failure> {
-        match need {
-            Need::Progress(ids) => self.progress(records, ids).await,
-            Need::Payloads(ids) => self.payloads(records, &ids).await,
-            Need::Presence(ids) => self.presence(records, ids).await,
-        }
-    }
-
-    async fn progress(&mut self, records: &mut Records, ids: Vec<String>) -> Result<(), Failure> {
-        let keys = |id: &String| [self.group.acknowledgement_key(id), self.group.history_key(id)];
-        let keys = ids.iter().flat_map(keys).collect::<Result<_, _>>()?;
-        let mut values = self.tries.read(self.task, keys).await?.into_iter().map(|read| read.value);
+    pub(super) async fn progress(&mut self, ids: Vec<String>) -> Result<()> {
+        let group = self.cx.group;
+        let keys = ids.iter().flat_map(|id| [group.acknowledgement_key(id), group.history_key(id)]);
+        let mut values = self.values(keys.collect()).await?.into_iter();
         for id in ids {
-            let (acknowledgement, history) =
-                values.next().zip(values.next()).ok_or_else(mismatch)?;
-            records.progress.insert(id, Progress { acknowledgement, history });
+            let (acknowledgement, history) = (values.next().flatten(), values.next().flatten());
+            self.records.progress.insert(id, Progress { acknowledgement, history });
         }
         Ok(())
     }
 
     /// Reads the first payloads, until they would fill a reply.
-    async fn payloads(&mut self, records: &mut Records, ids: &[String]) -> Result<(), Failure> {
-        let mut bytes = 0;
-        for ids in ids.chunks(READ_AHEAD_MAX) {
-            let keys = ids.iter().map(|id| message_key(&self.group.topic, id));
-            let keys = keys.collect::<Result<_, _>>()?;
-            for (id, read) in ids.iter().zip(self.tries.read(self.task, keys).await?) {
-                bytes += read.value.as_ref().map_or(0, Bytes::len);
-                records.payloads.insert(id.clone(), read.value);
-            }
-            if bytes >= PAGE_BYTES {
-                break;
-            }
+    pub(super) async fn payloads(&mut self, ids: &[String]) -> Result<()> {
+        let (mut bytes, mut chunks) = (0, ids.chunks(READ_AHEAD_MAX));
+        while let Some(ids) = chunks.next().filter(|_| bytes < PAGE_BYTES) {
+            let keys = ids.iter().map(|id| self.cx.group.message_key(id)).collect();
+            let payloads = self.values(keys).await?;
+            bytes += payloads.iter().flatten().map(Bytes::len).sum::<usize>();
+            self.records.payloads.extend(ids.iter().cloned().zip(payloads));
         }
         Ok(())
     }
 
     /// A listing brings no payloads. Only a read can show that a message is gone, because the commit guards that.
-    async fn presence(&mut self, records: &mut Records, ids: Vec<String>) -> Result<(), Failure> {
+    pub(super) async fn presence(&mut self, ids: Vec<String>) -> Result<()> {
         let ids: BTreeSet<_> = ids.into_iter().collect();
         for folder in ["", DELAYED] {
-            let prefix = messages_of(&self.group.topic, folder);
+            let prefix = messages_of(&self.cx.group.topic, folder);
             let mut left: Vec<_> =
                 ids.iter().filter(|id| ids::is_delayed(id) != folder.is_empty()).collect();
             while let Some((first, last)) = left.first().copied().zip(left.last().copied()) {
                 let after = first.get(..first.len() - 1).unwrap_or_default();
                 let count = MESSAGES_MAX.min(4 * left.len());
                 let (listed, next) =
-                    list_up_to(self.task, &prefix, after, Some(last), count).await?;
-                records.stored.extend(listed.into_iter().filter(|id| ids.contains(id)));
+                    list(self.cx.task, &prefix, (after, Some(last)), count).await?;
+                self.records.stored.extend(listed.into_iter().filter(|id| ids.contains(id)));
                 left.retain(|id| *id > first && next.as_ref().is_some_and(|next| *id > next));
             }
         }
-        let unlisted: Vec<_> = ids.into_iter().filter(|id| !records.stored.contains(id)).collect();
-        self.payloads(records, &unlisted).await
+        let unlisted: Vec<_> = ids.difference(&self.records.stored).cloned().collect();
+        self.payloads(&unlisted).await
     }
 }
 
-impl Records {
-    /// The consumer's name and the message of each delivery.
-    pub(super) fn deliveries(&self) -> impl Iterator<Item = (&String, &String)> {
-        let consumers = self.state.consumers.iter();
-        consumers.flat_map(|one| one.held.iter().map(move |held| (&one.name, &held.message_id)))
-    }
+/// The consumer's name and the message of each delivery.
+pub(super) fn deliveries_of(consumers: &[Consumer]) -> impl Iterator<Item = (&String, &String)> {
+    consumers.iter().flat_map(|one| one.held.iter().map(move |held| (&one.name, &held.message_id)))
+}
 
+impl Records {
     /// Whether a consumer has a record of its own.
     pub(super) fn is_apart(&self, name: &str) -> bool {
         self.consumers.get(name).is_some_and(Option::is_some)
-    }
-
-    pub(super) fn history_of(&self, id: &str) -> Option<History> {
-        self.progress.get(id).map(|progress| History::of(progress.history.as_ref()))
     }
 
     /// Whether a request hints that this node lacks the latest state, and no guard would show that.
@@ -242,34 +211,23 @@ impl Records {
         let is_kept_back = stands_by || self.pause.is_some();
         let may_end_too_early = is_kept_back && call.limit > 0 && call.wait.is_zero();
         let holders = || consumers.iter().filter(|one| one.is_meant_by(&call.consumer));
-        let is_held = |receipt: &Receipt| holders().any(|one| one.place_of(receipt).is_some());
-        let reports_unknown = !has_guards(task) && !call.reports.receipts().all(is_held);
+        let is_held = |receipt: &Receipt| holders().any(|one| one.holds(receipt));
+        let reports_unknown =
+            !task.shared.node.has_guards() && !call.reports.receipts().all(is_held);
         ends_unknown || may_end_too_early || reports_unknown
     }
 }
 
-fn group_keys(group: &Group) -> Result<Vec<Key>, Failure> {
-    Ok(vec![group.key()?, group.declaration_key()?, group.state_key()?, group.pause_key()?])
-}
-
 /// The keys that the usual round reads or writes. A node that looks up each read gets all in one trip.
-pub(super) fn expected_keys(
-    group: &Group,
-    batch: &Batch,
-    candidates: &[String],
-) -> Result<Vec<Key>, Failure> {
-    let mut keys: Vec<_> = batch.consumers().map(|name| group.consumer_key(name)).collect();
-    let reports = || batch.requests.iter().map(|request| &request.call.reports);
-    let holding: BTreeSet<_> = reports().flat_map(|it| &it.holding).map(|one| &one.id).collect();
-    let ending = batch.new_calls().flat_map(|call| {
-        let reports = &call.reports;
-        [&reports.handled, &reports.failed, &reports.returned].into_iter().flatten()
-    });
-    let ending = ending.map(|receipt| &receipt.id).take(READ_AHEAD_MAX);
-    for id in ending.chain(candidates.iter().take(READ_AHEAD_MAX)) {
-        keys.extend([group.lease_key(id), group.acknowledgement_key(id), group.history_key(id)]);
+pub(super) fn expected_keys(group: &Group, batch: &Batch, candidates: &[String]) -> Vec<String> {
+    let mut keys = group.own_keys();
+    keys.extend(batch.consumers().map(|name| consumer_key(group, name)));
+    let holding = batch.requests.iter().flat_map(|request| &request.call.reports.holding);
+    let holding: BTreeSet<_> = holding.map(|receipt| &receipt.id).collect();
+    let ending = batch.new_calls().flat_map(|call| call.reports.ending()).map(|it| &it.id);
+    for id in ending.take(READ_AHEAD_MAX).chain(candidates.iter().take(READ_AHEAD_MAX)) {
         let needs_payload = candidates.contains(id) && !holding.contains(id);
-        keys.extend(needs_payload.then(|| message_key(&group.topic, id)));
+        keys.extend(group.keys_of(id).into_iter().take(if needs_payload { 4 } else { 3 }));
     }
-    group_keys(group)?.into_iter().map(Ok).chain(keys).collect()
+    keys
 }

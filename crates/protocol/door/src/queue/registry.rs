@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::group::{DELAYED, Group, PAUSED, Receipt, STATES};
+use super::access::Result;
+use super::group::Receipt;
 use super::idle::Idle;
 use super::ids;
 use super::keeper::Kept;
@@ -13,11 +14,12 @@ use super::removal::Untidy;
 use super::request::Call;
 use super::source::Source;
 use crate::task::{State, TaskId};
-use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
-use aft_api::v1::{Failure, StepResult};
+use aft_api::reserved::GROUPS;
+use aft_api::v1::StepResult;
 use aft_core::{Commit, Timestamp};
 use aft_node::{News, NodeConfig};
 use aft_storage::hints::{Hint, Subject};
+use aft_storage::queue::{Group, PAUSED, QueueKey, STATES};
 
 /// The most new messages that a group remembers by id between two rounds.
 const ARRIVALS_MAX: usize = 1_024;
@@ -35,6 +37,7 @@ pub(crate) enum Job {
     Keep(Group, String),
 }
 
+#[derive(Default)]
 pub(crate) struct Queues {
     /// Tells this door from all others. Never 0.
     pub(super) door: u64,
@@ -44,7 +47,7 @@ pub(crate) struct Queues {
     /// The jobs that have no task yet, but for tidying.
     pub(super) jobs: Vec<Job>,
     /// The results that their requests have not fetched yet.
-    pub(super) results: BTreeMap<TaskId, Result<StepResult, Failure>>,
+    pub(super) results: BTreeMap<TaskId, Result<StepResult>>,
     pub(super) untidy: Untidy,
     next_cleaning: Duration,
 }
@@ -73,10 +76,11 @@ pub(super) struct Queue {
     /// Whether the group has a limit, and a round has moved all consumers into its state.
     pub(super) has_only_state: bool,
     pub(super) kept: BTreeMap<String, Kept>,
-    arrivals: Arrivals,
+    pub(super) arrivals: Arrivals,
     used_at: Duration,
 }
 
+#[derive(Default)]
 pub(super) struct Waiting {
     pub(super) call: Arc<Call>,
     /// The end of the wait that the request has asked for.
@@ -119,12 +123,28 @@ impl Arrivals {
         if self.ids.len() < ARRIVALS_MAX {
             return self.ids.push(id.to_owned());
         }
-        let due_ns = ids::due_ns(id);
-        self.dropped_from_ns = Some(self.dropped_from_ns.map_or(due_ns, |ns| ns.min(due_ns)));
+        self.dropped_from_ns = self.dropped_from_ns.into_iter().chain([ids::due_ns(id)]).min();
     }
 }
 
 impl Queue {
+    /// Notes a write of a commit to a key of the topic. Returns whether a round may have another result now.
+    fn note_write(&mut self, group: &Group, key: QueueKey<'_>, is_deleted: bool) -> bool {
+        match key {
+            QueueKey::Message(id) if !is_deleted && group.gets(id) => self.arrivals.push(id),
+            QueueKey::Group(name) if name == group.name() => self.arrivals.has_gap |= is_deleted,
+            QueueKey::Acknowledgement(name, id) if !is_deleted && name == group.name() => {
+                if self.committed.len() >= COMMITTED_MAX {
+                    self.committed.pop_first();
+                }
+                self.committed.insert(id.to_owned());
+                return self.has_pool;
+            }
+            _ => return false,
+        }
+        true
+    }
+
     fn note_change(&mut self, ready: &mut VecDeque<TaskId>) {
         self.has_changed = true;
         self.wake(ready);
@@ -139,15 +159,7 @@ impl Queue {
 
 impl Queues {
     pub(crate) fn new(seed: u64) -> Self {
-        Self {
-            door: seed.max(1),
-            last_emit_ns: 0,
-            groups: BTreeMap::new(),
-            jobs: Vec::new(),
-            results: BTreeMap::new(),
-            untidy: Untidy::default(),
-            next_cleaning: Duration::ZERO,
-        }
+        Self { door: seed.max(1), ..Self::default() }
     }
 
     /// Whether no request and no background work is left. Idle groups do not count.
@@ -180,19 +192,6 @@ impl Queues {
         self.groups.get(group).is_some_and(has_work)
     }
 
-    pub(super) fn take_arrivals(&mut self, group: &Group) -> Arrivals {
-        std::mem::take(&mut self.of(group).arrivals)
-    }
-
-    /// The groups of a topic.
-    fn of_topic<'a>(
-        &'a mut self,
-        topic: &'a str,
-    ) -> impl Iterator<Item = (&'a Group, &'a mut Queue)> {
-        let first = Group { topic: topic.to_owned(), name: String::new(), digest: String::new() };
-        self.groups.range_mut(first..).take_while(move |(group, _)| group.topic == topic)
-    }
-
     fn forget_idle(&mut self, now: Duration) {
         let is_full = self.groups.len() > GROUPS_MAX;
         if now < self.next_cleaning {
@@ -206,9 +205,8 @@ impl Queues {
     }
 }
 
-fn writes_state(commit: &Commit) -> bool {
-    let mut names = commit.keys.iter().filter_map(|one| one.key.as_str().strip_prefix(GROUPS));
-    names.any(|name| name.starts_with(STATES))
+fn is_state(key: &str) -> bool {
+    key.strip_prefix(GROUPS).is_some_and(|names| names.starts_with(STATES))
 }
 
 impl State {
@@ -222,15 +220,8 @@ impl State {
             let earlier = queue.waiting.values_mut().filter(|one| is_earlier(&one.call));
             earlier.for_each(|waiting| waiting.is_abandoned = true);
         }
-        let waiting = Waiting {
-            until: now + call.wait,
-            call: Arc::new(call),
-            reported_at: None,
-            lost: Vec::new(),
-            is_abandoned: false,
-            is_disconnected: false,
-        };
-        queue.waiting.insert(task, waiting);
+        let (until, call) = (now + call.wait, Arc::new(call));
+        queue.waiting.insert(task, Waiting { call, until, ..Waiting::default() });
         queue.used_at = now;
         // A dispatcher with prefetched messages sleeps through all other news.
         queue.has_news = true;
@@ -248,24 +239,16 @@ impl State {
         }
         for (group, queue) in &mut self.queues.groups {
             let mut is_concerned = false;
-            for waiting in queue.waiting.values_mut() {
-                if waiting.call.connection == connection {
-                    waiting.is_abandoned = true;
-                    waiting.is_disconnected = true;
-                    is_concerned = true;
-                }
+            for waiting in queue.waiting.values_mut().filter(|it| it.call.connection == connection)
+            {
+                (waiting.is_abandoned, waiting.is_disconnected, is_concerned) = (true, true, true);
             }
             queue.bound.retain(|consumer, binding| {
                 // Released clients close idle connections while the body of a loop runs.
                 if binding.connection == connection && !binding.is_receive {
-                    let consumer = consumer.clone();
-                    let unseen = Vec::new();
-                    queue.departures.push(Departure {
-                        consumer,
-                        connection,
-                        unseen,
-                        ends_lease: true,
-                    });
+                    let (consumer, unseen) = (consumer.clone(), Vec::new());
+                    let departure = Departure { consumer, connection, unseen, ends_lease: true };
+                    queue.departures.push(departure);
                     is_concerned = true;
                 }
                 binding.connection != connection
@@ -300,9 +283,8 @@ impl State {
     /// Returns whether the hint concerns a consumer that waits.
     pub(crate) fn wake_hinted_consumers(&mut self, hint: &Hint) -> bool {
         let mut has_woken = false;
-        for (Group { topic, name, .. }, queue) in
-            self.queues.groups.iter_mut().filter(|_| hint.has_work())
-        {
+        let queues = self.queues.groups.iter_mut().filter(|_| hint.has_work());
+        for (Group { topic, group: name, .. }, queue) in queues {
             let is_concerned = hint.concerns(Subject::topic(topic))
                 || hint.concerns(Subject::group(topic, name))
                 || queue.has_pool && hint.concerns(Subject::pools(topic, name));
@@ -315,58 +297,24 @@ impl State {
     }
 
     fn note_commit(&mut self, commit: &Commit, own_address: &str) {
-        let mut is_round = None;
+        let is_round = commit.keys.iter().any(|written| is_state(written.key.as_str()));
         for written in &commit.keys {
-            let (key, is_deleted) = (written.key.as_str(), written.expires == Timestamp(0));
-            if let Some(rest) = key.strip_prefix(MESSAGES).filter(|_| !is_deleted) {
-                self.note_message(rest);
-            } else if let Some(rest) = key.strip_prefix(ACKNOWLEDGED).filter(|_| !is_deleted) {
-                if !*is_round.get_or_insert_with(|| writes_state(commit)) {
-                    self.note_acknowledgement(rest);
-                }
-            } else if let Some(rest) = key.strip_prefix(GROUPS) {
-                match rest.strip_prefix(STATES) {
-                    // The dispatcher knows what its own rounds have written.
-                    Some(names) if *commit.replica == *own_address && !names.contains(PAUSED) => {}
-                    Some(names) => self.note_group(names, false),
-                    None => self.note_group(rest, is_deleted),
+            let text = written.key.as_str();
+            let Some((topic, key)) = QueueKey::parse(text) else { continue };
+            // The dispatcher knows what its own rounds have written, and only a transaction's acknowledgement is news.
+            let is_own =
+                is_state(text) && *commit.replica == *own_address && !text.contains(PAUSED);
+            if is_own || is_round && matches!(key, QueueKey::Acknowledgement(..)) {
+                continue;
+            }
+            let is_deleted = written.expires == Timestamp(0) && !is_state(text);
+            let first = Group { topic: topic.to_owned(), ..Group::default() };
+            let queues = self.queues.groups.range_mut(first..);
+            for (group, queue) in queues.take_while(|(group, _)| group.topic == topic) {
+                if queue.note_write(group, key, is_deleted) {
+                    queue.note_change(&mut self.ready);
                 }
             }
-        }
-    }
-
-    fn note_message(&mut self, topic_and_id: &str) {
-        let Some((folder, id)) = topic_and_id.split_once('/') else { return };
-        let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
-        for (_, queue) in self.queues.of_topic(topic).filter(|(group, _)| group.gets(id)) {
-            queue.arrivals.push(id);
-            queue.note_change(&mut self.ready);
-        }
-    }
-
-    fn note_acknowledgement(&mut self, names: &str) {
-        let mut parts = names.split('/');
-        let (Some(folder), Some(id), Some(name)) = (parts.next(), parts.next(), parts.next())
-        else {
-            return;
-        };
-        let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
-        let Some(queue) = self.queues.groups.get_mut(&Group::new(topic, name)) else { return };
-        if queue.committed.len() >= COMMITTED_MAX {
-            queue.committed.pop_first();
-        }
-        queue.committed.insert(id.to_owned());
-        if queue.has_pool {
-            queue.note_change(&mut self.ready);
-        }
-    }
-
-    fn note_group(&mut self, names: &str, is_removed: bool) {
-        let Some((folder, name)) = names.split_once('/') else { return };
-        let topic = folder.split('.').next().unwrap_or(folder);
-        if let Some(queue) = self.queues.groups.get_mut(&Group::new(topic, name)) {
-            queue.arrivals.has_gap |= is_removed;
-            queue.note_change(&mut self.ready);
         }
     }
 

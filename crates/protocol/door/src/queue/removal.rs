@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::change::{Change, Tries, has_guards};
-use super::group::{DECLARED, DELAYED, Group, causes_key, message_key};
-use super::{MESSAGES_MAX, ids, key, list, partial_loss, source, split_by_value};
+use super::access::{Context, Result, delete, list, next_page, split_by_value};
+use super::change::{Change, Tries};
+use super::{MESSAGES_MAX, ids, partial_loss, source};
 use crate::task::Task;
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS};
-use aft_api::v1::Failure;
-use aft_core::Key;
-use aft_node::NewValue;
+use aft_api::v1::StepResult;
+use aft_storage::queue::{DECLARED, DELAYED, Group, causes_key, message_key};
 
 /// The pause between two rounds of tidying, unless a log scan makes it.
 const TIDY_EACH: Duration = Duration::from_secs(1);
@@ -61,11 +60,8 @@ impl Untidy {
     }
 
     fn note_unsettled(&mut self, topic: &str, ids: Vec<String>) {
-        if ids.is_empty() {
-            return;
-        }
-        self.note(topic, ids);
         let work = self.of(topic);
+        work.ids.extend(ids.into_iter().take(UNTIDY_MAX - work.ids.len()));
         work.has_unsettled = true;
         // A walk finds the messages for which there was no room.
         if work.ids.len() >= UNTIDY_MAX {
@@ -79,11 +75,6 @@ impl Untidy {
         for folder in ["", DELAYED] {
             self.of(topic).walks.insert(folder, String::new());
         }
-    }
-
-    /// Whether a walk is under way or due.
-    fn walks(&self, topic: &str) -> bool {
-        self.topics.get(topic).is_some_and(|work| !work.walks.is_empty())
     }
 
     /// A topic that needs a task for [`tidy`].
@@ -109,37 +100,38 @@ impl Untidy {
     }
 }
 
-/// A message whose acknowledgements can be deleted.
-#[derive(Clone)]
-struct Removal {
-    id: String,
-    /// Whether all groups have handled the message, so that it is deleted, too. A message that only seems missing is not: this
-    /// node may have committed it, and still wait for the store's answer.
-    is_handled: bool,
+/// A topic with all its groups.
+struct Topic<'a> {
+    name: &'a str,
+    groups: BTreeSet<Group>,
+}
+
+/// Messages, by what can be deleted of them.
+struct Sorted {
+    /// All groups have handled these, so they go with their acknowledgements.
+    handled: Vec<String>,
+    /// Only the acknowledgements of these go. This node may have committed such a message, and still wait for the store's answer.
+    missing: Vec<String>,
+    open: Vec<String>,
 }
 
 /// Adds to a change that a group has handled messages. Returns those that must be [noted](Untidy::note) after the commit.
 pub(super) async fn acknowledge(
-    task: &Task,
-    group: &Group,
+    Context { task, group }: Context<'_>,
     mut ids: Vec<String>,
     change: &mut Change,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>> {
     if !task.shared.node.shares_store && !ids.is_empty() {
-        let groups = groups(task, &group.topic).await?;
-        let mut done;
-        (done, ids) = sort_out(task, &group.topic, ids, &groups, Some(group)).await?;
-        ids.extend(done.drain(done.len().min(messages_at_once(&groups))..).map(|one| one.id));
-        for gone in done.iter().filter(|removal| !removal.is_handled) {
-            change.guard(message_key(&group.topic, &gone.id)?, None);
-        }
-        for key in deletions(&group.topic, &done, &groups)? {
-            change.write(key, NewValue::DELETION);
-        }
+        let topic = Topic { name: &group.topic, groups: groups(task, &group.topic).await? };
+        let Sorted { mut handled, mut missing, open } = topic.sort(task, ids, Some(group)).await?;
+        ids = open;
+        ids.extend(handled.drain(handled.len().min(topic.messages_at_once())..));
+        ids.extend(missing.drain(missing.len().min(topic.messages_at_once() - handled.len())..));
+        missing.iter().for_each(|id| change.guard(group.message_key(id), None));
+        change.delete(missing.iter().flat_map(|id| topic.acknowledgements(id)));
+        change.delete(handled.iter().flat_map(|id| topic.keys_of(id)));
     }
-    for id in &ids {
-        change.write(group.acknowledgement_key(id)?, Bytes::new().into());
-    }
+    ids.iter().for_each(|id| change.write(group.acknowledgement_key(id), Bytes::new().into()));
     Ok(ids)
 }
 
@@ -164,7 +156,8 @@ pub(super) async fn tidy(mut task: Task, topic: String) {
         }
         // Such a store may answer at once, and each message would get a commit of its own. If this node ends during the pause, the
         // ready list names the messages to another one.
-        if task.shared.node.has_ready_lists() && !task.state().queues.untidy.walks(&topic) {
+        let is_walking = !task.state().queues.untidy.of(&topic).walks.is_empty();
+        if task.shared.node.has_ready_lists() && !is_walking {
             gather(&task, &topic).await;
         }
     }
@@ -182,7 +175,7 @@ async fn gather(task: &Task, topic: &str) {
     }
 }
 
-async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<(), Failure> {
+async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<()> {
     let Work { mut ids, walks, has_unsettled } = work;
     // A walk that is under way removes settled messages, and does not wait.
     if has_unsettled && walks.values().all(String::is_empty) {
@@ -192,9 +185,9 @@ async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<(), Failu
     for (folder, after) in walks {
         task.restart_deadline();
         let prefix = [ACKNOWLEDGED, topic, folder, "/"].concat();
-        let (names, next) = list(task, &prefix, &after, MESSAGES_MAX).await?;
+        let (names, next) = list(task, &prefix, (&after, None), MESSAGES_MAX).await?;
         ids.extend(names.iter().map(|name| id_in(name).to_owned()));
-        pages.push((folder, names, next));
+        pages.push((folder, prefix, names, next));
     }
     let mut removed = 0;
     if !ids.is_empty() {
@@ -203,10 +196,12 @@ async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<(), Failu
         }
         removed = remove(task, topic, ids.into_iter().collect()).await?;
     }
-    for (folder, names, next) in pages {
+    for (folder, prefix, names, next) in pages {
         // The walk ends where messages are still needed.
         let next = next.filter(|_| removed > 0 || names.is_empty());
-        remove_leftovers(task, topic, folder, names).await?;
+        task.restart_deadline();
+        let (names, _) = split_by_value(task, names, |name| format!("{prefix}{name}")).await?;
+        delete_leftovers(task, topic, names, |name| vec![format!("{prefix}{name}")]).await?;
         if let Some(next) = next {
             task.state().queues.untidy.of(topic).walks.insert(folder, next);
         }
@@ -228,217 +223,151 @@ fn id_in(name: &str) -> &str {
     name.split('/').next().unwrap_or_default()
 }
 
-/// Deletes those acknowledgements and histories whose messages are gone.
-async fn remove_leftovers(
-    task: &mut Task,
-    topic: &str,
-    folder: &str,
-    names: Vec<String>,
-) -> Result<(), Failure> {
-    task.restart_deadline();
-    let key_of = |name: &str| key(&[ACKNOWLEDGED, topic, folder, "/", name]);
-    let (names, _) = split_by_value(task, names, key_of).await?;
-    delete_leftovers(task, topic, names, |name| Ok(vec![key_of(name)?])).await
-}
-
 /// Deletes the keys of those names, `ID` or `ID/GROUP`, whose messages are gone. The commit guards that: a failover can bring
 /// a message back, and without its acknowledgements it would be handled again.
 async fn delete_leftovers(
     task: &Task,
     topic: &str,
     names: Vec<String>,
-    keys_of: impl Fn(&str) -> Result<Vec<Key>, Failure>,
-) -> Result<(), Failure> {
+    keys_of: impl Fn(&str) -> Vec<String>,
+) -> Result<()> {
     let message_of = |name: &str| message_key(topic, id_in(name));
-    let mut tries = Tries::default();
+    let mut tries = Tries::new(task);
     loop {
-        let (_, left) = split_by_value(task, names.clone(), message_of).await?;
         let mut change = Change::default();
-        for name in &left {
-            change.guard(message_of(name)?, None);
-            keys_of(name)?.into_iter().for_each(|key| change.write(key, NewValue::DELETION));
+        for name in split_by_value(task, names.clone(), message_of).await?.1 {
+            change.guard(message_of(&name), None);
+            change.delete(keys_of(&name));
         }
-        let result = tries.commit(task, change).await;
-        if tries.end(task, result).await?.is_some() {
+        if tries.finish(change).await? {
             return Ok(());
         }
     }
 }
 
 /// Returns the number of messages that are gone.
-async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize, Failure> {
+async fn remove(task: &mut Task, name: &str, ids: Vec<String>) -> Result<usize> {
     task.restart_deadline();
-    let groups = groups(task, topic).await?;
+    let topic = Topic { name, groups: groups(task, name).await? };
     let mut removed = 0;
-    for ids in ids.chunks(MESSAGES_MAX).filter(|_| !groups.is_empty()) {
+    for ids in ids.chunks(MESSAGES_MAX).filter(|_| !topic.groups.is_empty()) {
         task.restart_deadline();
-        let (done, _) = sort_out(task, topic, ids.to_vec(), &groups, None).await?;
-        removed += done.len();
-        let (handled, gone): (Vec<_>, Vec<_>) = done.into_iter().partition(|one| one.is_handled);
-        let mut handled = handled.into_iter().map(|one| one.id).collect();
-        let unsettled = partial_loss::take_unsettled(task, &mut handled, &groups).await?;
-        removed -= unsettled.len();
-        task.state().queues.untidy.note_unsettled(topic, unsettled);
-        let handled: Vec<_> =
-            handled.into_iter().map(|id| Removal { id, is_handled: true }).collect();
-        for handled in handled.chunks(messages_at_once(&groups)) {
-            task.restart_deadline();
-            delete_handled(task, topic, handled.to_vec(), &groups).await?;
+        let Sorted { mut handled, missing, .. } = topic.sort(task, ids.to_vec(), None).await?;
+        let unsettled = partial_loss::take_unsettled(task, &mut handled, &topic.groups).await?;
+        if !unsettled.is_empty() {
+            task.state().queues.untidy.note_unsettled(name, unsettled);
         }
-        for gone in gone.chunks(messages_at_once(&groups)) {
+        removed += handled.len() + missing.len();
+        for ids in handled.chunks(topic.messages_at_once()) {
             task.restart_deadline();
-            let ids = gone.iter().map(|one| one.id.clone()).collect();
-            let keys_of =
-                |id: &str| groups.iter().map(|group| group.acknowledgement_key(id)).collect();
-            delete_leftovers(task, topic, ids, keys_of).await?;
+            topic.delete_handled(task, ids.to_vec()).await?;
+        }
+        for ids in missing.chunks(topic.messages_at_once()) {
+            task.restart_deadline();
+            delete_leftovers(task, name, ids.to_vec(), |id| topic.acknowledgements(id)).await?;
         }
     }
     Ok(removed)
 }
 
-/// Deletes handled messages with their acknowledgements. A failover may have lost an acknowledgement, together with the consumer's
-/// writes or a dead letter. So the commit guards the acknowledgements.
-async fn delete_handled(
-    task: &Task,
-    topic: &str,
-    mut handled: Vec<Removal>,
-    groups: &BTreeSet<Group>,
-) -> Result<(), Failure> {
-    if !task.shared.node.shares_store || !has_guards(task) {
-        return delete(task, deletions(topic, &handled, groups)?).await;
+impl Topic<'_> {
+    fn messages_at_once(&self) -> usize {
+        (KEYS_AT_ONCE / (1 + self.groups.len())).max(1)
     }
-    let mut tries = Tries::default();
-    loop {
-        let mut change = Change::default();
-        for Removal { id, .. } in &handled {
-            for group in groups.iter().filter(|group| group.gets(id)) {
-                change.guard(group.acknowledgement_key(id)?, Some(Bytes::new()));
+
+    fn acknowledgements(&self, id: &str) -> Vec<String> {
+        self.groups.iter().map(|group| group.acknowledgement_key(id)).collect()
+    }
+
+    fn keys_of(&self, id: &str) -> impl Iterator<Item = String> {
+        let causes = ids::failed_in(id).map(|_| causes_key(self.name, id));
+        [message_key(self.name, id)].into_iter().chain(causes).chain(self.acknowledgements(id))
+    }
+
+    /// A failover may have lost an acknowledgement, together with the consumer's writes or a dead letter. So the commit guards the
+    /// acknowledgements.
+    async fn delete_handled(&self, task: &Task, mut ids: Vec<String>) -> Result<()> {
+        if !task.shared.node.shares_store || !task.shared.node.has_guards() {
+            return delete(task, ids.iter().flat_map(|id| self.keys_of(id)).collect()).await;
+        }
+        let mut tries = Tries::new(task);
+        loop {
+            let mut change = Change::default();
+            for id in &ids {
+                for group in self.groups.iter().filter(|group| group.gets(id)) {
+                    change.guard(group.acknowledgement_key(id), Some(Bytes::new()));
+                }
+                change.delete(self.keys_of(id));
             }
+            if tries.finish(change).await? {
+                return Ok(());
+            }
+            // Mostly, another node has removed some of the messages.
+            ids = self.sort(task, ids, None).await?.handled;
         }
-        for key in deletions(topic, &handled, groups)? {
-            change.write(key, NewValue::DELETION);
-        }
-        let result = tries.commit(task, change).await;
-        if tries.end(task, result).await?.is_some() {
-            return Ok(());
-        }
-        // Mostly, another node has removed some of the messages.
-        let ids = handled.into_iter().map(|one| one.id).collect();
-        (handled, _) = sort_out(task, topic, ids, groups, None).await?;
-        handled.retain(|one| one.is_handled);
     }
-}
 
-pub(super) async fn delete(task: &Task, keys: Vec<Key>) -> Result<(), Failure> {
-    task.put(None, keys.into_iter().map(|key| (key, NewValue::DELETION)).collect()).await.map(drop)
-}
-
-fn messages_at_once(groups: &BTreeSet<Group>) -> usize {
-    (KEYS_AT_ONCE / (1 + groups.len())).max(1)
+    /// `handled_by` has handled all these messages.
+    async fn sort(
+        &self,
+        task: &Task,
+        mut handled: Vec<String>,
+        handled_by: Option<&Group>,
+    ) -> Result<Sorted> {
+        let mut open = Vec::new();
+        for group in self.groups.iter().filter(|group| Some(*group) != handled_by) {
+            let own = handled.extract_if(.., |id| group.gets(id)).collect();
+            let (done, left) = Context { task, group }.acknowledged(own).await?;
+            handled.extend(done);
+            open.extend(left);
+        }
+        // A message may be cancelled, or be acknowledged again after its removal.
+        let (open, mut missing) =
+            split_by_value(task, open, |id| message_key(self.name, id)).await?;
+        if handled_by.is_none() {
+            // Another node may have removed the acknowledgements already.
+            let mut clean = missing.clone();
+            for group in &self.groups {
+                (_, clean) = Context { task, group }.acknowledged(clean).await?;
+            }
+            let clean = BTreeSet::from_iter(clean);
+            missing.retain(|id| !clean.contains(id));
+        }
+        Ok(Sorted { handled, missing, open })
+    }
 }
 
 /// All groups of a topic.
-pub(super) async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<Group>, Failure> {
+pub(super) async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<Group>> {
     let mut groups = BTreeSet::new();
     for folder in ["", DECLARED] {
-        let prefix = [GROUPS, topic, folder, "/"].concat();
-        let mut after = Some(String::new());
-        while let Some(start) = after {
-            let page;
-            (page, after) = list(task, &prefix, &start, MESSAGES_MAX).await?;
-            groups.extend(page.iter().map(|name| Group::new(topic, name)));
+        let (prefix, mut after) = ([GROUPS, topic, folder, "/"].concat(), Some(String::new()));
+        while after.is_some() {
+            let names = next_page(task, &prefix, &mut after).await?;
+            groups.extend(names.iter().map(|name| Group::new(topic, name)));
         }
     }
     Ok(groups)
 }
 
-/// Splits messages into those that no group needs any more, and the others. `handled_by` has handled all of them.
-async fn sort_out(
-    task: &Task,
-    topic: &str,
-    mut done: Vec<String>,
-    groups: &BTreeSet<Group>,
-    handled_by: Option<&Group>,
-) -> Result<(Vec<Removal>, Vec<String>), Failure> {
-    let mut open = Vec::new();
-    for group in groups.iter().filter(|group| Some(*group) != handled_by) {
-        let own = done.extract_if(.., |id| group.gets(id)).collect();
-        let (handled, needed) =
-            split_by_value(task, own, |id| group.acknowledgement_key(id)).await?;
-        done.extend(handled);
-        open.extend(needed);
-    }
-    // A message may be cancelled, or be acknowledged again after its removal.
-    let (open, removed) = split_by_value(task, open, |id| message_key(topic, id)).await?;
-    let done = done.into_iter().map(|id| Removal { id, is_handled: true });
-    let mut removed: Vec<_> =
-        removed.into_iter().map(|id| Removal { id, is_handled: false }).collect();
-    if handled_by.is_none() {
-        retain_acknowledged(task, &mut removed, groups).await?;
-    }
-    Ok((done.chain(removed).collect(), open))
-}
-
-/// Leaves out the messages that another node has removed already.
-async fn retain_acknowledged(
-    task: &Task,
-    removals: &mut Vec<Removal>,
-    groups: &BTreeSet<Group>,
-) -> Result<(), Failure> {
-    let mut clean: Vec<_> = removals.iter().map(|removal| removal.id.clone()).collect();
-    for group in groups {
-        (_, clean) = split_by_value(task, clean, |id| group.acknowledgement_key(id)).await?;
-    }
-    let clean: BTreeSet<_> = clean.into_iter().collect();
-    removals.retain(|removal| !clean.contains(&removal.id));
-    Ok(())
-}
-
-/// The keys of messages and of their acknowledgements.
-fn deletions(
-    topic: &str,
-    removals: &[Removal],
-    groups: &BTreeSet<Group>,
-) -> Result<Vec<Key>, Failure> {
-    let mut keys = Vec::new();
-    for Removal { id, is_handled } in removals {
-        keys.extend(is_handled.then(|| message_key(topic, id)));
-        keys.extend(ids::failed_in(id).filter(|_| *is_handled).map(|_| causes_key(topic, id)));
-        keys.extend(groups.iter().map(|group| group.acknowledgement_key(id)));
-    }
-    keys.into_iter().collect()
-}
-
-/// Deletes what a removed group has noted of messages, and then the messages that only this group has held up.
-pub(super) async fn forget_group(task: &mut Task, group: &Group) -> Result<(), Failure> {
-    let is_own = |rest: &str| {
-        let name = rest.rsplit('/').next().unwrap_or_default();
-        name.split('.').next() == Some(group.name.as_str())
-    };
-    for folder in ["", DELAYED] {
-        delete_below(task, &[ACKNOWLEDGED, &group.topic, folder, "/"].concat(), is_own).await?;
-    }
-    for prefix in [group.holders_prefix(), group.lost_prefix()] {
-        delete_below(task, &prefix, |_| true).await?;
+/// Deletes a group, what it has noted of messages, and then the messages that only this group has held up.
+pub(super) async fn remove_group(task: &mut Task, group: &Group) -> Result<StepResult> {
+    delete(task, group.own_keys()).await?;
+    let shared = ["", DELAYED].map(|folder| [ACKNOWLEDGED, &group.topic, folder, "/"].concat());
+    for prefix in shared.iter().chain(&[group.hold_key(""), group.lost_prefix()]) {
+        let is_own = |rest: &&String| {
+            let name = rest.rsplit('/').next().unwrap_or_default();
+            !shared.contains(prefix) || name.split('.').next() == Some(group.name())
+        };
+        let mut after = Some(String::new());
+        while after.is_some() {
+            task.restart_deadline();
+            let page = next_page(task, prefix, &mut after).await?;
+            let own = page.iter().filter(is_own).map(|rest| format!("{prefix}{rest}")).collect();
+            delete(task, own).await?;
+        }
     }
     task.state().queues.untidy.walk(&group.topic);
     task.restart_deadline();
-    source::drop_list(task, group).await
-}
-
-/// Deletes those keys with a prefix whose rest fulfils a condition.
-async fn delete_below(
-    task: &mut Task,
-    prefix: &str,
-    is_meant: impl Fn(&str) -> bool,
-) -> Result<(), Failure> {
-    let mut after = Some(String::new());
-    while let Some(start) = after {
-        task.restart_deadline();
-        let page;
-        (page, after) = list(task, prefix, &start, MESSAGES_MAX).await?;
-        let meant = page.iter().filter(|rest| is_meant(rest)).map(|rest| key(&[prefix, rest]));
-        delete(task, meant.collect::<Result<_, _>>()?).await?;
-    }
-    Ok(())
+    source::drop_list(Context { task, group }).await.map(|()| StepResult::default())
 }

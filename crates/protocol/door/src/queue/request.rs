@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::MESSAGES_MAX;
-use super::group::{Group, Receipt, checked, readable, writable};
-use crate::failure::{invalid, too_large};
+use super::access::Result;
+use super::group::{Receipt, is_id};
+use crate::failure::{invalid, require_guards, too_large};
 use crate::records::{Declaration, Delivery};
 use crate::{Caller, plan};
-use aft_api::ErrorCode;
-use aft_api::v1::step::Step as Sent;
-use aft_api::v1::{self, Failure};
+use aft_api::v1::step::Step::{self, Consume, Declare, Groups, Manage, Peek, Receive, Redrive};
+use aft_api::v1::{self, Action};
 use aft_storage::GuardSupport;
+use aft_storage::queue::Group;
 
 const CONSUMER_BYTES_MAX: usize = 64;
 const ERROR_BYTES_MAX: usize = 1_000;
@@ -30,16 +31,8 @@ pub(crate) enum Request {
     Consume(Group, Box<Call>),
     Declare(Group, Declaration),
     Remove(Group),
-    /// `topic` is escaped, and empty for all topics.
-    Groups {
-        topic: String,
-        start_after: String,
-    },
-    /// The topics without a group. The fields are those of `Groups`.
-    Ungrouped {
-        topic: String,
-        start_after: String,
-    },
+    /// The topic is escaped, and empty for all topics.
+    Groups(v1::Groups),
     Peek(Group, v1::Peek),
     Redrive(Group, v1::Redrive),
     /// The name of the group is empty in the purge of a topic.
@@ -97,8 +90,12 @@ pub(super) struct Reports {
 }
 
 impl Reports {
+    pub(super) fn ending(&self) -> impl Iterator<Item = &Receipt> {
+        self.handled.iter().chain(&self.failed).chain(&self.returned)
+    }
+
     pub(super) fn receipts(&self) -> impl Iterator<Item = &Receipt> {
-        [&self.handled, &self.failed, &self.returned, &self.holding].into_iter().flatten()
+        self.ending().chain(&self.holding)
     }
 
     /// Whether the consumer still works on a delivery. `holding` is sorted.
@@ -119,46 +116,33 @@ impl Request {
         steps: &mut Vec<v1::Step>,
         caller: &Caller,
         guards: GuardSupport,
-    ) -> Result<Option<Self>, Failure> {
-        let is_ours = |step: &v1::Step| {
-            use Sent::{Consume, Declare, Groups, Manage, Peek, Receive, Redrive};
-            matches!(
-                step.step,
-                Some(
-                    Receive(_)
-                        | Declare(_)
-                        | Consume(_)
-                        | Groups(_)
-                        | Peek(_)
-                        | Redrive(_)
-                        | Manage(_)
-                )
-            )
+    ) -> Result<Option<Self>> {
+        let is_ours = |step: &Step| {
+            matches!(step, Receive(_) | Consume(_) | Declare(_))
+                || matches!(step, Groups(_) | Peek(_) | Redrive(_) | Manage(_))
         };
-        if !steps.iter().any(is_ours) {
+        if !steps.iter().any(|step| step.step.as_ref().is_some_and(is_ours)) {
             return Ok(None);
         }
+        let why = "consume, receive, declare, groups, peek, manage and redrive are the only step of their request";
         let request = match steps.pop().filter(|_| steps.is_empty()).and_then(|step| step.step) {
-            Some(Sent::Receive(receive)) => Self::receive(receive, caller),
-            Some(Sent::Consume(consume)) => Self::consume(consume, caller),
-            Some(Sent::Declare(declare)) => Self::declare(&declare, caller, guards),
-            Some(Sent::Groups(groups)) => Self::groups(groups, caller),
-            Some(Sent::Peek(peek)) => Self::peek(peek, caller),
-            Some(Sent::Redrive(redrive)) => Self::redrive(redrive, caller),
-            Some(Sent::Manage(manage)) => Self::manage(manage, caller),
-            _ => Err(invalid(
-                "request",
-                "consume, receive, declare, groups, peek, manage and redrive are the only step of their request",
-            )),
+            Some(Receive(receive)) => Self::receive(receive, caller),
+            Some(Consume(consume)) => Self::consume(consume, caller),
+            Some(Declare(declare)) => Self::declare(&declare, caller, guards),
+            Some(Groups(groups)) => Self::groups(groups, caller),
+            Some(Peek(peek)) => Self::peek(peek, caller),
+            Some(Redrive(redrive)) => Self::redrive(redrive, caller),
+            Some(Manage(manage)) => Self::manage(manage, caller),
+            _ => Err(invalid("request", why)),
         };
         request.map(Some)
     }
 
-    fn receive(receive: v1::Receive, caller: &Caller) -> Result<Self, Failure> {
+    fn receive(receive: v1::Receive, caller: &Caller) -> Result<Self> {
         let v1::Receive { topic, group, acknowledge, limit, start_after, wait_ms } = receive;
         let limit = counted(limit, &[&acknowledge])?;
-        let group = Group::writable(&topic, &group, caller)?;
-        if !acknowledge.iter().all(|id| group.is_id(id)) {
+        let group = caller.writable_group(&topic, &group)?;
+        if !acknowledge.iter().all(|id| is_id(&group, id)) {
             return Err(invalid("message_id", "acknowledge takes the ids of received messages"));
         }
         let continues = start_after.starts_with(LOOP) && start_after.len() <= CONSUMER_BYTES_MAX;
@@ -169,7 +153,6 @@ impl Request {
             limit,
             wait: plan::wait(wait_ms)?,
             lease_ms: DEFAULT_LEASE_MS,
-            closes: false,
             connection: caller.connection,
             is_bound: !caller.is_remote,
             reports: Arc::new(Reports { acknowledged: acknowledge, ..Reports::default() }),
@@ -178,10 +161,10 @@ impl Request {
         Ok(Self::Consume(group, Box::new(call)))
     }
 
-    fn consume(consume: v1::Consume, caller: &Caller) -> Result<Self, Failure> {
+    fn consume(consume: v1::Consume, caller: &Caller) -> Result<Self> {
         let v1::Consume { handled, failed, returned, holding, closes, .. } = &consume;
         let limit = counted(consume.limit, &[handled, failed, returned, holding])?;
-        let group = Group::writable(&consume.topic, &consume.group, caller)?;
+        let group = caller.writable_group(&consume.topic, &consume.group)?;
         let only_ends = limit == 0 && holding.is_empty() && !closes;
         if consume.consumer.len() > CONSUMER_BYTES_MAX || consume.consumer.is_empty() && !only_ends
         {
@@ -202,8 +185,8 @@ impl Request {
                 format!("a failed message has a delay of at most {PAUSE_MS_MAX} milliseconds");
             return Err(invalid("delay", why));
         }
-        let receipts = |texts: &[String]| -> Result<Vec<Receipt>, Failure> {
-            texts.iter().map(|text| group.receipt(text)).collect()
+        let receipts = |texts: &[String]| -> Result<Vec<Receipt>> {
+            texts.iter().map(|text| Receipt::parse(&group, text)).collect()
         };
         let mut reports = Reports {
             handled: receipts(handled)?,
@@ -214,13 +197,10 @@ impl Request {
         };
         reports.holding.sort_unstable();
         let call = Call {
-            is_receive: false,
-            begins_loop: false,
             error: shortened(&consume.error, ERROR_BYTES_MAX),
             host: shortened(&consume.host, HOST_BYTES_MAX),
             counts_overdue: consume.counts_overdue,
             process: caller.process.filter(|_| consume.renews_while_running),
-            is_from_keeper: false,
             limit,
             wait: plan::wait(consume.wait_ms)?,
             lease_ms,
@@ -232,19 +212,34 @@ impl Request {
             job_timeout_ms: consume.job_timeout_ms,
             delay_ms: consume.delay_ms,
             consumer: consume.consumer,
+            ..Call::default()
         };
         Ok(Self::Consume(group, Box::new(call)))
     }
 
-    fn declare(
-        declare: &v1::Declare,
-        caller: &Caller,
-        guards: GuardSupport,
-    ) -> Result<Self, Failure> {
-        let group = Group::writable(&declare.topic, &declare.group, caller)?;
+    fn declare(declare: &v1::Declare, caller: &Caller, guards: GuardSupport) -> Result<Self> {
+        let group = caller.writable_group(&declare.topic, &declare.group)?;
         let v1::Declare { deliveries_max, shared, pause_ms, pause_max_ms, limit, .. } = *declare;
-        let dead_letter_topic = declare.dead_letter_topic.clone();
-        let mut declaration = Declaration {
+        if declare.removes {
+            let numbers = [deliveries_max, pause_ms, pause_max_ms, limit];
+            let is_bare = numbers == [0; 4] && !shared && declare.dead_letter_topic.is_empty();
+            let why = "the removal of a group takes no settings";
+            return if is_bare {
+                Ok(Self::Remove(group))
+            } else {
+                Err(invalid("dead_letter", why))
+            };
+        }
+        let dead_letter_topic = dead_letter_topic_of(declare, caller)?;
+        check_pauses(pause_ms, pause_max_ms)?;
+        if limit as usize > HELD_MAX || limit > 0 && !shared {
+            let why = format!("only a shared group has a limit, of at most {HELD_MAX} messages");
+            return Err(invalid("limit", why));
+        }
+        if shared {
+            require_guards(guards, "a shared group")?;
+        }
+        let declaration = Declaration {
             deliveries_max,
             dead_letter_topic,
             shared,
@@ -252,68 +247,47 @@ impl Request {
             pause_max_ms,
             limit,
         };
-        if declare.removes {
-            return match declaration == Declaration::default() {
-                true => Ok(Self::Remove(group)),
-                false => Err(invalid("dead_letter", "the removal of a group takes no settings")),
-            };
-        }
-        declaration.dead_letter_topic = dead_letter_topic_of(declare, caller)?;
-        check_pauses(pause_ms, pause_max_ms)?;
-        if limit as usize > HELD_MAX || limit > 0 && !shared {
-            let why = format!("only a shared group has a limit, of at most {HELD_MAX} messages");
-            return Err(invalid("limit", why));
-        }
-        if let (true, GuardSupport::Nothing(why)) = (shared, guards) {
-            let why = format!("a shared group needs a store with isolation levels: {why}");
-            return Err(Failure::new(ErrorCode::Unsupported, "not_guarded", why));
-        }
         Ok(Self::Declare(group, declaration))
     }
 
-    fn groups(groups: v1::Groups, caller: &Caller) -> Result<Self, Failure> {
-        let v1::Groups { topic, start_after, without_group } = groups;
-        let topic = if topic.is_empty() { topic } else { readable(&topic, caller)? };
-        Ok(match without_group {
-            true => Self::Ungrouped { topic, start_after },
-            false => Self::Groups { topic, start_after },
-        })
+    fn groups(mut groups: v1::Groups, caller: &Caller) -> Result<Self> {
+        if !groups.topic.is_empty() {
+            groups.topic = caller.readable_topic(&groups.topic)?;
+        }
+        Ok(Self::Groups(groups))
     }
 
-    fn peek(peek: v1::Peek, caller: &Caller) -> Result<Self, Failure> {
+    fn peek(peek: v1::Peek, caller: &Caller) -> Result<Self> {
         counted(peek.limit, &[])?;
-        let group = Group::new(&readable(&peek.topic, caller)?, &checked(&peek.group, "group")?);
+        let group = caller.readable_group(&peek.topic, &peek.group)?;
         Ok(Self::Peek(group, peek))
     }
 
-    fn redrive(redrive: v1::Redrive, caller: &Caller) -> Result<Self, Failure> {
+    fn redrive(redrive: v1::Redrive, caller: &Caller) -> Result<Self> {
         counted(0, &[&redrive.message_ids])?;
-        let group = Group::writable(&redrive.topic, &redrive.group, caller)?;
-        if !redrive.message_ids.iter().all(|id| group.is_id(id)) {
+        let group = caller.writable_group(&redrive.topic, &redrive.group)?;
+        if !redrive.message_ids.iter().all(|id| is_id(&group, id)) {
             return Err(invalid("message_id", "redrive takes the ids of dead letters"));
         }
         Ok(Self::Redrive(group, redrive))
     }
 
-    fn manage(manage: v1::Manage, caller: &Caller) -> Result<Self, Failure> {
+    fn manage(manage: v1::Manage, caller: &Caller) -> Result<Self> {
         counted(0, &[&manage.message_ids])?;
         let (action, ids) = (manage.action(), &manage.message_ids);
-        let group =
-            match manage.group.is_empty() && action == v1::Action::Purge && !manage.dead_letters {
-                true => Group::new(&writable(&manage.topic, caller)?, ""),
-                false => Group::writable(&manage.topic, &manage.group, caller)?,
-            };
-        if action == v1::Action::Unspecified || manage.dead_letters && action != v1::Action::Purge {
-            return Err(invalid(
-                "action",
-                "the action is pause, resume, purge or drop; only a purge takes dead_letters",
-            ));
+        let group = match action {
+            Action::Purge if manage.group.is_empty() && !manage.dead_letters => {
+                Group::new(&caller.writable_topic(&manage.topic)?, "")
+            }
+            _ => caller.writable_group(&manage.topic, &manage.group)?,
+        };
+        if action == Action::Unspecified || manage.dead_letters && action != Action::Purge {
+            let why = "the action is pause, resume, purge or drop; only a purge takes dead_letters";
+            return Err(invalid("action", why));
         }
-        if ids.is_empty() == (action == v1::Action::Drop) || !ids.iter().all(|id| group.is_id(id)) {
-            return Err(invalid(
-                "message_id",
-                "a drop takes the ids of messages, and no other action does",
-            ));
+        if ids.is_empty() == (action == Action::Drop) || !ids.iter().all(|id| is_id(&group, id)) {
+            let why = "a drop takes the ids of messages, and no other action does";
+            return Err(invalid("message_id", why));
         }
         Ok(Self::Manage(group, manage))
     }
@@ -325,7 +299,7 @@ fn shortened(text: &str, bytes_max: usize) -> String {
 }
 
 /// Checks the numbers of messages in a step, and returns its limit.
-fn counted(limit: u32, lists: &[&Vec<String>]) -> Result<usize, Failure> {
+fn counted(limit: u32, lists: &[&Vec<String>]) -> Result<usize> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     if limit > MESSAGES_MAX || lists.iter().any(|list| list.len() > MESSAGES_MAX) {
         let why = format!("a request takes or acknowledges at most {MESSAGES_MAX} messages");
@@ -335,7 +309,7 @@ fn counted(limit: u32, lists: &[&Vec<String>]) -> Result<usize, Failure> {
 }
 
 /// The escaped topic. Empty if the group has no limit of deliveries.
-fn dead_letter_topic_of(declare: &v1::Declare, caller: &Caller) -> Result<String, Failure> {
+fn dead_letter_topic_of(declare: &v1::Declare, caller: &Caller) -> Result<String> {
     let topic = &declare.dead_letter_topic;
     let refused = |why| Err(invalid("dead_letter", why));
     match (declare.deliveries_max, topic.is_empty()) {
@@ -344,11 +318,11 @@ fn dead_letter_topic_of(declare: &v1::Declare, caller: &Caller) -> Result<String
             refused("a limit of deliveries and a dead-letter topic need each other")
         }
         _ if *topic == declare.topic => refused("a topic is not its own dead-letter topic"),
-        _ => writable(topic, caller),
+        _ => caller.writable_topic(topic),
     }
 }
 
-fn check_pauses(pause_ms: u32, pause_max_ms: u32) -> Result<(), Failure> {
+fn check_pauses(pause_ms: u32, pause_max_ms: u32) -> Result<()> {
     if pause_ms.max(pause_max_ms) > PAUSE_MS_MAX {
         return Err(invalid("pause", format!("a pause has at most {PAUSE_MS_MAX} milliseconds")));
     }

@@ -2,34 +2,28 @@
 
 use bytes::Bytes;
 
-use super::group::{Group, Receipt, message_key, messages_of, writable};
+use super::NS_PER_MS;
+use super::access::{Context, Result, key, keys};
+use super::group::Receipt;
 use super::ids::{self, Tags};
-use super::{NS_PER_MS, time};
 use crate::Caller;
-use crate::failure::{invalid, mismatch, refused};
+use crate::failure::{invalid, mismatch, refused, require_guards};
 use crate::records::History;
 use crate::task::Task;
-use aft_api::ErrorCode;
-use aft_api::v1::{self, Failure, StepResult};
+use aft_api::v1::{self, StepResult};
 use aft_core::{AttemptId, Key};
 use aft_node::{Demands, NewValue, ReadValue, Refusal, ValueSource};
 use aft_storage::GuardSupport;
+use aft_storage::queue::{Group, message_key, messages_of};
 
 const EMIT_KEY_BYTES_MAX: usize = 128;
 const DELAY_MS_MAX: u64 = 366 * 86_400_000;
 
 pub(crate) enum Step {
-    Emit(Emit),
+    /// The topic is escaped, and the key is encoded.
+    Emit(v1::Emit),
     Cancel(Key),
     Ack(Ack),
-}
-
-pub(crate) struct Emit {
-    topic: String,
-    payload: Bytes,
-    ordering_key: Option<String>,
-    delay_ms: u64,
-    at_ms: u64,
 }
 
 pub(crate) struct Ack {
@@ -38,45 +32,31 @@ pub(crate) struct Ack {
 }
 
 impl Step {
-    pub(crate) fn emit(emit: v1::Emit, caller: &Caller) -> Result<Self, Failure> {
-        let v1::Emit { topic, payload, key, delay_ms, at_ms } = emit;
-        let topic = writable(&topic, caller)?;
-        if key.len() > EMIT_KEY_BYTES_MAX {
+    pub(crate) fn emit(emit: v1::Emit, caller: &Caller) -> Result<Self> {
+        let topic = caller.writable_topic(&emit.topic)?;
+        if emit.key.len() > EMIT_KEY_BYTES_MAX {
             let why = format!("the key of a message has at most {EMIT_KEY_BYTES_MAX} bytes");
             return Err(invalid("key", why));
         }
-        if delay_ms > 0 && at_ms > 0 {
+        if emit.delay_ms > 0 && emit.at_ms > 0 {
             return Err(invalid("delay", "a message has delay_ms or at_ms, and not both"));
         }
-        check_delay(delay_ms)?;
-        Ok(Self::Emit(Emit {
-            topic,
-            payload,
-            ordering_key: ids::encoded_key(&key),
-            delay_ms,
-            at_ms,
-        }))
+        check_delay(emit.delay_ms)?;
+        Ok(Self::Emit(v1::Emit { topic, key: ids::encoded_key(&emit.key), ..emit }))
     }
 
-    pub(crate) fn cancel(cancel: &v1::Cancel, caller: &Caller) -> Result<Self, Failure> {
-        let (topic, id) = (writable(&cancel.topic, caller)?, &cancel.message_id);
+    pub(crate) fn cancel(cancel: &v1::Cancel, caller: &Caller) -> Result<Self> {
+        let (topic, id) = (caller.writable_topic(&cancel.topic)?, &cancel.message_id);
         if !ids::is_delayed(id) || id.contains('/') {
             return Err(invalid("message_id", "only a message with a delay can be cancelled"));
         }
-        message_key(&topic, id).map(Self::Cancel)
+        key(&message_key(&topic, id)).map(Self::Cancel)
     }
 
-    pub(crate) fn ack(
-        ack: &v1::Ack,
-        caller: &Caller,
-        guards: GuardSupport,
-    ) -> Result<Self, Failure> {
-        let group = Group::writable(&ack.topic, &ack.group, caller)?;
-        if let GuardSupport::Nothing(why) = guards {
-            let why = format!("an ack in a transaction needs a store with isolation levels: {why}");
-            return Err(Failure::new(ErrorCode::Unsupported, "not_guarded", why));
-        }
-        Ok(Self::Ack(Ack { receipt: group.receipt(&ack.receipt)?, group }))
+    pub(crate) fn ack(ack: &v1::Ack, caller: &Caller, guards: GuardSupport) -> Result<Self> {
+        let group = caller.writable_group(&ack.topic, &ack.group)?;
+        require_guards(guards, "an ack in a transaction")?;
+        Ok(Self::Ack(Ack { receipt: Receipt::parse(&group, &ack.receipt)?, group }))
     }
 
     /// Whether the step only writes. Otherwise the commit must be update-atomic.
@@ -99,24 +79,23 @@ impl Step {
         task: &Task,
         txn: Option<&AttemptId>,
         writes: &mut Vec<(Key, NewValue)>,
-    ) -> Result<StepResult, Failure> {
+    ) -> Result<StepResult> {
         let mut result = StepResult::default();
         match self {
             Self::Emit(emit) => {
-                let due_ns = emit.due_ns(task).await?;
+                let ordering_key = Some(emit.key.as_str()).filter(|key| !key.is_empty());
                 let tags =
-                    Tags { due_ns, ordering_key: emit.ordering_key.as_deref(), ..Tags::default() };
+                    Tags { due_ns: due_ns(task, emit).await?, ordering_key, ..Tags::default() };
                 result.message_id = ids::new_id(task, &tags).await;
-                let key = message_key(&emit.topic, &result.message_id)?;
+                let key = key(&message_key(&emit.topic, &result.message_id))?;
                 let new = key.clone();
                 task.consult(move |_, node| node.note_new_key(new)).await;
                 writes.push((key, emit.payload.clone().into()));
             }
             Self::Cancel(key) => {
                 // The deletion is sure to be newer than the message only if this node knows the message.
-                if task.shared.node.shares_store
-                    && task.get_one(None, key.clone()).await?.value.is_none()
-                {
+                let may_lag = task.shared.node.shares_store;
+                if may_lag && task.get_one(None, key.clone()).await?.value.is_none() {
                     task.refresh().await?;
                 }
                 writes.push((key.clone(), NewValue::DELETION));
@@ -129,7 +108,7 @@ impl Step {
     }
 }
 
-fn check_delay(delay_ms: u64) -> Result<(), Failure> {
+fn check_delay(delay_ms: u64) -> Result<()> {
     if delay_ms > DELAY_MS_MAX {
         let why = format!("the message is due in {delay_ms} ms; at most 366 days are allowed");
         return Err(invalid("delay", why));
@@ -137,36 +116,32 @@ fn check_delay(delay_ms: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Emit {
-    /// `None` for a message without a delay.
-    async fn due_ns(&self, task: &Task) -> Result<Option<u64>, Failure> {
-        if self.delay_ms == 0 && self.at_ms == 0 {
-            return Ok(None);
-        }
-        let now_ns = time(task).await?;
-        if self.at_ms == 0 {
-            return Ok(Some(now_ns.saturating_add(self.delay_ms * NS_PER_MS)));
-        }
-        check_delay(self.at_ms.saturating_sub(now_ns / NS_PER_MS))?;
-        Ok(Some(self.at_ms.saturating_mul(NS_PER_MS).max(now_ns)))
+/// `None` for a message without a delay.
+async fn due_ns(task: &Task, emit: &v1::Emit) -> Result<Option<u64>> {
+    if emit.delay_ms == 0 && emit.at_ms == 0 {
+        return Ok(None);
     }
+    let now_ns = task.time().await?;
+    check_delay(emit.at_ms.saturating_sub(now_ns / NS_PER_MS))?;
+    let delayed_ns = now_ns.saturating_add(emit.delay_ms * NS_PER_MS);
+    Ok(Some(emit.at_ms.saturating_mul(NS_PER_MS).max(delayed_ns)))
 }
 
 impl Ack {
     /// Reads and writes the acknowledgement and the history, so the commit guards both. Each other end of the delivery writes one
     /// of them. A renewal of the lease writes neither.
-    async fn take(&self, task: &Task, txn: &AttemptId) -> Result<[(Key, NewValue); 2], Failure> {
+    async fn take(&self, task: &Task, txn: &AttemptId) -> Result<[(Key, NewValue); 2]> {
         let (group, id) = (&self.group, &self.receipt.id);
-        let acknowledgement = group.acknowledgement_key(id)?;
-        let history = group.history_key(id)?;
-        let message = message_key(&group.topic, id)?;
-        let keys = vec![acknowledgement.clone(), history.clone(), message.clone()];
+        let keys =
+            keys(&[group.acknowledgement_key(id), group.history_key(id), group.message_key(id)])?;
+        let [acknowledgement, history, message] =
+            keys.clone().try_into().map_err(|_| mismatch())?;
         if !self.is_held(&task.get(Some(txn), keys.clone()).await?) {
             // Another node may have made the delivery, or earlier reads may bind the attempt to older versions.
             task.refresh().await?;
             return Err(match self.is_held(&task.get(None, keys).await?) {
                 true => refused(&Refusal::Conflict(message)),
-                false => self.receipt.refusal(task, group).await?,
+                false => Context { task, group }.refusal_of(&self.receipt).await?,
             });
         }
         // A cancellation writes only the message. And once a handled message has left the store, the other two keys are missing again.

@@ -1,12 +1,14 @@
 //! Finds the topics that have messages and no group. The store keeps such messages for ever, and the cause is usually a typing
 //! error.
 
-use super::group::{DELAYED, messages_of, unescaped};
-use super::inspection::{COUNT_TIME, Count};
-use super::{MESSAGES_MAX, NS_PER_MS, ids, list, removal, time};
+use super::access::{Result, list};
+use super::inspection::{COUNT_TIME, count};
+use super::{NS_PER_MS, ids, removal};
 use crate::task::Task;
+use aft_api::ids::unescaped;
 use aft_api::reserved::MESSAGES;
-use aft_api::v1::{Failure, GroupStatus, StepResult};
+use aft_api::v1::{self, GroupStatus, StepResult};
+use aft_storage::queue::{DELAYED, messages_of};
 
 /// The most topics that one request looks at.
 const TOPICS_MAX: usize = 100;
@@ -33,20 +35,16 @@ pub(super) fn folders(task: &Task, topic: &str, suffix: &str) -> Vec<String> {
     folders
 }
 
-/// A text that sorts behind all keys of a topic, and before those of the next one.
-fn behind(topic: &str) -> String {
-    format!("{topic}/\u{7f}")
+/// Where a listing from a position on begins in a folder. `None` if the folder lies before the position.
+pub(super) fn start_in<'a>(folder: &str, position: &'a str) -> Option<&'a str> {
+    position.strip_prefix(folder).or((position < folder).then_some(""))
 }
 
-pub(super) async fn without_group(
-    task: &mut Task,
-    topic: &str,
-    start_after: &str,
-) -> Result<StepResult, Failure> {
+pub(super) async fn without_group(task: &mut Task, asked: &v1::Groups) -> Result<StepResult> {
     let mut result = StepResult::default();
     let ends_at = task.now().elapsed + COUNT_TIME;
-    let (mut last, mut looked_at) = (start_after.to_owned(), 0);
-    for folder in folders(task, topic, DELAYED) {
+    let (mut last, mut looked_at) = (asked.start_after.clone(), 0);
+    for folder in folders(task, &asked.topic, DELAYED) {
         while let Some(topic) = next_topic(task, &folder, &last).await? {
             task.restart_deadline();
             if removal::groups(task, &topic).await?.is_empty() {
@@ -63,14 +61,11 @@ pub(super) async fn without_group(
 }
 
 /// The first topic behind `last` that has a key in a folder. The key may be that of a deleted message.
-async fn next_topic(task: &Task, folder: &str, last: &str) -> Result<Option<String>, Failure> {
-    let position = if last.is_empty() { String::new() } else { behind(last) };
-    let after = match position.strip_prefix(folder) {
-        Some(after) => after,
-        None if position.as_str() < folder => "",
-        None => return Ok(None),
-    };
-    let (names, next) = list(task, &[MESSAGES, folder].concat(), after, 1).await?;
+async fn next_topic(task: &Task, folder: &str, last: &str) -> Result<Option<String>> {
+    // This sorts behind all keys of a topic, and before those of the next one.
+    let position = if last.is_empty() { String::new() } else { format!("{last}/\u{7f}") };
+    let Some(after) = start_in(folder, &position) else { return Ok(None) };
+    let (names, next) = list(task, &[MESSAGES, folder].concat(), (after, None), 1).await?;
     let name = names.into_iter().chain(next).next().map(|name| format!("{folder}{name}"));
     Ok(name.and_then(|name| name.split(['.', '/']).next().map(str::to_owned)).filter(|topic| {
         // A key that no sidecar has written must not keep the listing in place.
@@ -79,24 +74,19 @@ async fn next_topic(task: &Task, folder: &str, last: &str) -> Result<Option<Stri
 }
 
 /// `None` if the topic has only dead letters.
-async fn status_of(task: &Task, topic: &str) -> Result<Option<GroupStatus>, Failure> {
-    let now_ns = time(task).await.unwrap_or_else(|_| task.now().wall_ns);
+async fn status_of(task: &Task, topic: &str) -> Result<Option<GroupStatus>> {
+    let now_ns = task.time().await.unwrap_or_else(|_| task.now().wall_ns);
     let mut status = GroupStatus { topic: unescaped(topic), ..GroupStatus::default() };
     for folder in ["", DELAYED] {
-        let mut count = Count::new(task, Some(String::new()));
-        let mut delayed = 0;
-        while let Some(after) = count.goes_on(task) {
-            let (mut ids, next) =
-                list(task, &messages_of(topic, folder), &after, MESSAGES_MAX).await?;
-            ids.retain(|id| ids::failed_in(id).is_none());
-            let is_later = |id: &mut String| folder == DELAYED && ids::due_ns(id) > now_ns;
-            delayed += ids.extract_if(.., is_later).count() as u64;
-            let age_ns = ids.first().map_or(0, |id| now_ns.saturating_sub(ids::due_ns(id)));
-            status.oldest_age_ms = status.oldest_age_ms.max(age_ns / NS_PER_MS);
-            count.add((ids, next));
-        }
-        status.delayed += delayed;
-        status.backlog += count.end(&mut status.is_partial);
+        let add = |id: &str| match now_ns.checked_sub(ids::due_ns(id)) {
+            _ if ids::failed_in(id).is_some() => {}
+            None if folder == DELAYED => status.delayed += 1,
+            age_ns => {
+                status.backlog += 1;
+                status.oldest_age_ms = status.oldest_age_ms.max(age_ns.unwrap_or(0) / NS_PER_MS);
+            }
+        };
+        status.is_partial |= count(task, &messages_of(topic, folder), String::new(), add).await?;
     }
     Ok(Some(status).filter(|status| status.backlog + status.delayed > 0))
 }

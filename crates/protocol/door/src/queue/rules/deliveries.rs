@@ -1,15 +1,15 @@
 //! Chooses the messages for the consumers that wait, and says why the other candidates go back to the source.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::messages::End;
-use super::{ReleaseReason, Rules, Stop};
+use super::{ReleaseReason, Rules};
 use crate::config::PAGE_BYTES;
 use crate::queue::batch::Reply;
 use crate::queue::group::{Receipt, is_far_ahead};
-use crate::queue::records::Need;
+use crate::queue::records::{Need, deliveries_of};
 use crate::queue::request::{Call, HELD_MAX};
 use crate::queue::source::{Demand, Order, RESERVED_MS, Rest};
 use crate::queue::{MESSAGES_MAX, NS_PER_MS, ids};
@@ -29,8 +29,8 @@ struct Search<'a> {
     order: Order,
     limit: usize,
     /// The pool, or the group with its limit, has no room. The search only finds out whether a message waits.
+    is_full: bool,
     is_pool_full: bool,
-    is_group_full: bool,
     /// The search has sent a candidate back to a later place, from which the next fetch may bring it.
     has_requeued: bool,
     bytes: usize,
@@ -41,19 +41,15 @@ impl Search<'_> {
         self.limit.saturating_sub(self.reply.messages.len())
     }
 
-    fn is_full(&self) -> bool {
-        self.is_pool_full || self.is_group_full
-    }
-
     /// Notes that a message waits for room.
     fn note_waiting(&mut self) {
         self.reply.is_held_up |= self.is_pool_full;
-        self.reply.is_blocked |= self.is_group_full && !self.is_pool_full;
+        self.reply.is_blocked |= self.is_full && !self.is_pool_full;
     }
 }
 
 impl Rules<'_> {
-    pub(super) fn deliver(&mut self, replies: &mut [Reply]) -> Result<(), Stop> {
+    pub(super) fn deliver(&mut self, replies: &mut [Reply]) -> Result<(), Need> {
         self.end_leases()?;
         self.serve_takers(replies)?;
         // A sweep reads all that pools hold, so it waits until a consumer finds nothing.
@@ -72,7 +68,7 @@ impl Rules<'_> {
         Ok(())
     }
 
-    fn serve_takers(&mut self, replies: &mut [Reply]) -> Result<(), Stop> {
+    fn serve_takers(&mut self, replies: &mut [Reply]) -> Result<(), Need> {
         self.note_held();
         for (request, reply) in self.input.batch.requests.iter().zip(replies) {
             if request.takes && reply.messages.is_empty() {
@@ -84,13 +80,12 @@ impl Rules<'_> {
     }
 
     fn note_held(&mut self) {
-        let deliveries = self.made.state.consumers.iter().flat_map(|consumer| &consumer.held);
-        self.made.held = deliveries.map(|delivery| delivery.message_id.clone()).collect();
+        self.made.held = deliveries_of(&self.made.state.consumers).map(|it| it.1.clone()).collect();
         self.busy_keys =
             self.made.held.iter().filter_map(|id| ids::ordering_key(id)).map(Into::into).collect();
     }
 
-    fn serve(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Stop> {
+    fn serve(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Need> {
         // The reply with the last delivery may have been lost. New messages must not overtake it.
         if !call.is_receive {
             self.send_again(call, reply)?;
@@ -137,7 +132,7 @@ impl Rules<'_> {
     }
 
     /// Puts the messages into the reply that the consumer holds and does not know of.
-    fn send_again(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Stop> {
+    fn send_again(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Need> {
         let Some(own) = self.consumer(&call.consumer) else { return Ok(()) };
         let unknown: Vec<_> =
             own.held.iter().filter(|one| !call.reports.is_holding(one)).cloned().collect();
@@ -153,7 +148,7 @@ impl Rules<'_> {
             let payload = self.open_payload(id)?;
             let is_gone = payload.is_none() && !self.is_handled(id)?;
             if is_gone && self.input.may_lack_deliveries {
-                return Err(Stop::MayLag);
+                return Err(Need::LogScan);
             }
             self.rely_on(id)?;
             let Some(payload) = payload else {
@@ -161,10 +156,7 @@ impl Rules<'_> {
                 if is_gone && !ids::is_delayed(id) {
                     self.made.settled.insert(id.clone());
                 }
-                self.take_from(
-                    &call.consumer,
-                    &Receipt { id: id.clone(), number: delivery.number },
-                );
+                self.take_from(&call.consumer, &Receipt::of(delivery));
                 self.note_held();
                 continue;
             };
@@ -178,7 +170,7 @@ impl Rules<'_> {
         Ok(())
     }
 
-    fn search(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Stop> {
+    fn search(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Need> {
         let declaration = &self.input.records.declaration;
         let skips_paused = self.consumer(&call.consumer).is_some_and(|own| own.skips_paused);
         let order = match (declaration.shared, skips_paused) {
@@ -189,26 +181,17 @@ impl Rules<'_> {
         // A Receive cannot return messages, so those of a batch would fail without having been reached.
         let limit = if call.is_receive && declaration.deliveries_max > 0 { 1 } else { call.limit };
         let (in_pool, in_group) = (self.room_of(call), self.room_of_group());
-        let (limit, is_pool_full, is_group_full) =
-            (limit.min(in_pool.min(in_group).max(1)), in_pool == 0, in_group == 0);
-        let mut search = Search {
-            call,
-            reply,
-            order,
-            limit,
-            is_pool_full,
-            is_group_full,
-            has_requeued: false,
-            bytes: 0,
-        };
+        let room = in_pool.min(in_group);
+        let (limit, is_full, is_pool_full) = (limit.min(room.max(1)), room == 0, in_pool == 0);
+        let (has_requeued, bytes) = (false, 0);
+        let mut search =
+            Search { call, reply, order, limit, is_full, is_pool_full, has_requeued, bytes };
         let ids = &self.input.fetched.ids;
         for (place, id) in ids.iter().enumerate() {
             // The client asks again at once.
-            search.reply.is_unfinished |= self.messages >= MESSAGES_MAX && search.wanted() > 0;
-            if search.wanted() == 0
-                || self.made.held.len() >= HELD_MAX
-                || self.messages >= MESSAGES_MAX
-            {
+            let is_commit_full = self.messages >= MESSAGES_MAX;
+            search.reply.is_unfinished |= is_commit_full && search.wanted() > 0;
+            if search.wanted() == 0 || self.made.held.len() >= HELD_MAX || is_commit_full {
                 return Ok(());
             }
             if self.is_free(id, order) {
@@ -228,12 +211,9 @@ impl Rules<'_> {
     /// The number of further messages that the group's limit allows, without those that earlier consumers want.
     fn room_of_group(&self) -> usize {
         let jobs: usize = self.made.state.consumers.iter().map(Consumer::jobs).sum();
-        match self.input.records.declaration.limit as usize {
-            0 => usize::MAX,
-            limit => {
-                limit.saturating_sub(jobs + self.made.demand.as_ref().map_or(0, |it| it.count))
-            }
-        }
+        let wanted = self.made.demand.as_ref().map_or(0, |demand| demand.count);
+        let limit = self.input.records.declaration.limit as usize;
+        if limit == 0 { usize::MAX } else { limit.saturating_sub(jobs + wanted) }
     }
 
     fn is_free(&self, id: &str, order: Order) -> bool {
@@ -246,7 +226,7 @@ impl Rules<'_> {
         &self,
         ids: impl Iterator<Item = &'a String> + Clone,
         count: usize,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Need> {
         let records = self.input.records;
         let Some(first) = ids.clone().next() else { return Ok(()) };
         if !records.progress.contains_key(first) {
@@ -256,20 +236,18 @@ impl Rules<'_> {
             !records.payloads.contains_key(*id) && matches!(self.is_handled(id), Ok(false))
         };
         match lacks(&first) {
-            true => {
-                Err(Stop::Needs(Need::Payloads(ids.filter(lacks).take(count).cloned().collect())))
-            }
+            true => Err(Need::Payloads(ids.filter(lacks).take(count).cloned().collect())),
             false => Ok(()),
         }
     }
 
     /// Delivers a candidate, or finds out why not. Returns whether the search goes on.
-    fn consider(&mut self, search: &mut Search<'_>, id: &str) -> Result<bool, Stop> {
+    fn consider(&mut self, search: &mut Search<'_>, id: &str) -> Result<bool, Need> {
         let now_ns = self.input.now_ns;
         let Some(payload) = self.open_payload(id)? else {
             if !self.made.changed.contains(id) {
                 self.made.passed.push(id.to_owned());
-                self.made.releases.insert(id.to_owned(), ReleaseReason::Gone);
+                self.release(id, ReleaseReason::Gone);
             }
             return Ok(true);
         };
@@ -277,9 +255,7 @@ impl Rules<'_> {
         let due_ns = ids::due_ns(id);
         if ids::is_delayed(id) && due_ns > now_ns {
             self.expect_change_at(due_ns);
-            self.made
-                .releases
-                .insert(id.to_owned(), ReleaseReason::Held(due_ns.div_ceil(NS_PER_MS)));
+            self.release(id, ReleaseReason::Held(due_ns.div_ceil(NS_PER_MS)));
             return Ok(true);
         }
         let history = self.history_of(id)?;
@@ -290,15 +266,13 @@ impl Rules<'_> {
             let may_pass = search.order != Order::Strict;
             if may_pass {
                 self.busy_keys.extend(ids::ordering_key(id).map(Into::into));
-                self.made
-                    .releases
-                    .insert(id.to_owned(), ReleaseReason::Paused(until_ns.div_ceil(NS_PER_MS)));
+                self.release(id, ReleaseReason::Paused(until_ns.div_ceil(NS_PER_MS)));
             }
             return Ok(may_pass);
         }
-        let may_requeue = search.order == Order::ByKey && !search.is_full();
+        let may_requeue = search.order == Order::ByKey && !search.is_full;
         if let Some(place_ms) = self.later_place_ms(id, &history).filter(|_| may_requeue) {
-            self.made.releases.insert(id.to_owned(), ReleaseReason::Paused(place_ms));
+            self.release(id, ReleaseReason::Paused(place_ms));
             search.has_requeued = true;
             return Ok(true);
         }
@@ -310,19 +284,11 @@ impl Rules<'_> {
             return Ok(has_moved);
         }
         search.bytes += payload.len();
-        if search.is_full() || search.bytes > PAGE_BYTES && !search.reply.messages.is_empty() {
+        if search.is_full || search.bytes > PAGE_BYTES && !search.reply.messages.is_empty() {
             search.note_waiting();
             return Ok(false);
         }
-        let (number, count) = (history.ended, history.count.saturating_add(1));
-        let delivery = Delivery {
-            message_id: id.to_owned(),
-            number,
-            count,
-            ends_ns: 0,
-            began_ms: now_ns / NS_PER_MS,
-        };
-        self.hand_out(search.call, search.reply, delivery, payload)?;
+        self.hand_out(search, id, payload)?;
         Ok(true)
     }
 
@@ -343,19 +309,15 @@ impl Rules<'_> {
     /// Ends a search that has found nothing among the candidates.
     fn look_behind_candidates(&mut self, search: &mut Search<'_>) {
         let (fetched, now_ns) = (self.input.fetched, self.input.now_ns);
-        let only_asks = search.order == Order::ByKey && search.is_full();
+        let only_asks = search.order == Order::ByKey && search.is_full;
         let is_at_end = |rest: &Rest| only_asks || !rest.has_more && !search.has_requeued;
         let Some(rest) = fetched.rest.filter(is_at_end) else {
             search.reply.is_unfinished = !self.input.may_fetch;
             if self.input.may_fetch {
                 // The more candidates were of no use, the more the next fetch brings.
                 let more = search.wanted() + fetched.ids.len().min(1) * (1 << fetched.count.min(8));
-                let (order, held) = (search.order, &self.made.held);
-                let demand = self.made.demand.get_or_insert_with(|| Demand {
-                    count: 0,
-                    order,
-                    held: held.clone(),
-                });
+                let new = || Demand { count: 0, order: search.order, held: self.made.held.clone() };
+                let demand = self.made.demand.get_or_insert_with(new);
                 demand.count += if only_asks { 0 } else { more };
             }
             return;
@@ -380,7 +342,7 @@ impl Rules<'_> {
     /// Whether this round lets a message come again, or lets the next one with a key move up.
     fn frees_messages(&self) -> bool {
         let made = &self.made;
-        let earlier = self.input.records.deliveries().map(|(_, id)| id);
+        let earlier = deliveries_of(&self.input.records.state.consumers).map(|(_, id)| id);
         let ended = earlier.filter(|id| !made.held.contains(*id));
         let gone = made.releases.iter().filter(|(_, reason)| **reason == ReleaseReason::Gone);
         let mut done = ended.chain(&made.changed).chain(gone.map(|(id, _)| id));
@@ -388,46 +350,35 @@ impl Rules<'_> {
             || done.any(|id| ids::ordering_key(id).is_some())
     }
 
-    fn hand_out(
-        &mut self,
-        call: &Call,
-        reply: &mut Reply,
-        delivery: Delivery,
-        payload: Bytes,
-    ) -> Result<(), Stop> {
-        let id = delivery.message_id.clone();
-        self.rely_on(&id)?;
-        self.rely_on_lease(&id)?;
-        reply.messages.push(self.shown(call, &delivery, payload));
-        reply.receipts.push(Receipt { id: id.clone(), number: delivery.number });
-        match self.consumer(&call.consumer) {
-            Some(own) => own.held.push(delivery),
-            None => self.made.state.consumers.push(Consumer {
-                name: call.consumer.clone(),
-                is_receive: call.is_receive,
-                held: vec![delivery],
-                ..Consumer::default()
-            }),
+    fn hand_out(&mut self, search: &mut Search<'_>, id: &str, payload: Bytes) -> Result<(), Need> {
+        let (call, history) = (search.call, self.history_of(id)?);
+        self.rely_on(id)?;
+        self.rely_on_lease(id);
+        let (number, count) = (history.ended, history.count.saturating_add(1));
+        let began_ms = self.input.now_ns / NS_PER_MS;
+        let delivery = Delivery { message_id: id.to_owned(), number, count, ends_ns: 0, began_ms };
+        search.reply.messages.push(self.shown(call, &delivery, payload));
+        search.reply.receipts.push(Receipt::of(&delivery));
+        if self.consumer(&call.consumer).is_none() {
+            let (name, is_receive) = (call.consumer.clone(), call.is_receive);
+            self.made.state.consumers.push(Consumer { name, is_receive, ..Consumer::default() });
+        }
+        if let Some(own) = self.consumer(&call.consumer) {
+            own.held.push(delivery);
         }
         self.renew(call);
-        self.busy_keys.extend(ids::ordering_key(&id).map(Into::into));
-        self.made.delivered.insert(id.clone());
-        self.made.held.insert(id);
+        self.busy_keys.extend(ids::ordering_key(id).map(Into::into));
+        self.made.delivered.insert(id.to_owned());
+        self.made.held.insert(id.to_owned());
         Ok(())
     }
 
     fn shown(&self, call: &Call, delivery: &Delivery, payload: Bytes) -> QueuedMessage {
-        let id = &delivery.message_id;
-        QueuedMessage {
-            // A Receive acknowledges by the id, which must lead to the key.
-            id: if call.is_receive { id.clone() } else { ids::origin(id) },
-            payload,
-            key: ids::emit_key(id),
-            deliveries: delivery.count,
-            receipt: self.input.group.receipt_text(id, delivery.number),
-            due_ms: ids::due_ns(id) / NS_PER_MS,
-            ..QueuedMessage::default()
-        }
+        let message = ids::message(&delivery.message_id, payload);
+        // A Receive acknowledges by the id, which must lead to the key.
+        let id = if call.is_receive { message.id.clone() } else { ids::origin(&message.id) };
+        let receipt = Receipt::of(delivery).text(self.input.group);
+        QueuedMessage { id, deliveries: delivery.count, receipt, ..message }
     }
 
     /// Releases each candidate of a shared group that an earlier delivery keeps from being delivered.
@@ -443,8 +394,7 @@ impl Rules<'_> {
                 ends.insert(ids::ordering_key(id).unwrap_or(id), self.next_poll_ms(consumer, held));
             }
         }
-        let delivered: &BTreeSet<_> = &self.made.delivered;
-        for id in self.input.fetched.ids.iter().filter(|id| !delivered.contains(*id)) {
+        for id in self.input.fetched.ids.iter().filter(|id| !self.made.delivered.contains(*id)) {
             let until_ms = ends.get(ids::ordering_key(id).unwrap_or(id));
             if let Some(until_ms) = until_ms.filter(|_| !self.made.acknowledged.contains(id)) {
                 self.made.releases.entry(id.clone()).or_insert(ReleaseReason::Held(*until_ms));

@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 
-use super::{Rules, Stop};
+use super::Rules;
+use crate::queue::access::value_of;
 use crate::queue::dead_letters::DeadLetter;
-use crate::queue::group::message_key;
-use crate::queue::records::Need;
+use crate::queue::records::{Need, Progress};
 use crate::queue::request::Call;
-use crate::queue::{NS_PER_MS, ids, value_of};
+use crate::queue::{NS_PER_MS, ids};
 use crate::records::{Delivery, History};
 use aft_api::v1::PastDelivery;
-use aft_node::NewValue;
 
 /// The most deliveries in a history.
 const PAST_MAX: usize = 5;
@@ -26,70 +25,65 @@ pub(super) enum End<'a> {
     Returned,
 }
 
-impl Rules<'_> {
-    pub(super) fn need_progress<'a>(
+impl<'a> Rules<'a> {
+    pub(super) fn need_progress<'b>(
         &self,
-        ids: impl Iterator<Item = &'a String>,
-    ) -> Result<(), Stop> {
+        ids: impl Iterator<Item = &'b String>,
+    ) -> Result<(), Need> {
         let known = &self.input.records.progress;
         let unknown: Vec<_> = ids.filter(|id| !known.contains_key(*id)).cloned().collect();
-        if unknown.is_empty() { Ok(()) } else { Err(Stop::Needs(Need::Progress(unknown))) }
+        if unknown.is_empty() { Ok(()) } else { Err(Need::Progress(unknown)) }
     }
 
-    pub(super) fn is_handled(&self, id: &str) -> Result<bool, Stop> {
-        match self.input.records.progress.get(id) {
-            _ if self.made.acknowledged.contains(id) => Ok(true),
-            Some(progress) => Ok(progress.acknowledgement.is_some()),
-            None => Err(Stop::Needs(Need::Progress(vec![id.to_owned()]))),
-        }
+    fn progress(&self, id: &str) -> Result<&'a Progress, Need> {
+        self.input.records.progress.get(id).ok_or_else(|| Need::Progress(vec![id.to_owned()]))
     }
 
-    pub(super) fn history_of(&self, id: &str) -> Result<History, Stop> {
-        let known = self.histories.get(id).cloned().or_else(|| self.input.records.history_of(id));
-        known.ok_or_else(|| Stop::Needs(Need::Progress(vec![id.to_owned()])))
+    pub(super) fn is_handled(&self, id: &str) -> Result<bool, Need> {
+        Ok(self.made.acknowledged.contains(id) || self.progress(id)?.acknowledgement.is_some())
+    }
+
+    pub(super) fn history_of(&self, id: &str) -> Result<History, Need> {
+        let stored = self.progress(id)?.history.as_ref();
+        Ok(self.histories.get(id).cloned().unwrap_or_else(|| History::of(stored)))
     }
 
     /// The payload of a message that exists, and that the group has not handled.
-    pub(super) fn open_payload(&self, id: &str) -> Result<Option<Bytes>, Stop> {
+    pub(super) fn open_payload(&self, id: &str) -> Result<Option<Bytes>, Need> {
         if self.is_handled(id)? {
             return Ok(None);
         }
         let known = self.input.records.payloads.get(id).cloned();
-        known.ok_or_else(|| Stop::Needs(Need::Payloads(vec![id.to_owned()])))
+        known.ok_or_else(|| Need::Payloads(vec![id.to_owned()]))
     }
 
     /// Lets the round commit only if the message is as the round has read it.
-    pub(super) fn rely_on(&mut self, id: &str) -> Result<(), Stop> {
-        let (group, records) = (self.input.group, self.input.records);
-        let unknown = || Stop::Needs(Need::Progress(vec![id.to_owned()]));
-        let progress = records.progress.get(id).ok_or_else(unknown)?;
-        self.made.change.guard(group.acknowledgement_key(id)?, progress.acknowledgement.clone());
-        self.made.change.guard(group.history_key(id)?, progress.history.clone());
+    pub(super) fn rely_on(&mut self, id: &str) -> Result<(), Need> {
+        let (group, records, progress) = (self.input.group, self.input.records, self.progress(id)?);
+        self.made.change.guard(group.acknowledgement_key(id), progress.acknowledgement.clone());
+        self.made.change.guard(group.history_key(id), progress.history.clone());
         // A delayed message can be cancelled. And another node may have removed the message with its acknowledgements: this node
         // can see their deletion in the store, and still have the payload.
-        let may_be_gone = ids::is_delayed(id) || self.input.shares_store;
+        let may_be_gone = ids::is_delayed(id) || self.input.node.shares_store;
         if let Some(payload) = records.payloads.get(id).filter(|_| may_be_gone) {
-            self.made.change.guard(message_key(&group.topic, id)?, payload.clone());
+            self.made.change.guard(group.message_key(id), payload.clone());
         }
         Ok(())
     }
 
-    pub(super) fn acknowledge(&mut self, id: &str, has_history: bool) -> Result<(), Stop> {
-        if has_history {
-            self.made.change.write(self.input.group.history_key(id)?, NewValue::DELETION);
-        }
+    pub(super) fn acknowledge(&mut self, id: &str, has_history: bool) {
+        self.made.change.delete(has_history.then(|| self.input.group.history_key(id)));
         self.made.acknowledged.insert(id.to_owned());
         self.made.changed.insert(id.to_owned());
-        Ok(())
     }
 
     /// Ends deliveries that the group's state no longer has.
-    pub(super) fn end_all(&mut self, ended: Vec<Delivery>, end: End<'_>) -> Result<(), Stop> {
+    pub(super) fn end_all(&mut self, ended: Vec<Delivery>, end: End<'_>) -> Result<(), Need> {
         self.need_progress(ended.iter().map(|one| &one.message_id))?;
         ended.iter().try_for_each(|delivery| self.end(delivery, end))
     }
 
-    pub(super) fn end(&mut self, delivery: &Delivery, end: End<'_>) -> Result<(), Stop> {
+    pub(super) fn end(&mut self, delivery: &Delivery, end: End<'_>) -> Result<(), Need> {
         let (id, declaration) = (&delivery.message_id, &self.input.records.declaration);
         if self.is_handled(id)? {
             self.made.passed.push(id.clone());
@@ -113,8 +107,7 @@ impl Rules<'_> {
         }
         self.rely_on(id)?;
         // The acknowledgement deletes the history. Tidying finds one that a race leaves behind.
-        let value = self.lasting(value_of(&history));
-        self.made.change.write(self.input.group.history_key(id)?, value);
+        self.put(self.input.group.history_key(id), Some(value_of(&history)));
         self.histories.insert(id.clone(), history);
         self.made.changed.insert(id.clone());
         Ok(())
@@ -128,8 +121,7 @@ impl Rules<'_> {
             End::Expired => "the consumer has ended, or has lost its lease",
         };
         let mut consumers = self.input.records.state.consumers.iter();
-        let holder =
-            consumers.find(|one| one.held.iter().any(|it| it.message_id == delivery.message_id));
+        let holder = consumers.find(|one| one.delivery_of(&delivery.message_id).is_some());
         Some(PastDelivery {
             host: holder.map(|consumer| consumer.host.clone()).unwrap_or_default(),
             began_ms: delivery.began_ms,
@@ -139,8 +131,9 @@ impl Rules<'_> {
     }
 
     /// Moves a message to the dead-letter topic. Returns `false` if the commit has no room, or if the message is gone.
-    pub(super) fn make_dead_letter(&mut self, id: &str, history: &History) -> Result<bool, Stop> {
-        let room = self.input.dead_bytes_max;
+    pub(super) fn make_dead_letter(&mut self, id: &str, history: &History) -> Result<bool, Need> {
+        // The first letter fits in any case.
+        let room = self.input.node.txn_bytes_max / 4;
         if self.dead_bytes >= room.max(1) {
             return Ok(false);
         }
@@ -151,12 +144,9 @@ impl Rules<'_> {
         }
         self.dead_bytes += payload.len();
         self.rely_on(id)?;
-        self.made.dead_letters.push(DeadLetter {
-            id: id.to_owned(),
-            payload,
-            history: history.clone(),
-        });
-        self.acknowledge(id, true)?;
+        self.acknowledge(id, true);
+        let (id, history) = (id.to_owned(), history.clone());
+        self.made.dead_letters.push(DeadLetter { id, payload, history });
         Ok(true)
     }
 }

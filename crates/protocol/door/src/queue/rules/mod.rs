@@ -14,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::batch::{Batch, Reply};
 use super::change::Change;
 use super::dead_letters::DeadLetter;
-use super::group::{Group, Receipt};
+use super::group::Receipt;
 use super::records::{Need, Records};
 use super::registry::Binding;
 use super::source::{Demand, Fetched, Position};
 use crate::records::{Consumer, GroupState, History};
-use aft_api::v1::Failure;
+use aft_node::NodeConfig;
+use aft_storage::queue::Group;
 use aft_storage::ready::Finding as ReleaseReason;
 
 pub(super) struct Input<'a> {
@@ -35,13 +36,10 @@ pub(super) struct Input<'a> {
     pub(super) door: u64,
     pub(super) committed: &'a BTreeSet<String>,
     pub(super) bound: &'a BTreeMap<String, Binding>,
-    pub(super) shares_store: bool,
-    pub(super) has_guards: bool,
+    pub(super) node: &'a NodeConfig,
     /// Whether the node may not have heard of the messages in the deliveries of other nodes, or among the candidates.
     pub(super) may_lack_deliveries: bool,
     pub(super) may_lack_candidates: bool,
-    /// The room for dead letters in the commit. The first letter fits in any case.
-    pub(super) dead_bytes_max: usize,
 }
 
 #[derive(Default)]
@@ -72,20 +70,6 @@ pub(super) struct Decision {
     pub(super) next_change_ns: Option<u64>,
 }
 
-/// Why there is no decision.
-pub(super) enum Stop {
-    Needs(Need),
-    /// The records may only seem so, because the node is behind.
-    MayLag,
-    Failed(Failure),
-}
-
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
-}
-
 struct Rules<'a> {
     input: &'a Input<'a>,
     made: Decision,
@@ -99,7 +83,7 @@ struct Rules<'a> {
     dead_bytes: usize,
 }
 
-pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Stop> {
+pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Need> {
     let Input { batch, records, now_ns, .. } = *input;
     let mut rules = Rules {
         input,
@@ -125,10 +109,10 @@ pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Stop> {
     rules.release_held();
     // The source is up to date, and the index of this node may not be. So a candidate may only seem gone, held or paused.
     if input.may_lack_candidates && !rules.made.releases.is_empty() {
-        return Err(Stop::MayLag);
+        return Err(Need::LogScan);
     }
     if rules.made.demand.is_none() {
-        rules.write()?;
+        rules.write();
     }
     Ok(Decision { replies, ..rules.made })
 }
@@ -136,6 +120,14 @@ pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Stop> {
 impl Rules<'_> {
     fn consumer(&mut self, name: &str) -> Option<&mut Consumer> {
         self.made.state.consumers.iter_mut().find(|consumer| consumer.name == name)
+    }
+
+    fn release(&mut self, id: &str, reason: ReleaseReason) {
+        self.made.releases.insert(id.to_owned(), reason);
+    }
+
+    fn is_held(&self, id: &str) -> bool {
+        self.made.state.consumers.iter().any(|consumer| consumer.delivery_of(id).is_some())
     }
 
     fn expect_change_at(&mut self, at_ns: u64) {

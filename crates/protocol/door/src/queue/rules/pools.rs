@@ -1,16 +1,17 @@
 //! Serves pools: consumers that hold several messages, and do not report those that transactions acknowledge.
 
-use super::{Rules, Stop};
+use super::Rules;
 use crate::queue::group::Receipt;
 use crate::queue::records::Need;
 use crate::queue::request::Call;
 use crate::queue::{MESSAGES_MAX, ids};
+use crate::records::Delivery;
 
 impl Rules<'_> {
     /// Takes the handled and the cancelled messages from all pools, once in a round. Returns whether there were any.
-    pub(super) fn sweep_pools(&mut self) -> Result<bool, Stop> {
+    pub(super) fn sweep_pools(&mut self) -> Result<bool, Need> {
         // Without guards no transaction acknowledges, and a message that seems gone may only be unknown to this node.
-        if std::mem::replace(&mut self.has_swept, true) || !self.input.has_guards {
+        if std::mem::replace(&mut self.has_swept, true) || !self.input.node.has_guards() {
             return Ok(false);
         }
         let pools = self.made.state.consumers.iter().filter(|consumer| consumer.is_pool);
@@ -37,7 +38,7 @@ impl Rules<'_> {
         Ok(has_any)
     }
 
-    fn handled_or_gone(&self, ids: Vec<String>) -> Result<Vec<String>, Stop> {
+    fn handled_or_gone(&self, ids: Vec<String>) -> Result<Vec<String>, Need> {
         self.need_progress(ids.iter())?;
         let records = self.input.records;
         let (mut done, mut unknown) = (Vec::new(), Vec::new());
@@ -49,7 +50,7 @@ impl Rules<'_> {
                 _ => {}
             }
         }
-        if unknown.is_empty() { Ok(done) } else { Err(Stop::Needs(Need::Presence(unknown))) }
+        if unknown.is_empty() { Ok(done) } else { Err(Need::Presence(unknown)) }
     }
 
     /// The number of further messages that a consumer may hold.
@@ -62,18 +63,16 @@ impl Rules<'_> {
     pub(super) fn holds_up_a_key(&mut self, call: &Call) -> bool {
         let has_successor = self.input.fetched.rest.is_some_and(|rest| rest.has_successor);
         let is_shared = self.input.records.declaration.shared;
-        let own =
-            self.consumer(&call.consumer).filter(|own| own.is_pool && is_shared && has_successor);
-        own.is_some_and(|own| {
-            own.held.iter().any(|one| ids::ordering_key(&one.message_id).is_some())
-        })
+        let has_key = |one: &Delivery| ids::ordering_key(&one.message_id).is_some();
+        let own = self.consumer(&call.consumer).filter(|_| is_shared && has_successor);
+        own.is_some_and(|own| own.is_pool && own.held.iter().any(has_key))
     }
 
     /// The receipts that a pool names and no longer holds.
     pub(super) fn ended_of(&self, call: &Call) -> Vec<String> {
         let own = self.made.state.consumers.iter().find(|consumer| consumer.name == call.consumer);
-        let has_ended = |one: &&Receipt| own.is_none_or(|own| own.place_of(one).is_none());
+        let has_ended = |one: &&Receipt| own.is_none_or(|own| !own.holds(one));
         let ended = call.reports.holding.iter().filter(|_| call.held_max > 0).filter(has_ended);
-        ended.map(|receipt| self.input.group.receipt_text(&receipt.id, receipt.number)).collect()
+        ended.map(|receipt| receipt.text(self.input.group)).collect()
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use super::Rules;
 use super::messages::End;
-use super::{Rules, Stop};
 use crate::queue::batch::{Pending, Reply};
 use crate::queue::group::{Receipt, is_far_ahead};
+use crate::queue::records::Need;
 use crate::queue::registry::Departure;
 use crate::queue::request::Call;
 use crate::queue::{MESSAGES_MAX, NS_PER_MS};
@@ -29,15 +30,17 @@ impl Consumer {
         self.held.len() + self.overdue.len()
     }
 
-    pub(in crate::queue) fn place_of(&self, receipt: &Receipt) -> Option<usize> {
-        self.held.iter().position(|one| receipt.names(one))
+    pub(in crate::queue) fn holds(&self, receipt: &Receipt) -> bool {
+        self.held.iter().any(|one| receipt.names(one))
+    }
+
+    pub(in crate::queue) fn delivery_of(&self, id: &str) -> Option<&Delivery> {
+        self.held.iter().find(|one| one.message_id == id)
     }
 
     pub(in crate::queue) fn lease_end_ns(&self) -> u64 {
-        match self.lease_ms {
-            0 => 0,
-            lease_ms => self.seen_ns.saturating_add(u64::from(lease_ms) * NS_PER_MS),
-        }
+        let lease_ns = u64::from(self.lease_ms) * NS_PER_MS;
+        if lease_ns == 0 { 0 } else { self.seen_ns.saturating_add(lease_ns) }
     }
 }
 
@@ -55,21 +58,17 @@ impl Rules<'_> {
     /// Takes a delivery away from a consumer, if the consumer holds it.
     pub(super) fn take_from(&mut self, name: &str, receipt: &Receipt) -> Option<Delivery> {
         let mut meant = self.made.state.consumers.iter_mut().filter(|one| one.is_meant_by(name));
-        meant.find_map(|consumer| Some(consumer.held.remove(consumer.place_of(receipt)?)))
+        meant.find_map(|consumer| consumer.held.extract_if(.., |one| receipt.names(one)).next())
     }
 
-    fn end_receipts(&mut self, name: &str, receipts: &[Receipt], end: End<'_>) -> Result<(), Stop> {
+    fn end_receipts(&mut self, name: &str, receipts: &[Receipt], end: End<'_>) -> Result<(), Need> {
         let ended = receipts.iter().filter_map(|receipt| self.take_from(name, receipt)).collect();
         self.end_all(ended, end)
     }
 
     /// Removes consumers from the state, and ends their deliveries.
-    fn remove(
-        &mut self,
-        mut is_removed: impl FnMut(&Consumer) -> bool,
-        end: End<'_>,
-    ) -> Result<(), Stop> {
-        let removed = self.made.state.consumers.extract_if(.., |consumer| is_removed(consumer));
+    fn remove(&mut self, mut goes: impl FnMut(&Consumer) -> bool, end: End) -> Result<(), Need> {
+        let removed = self.made.state.consumers.extract_if(.., |consumer| goes(consumer));
         let ended = removed.flat_map(|consumer| consumer.held).collect();
         self.end_all(ended, end)
     }
@@ -102,7 +101,7 @@ impl Rules<'_> {
         }
     }
 
-    pub(super) fn depart(&mut self, departure: &Departure) -> Result<(), Stop> {
+    pub(super) fn depart(&mut self, departure: &Departure) -> Result<(), Need> {
         let door = self.input.door;
         let Some(consumer) = self.consumer(&departure.consumer) else { return Ok(()) };
         // The consumer may have gone on with another connection.
@@ -119,7 +118,7 @@ impl Rules<'_> {
         self.remove(|consumer| ends_now && consumer.name == *name, End::Expired)
     }
 
-    pub(super) fn report(&mut self, request: &Pending, reply: &mut Reply) -> Result<(), Stop> {
+    pub(super) fn report(&mut self, request: &Pending, reply: &mut Reply) -> Result<(), Need> {
         let call = &*request.call;
         let (name, reports) = (&call.consumer, &call.reports);
         if call.is_from_keeper {
@@ -128,23 +127,22 @@ impl Rules<'_> {
             return Ok(());
         }
         self.renew(call);
-        self.consumer(name)
-            .into_iter()
-            .for_each(|own| own.overdue.retain(|one| reports.is_holding(one)));
+        if let Some(own) = self.consumer(name) {
+            own.overdue.retain(|one| reports.is_holding(one));
+        }
         self.acknowledge_ids(&reports.acknowledged)?;
         for receipt in &reports.handled {
             if !self.acknowledge_receipt(name, receipt)? {
-                reply.lost.push(self.input.group.receipt_text(&receipt.id, receipt.number));
+                reply.lost.push(receipt.text(self.input.group));
             }
         }
         self.take_back(call)?;
         for receipt in &reports.holding {
-            let own = self.consumer(name);
-            let is_overdue =
-                own.as_ref().is_some_and(|own| own.overdue.iter().any(|one| receipt.names(one)));
-            let is_held = own.is_some_and(|own| own.place_of(receipt).is_some());
-            if is_overdue || !is_held && self.is_taken_over(receipt)? {
-                reply.lost.push(self.input.group.receipt_text(&receipt.id, receipt.number));
+            let own = self.consumer(name).map(|own| &*own);
+            let is_overdue = own.is_some_and(|own| own.overdue.iter().any(|it| receipt.names(it)));
+            let is_held = own.is_some_and(|own| own.holds(receipt));
+            if is_overdue || !is_held && self.is_taken_over(&receipt.id)? {
+                reply.lost.push(receipt.text(self.input.group));
             }
         }
         if call.held_max > 0 && call.limit == 0 {
@@ -160,7 +158,7 @@ impl Rules<'_> {
     }
 
     /// Ends a consumer. A pool keeps the messages on which it still works.
-    fn close(&mut self, call: &Call) -> Result<(), Stop> {
+    fn close(&mut self, call: &Call) -> Result<(), Need> {
         let Some(pool) = self.consumer(&call.consumer).filter(|own| own.is_pool) else {
             return self.remove(|consumer| consumer.name == call.consumer, End::Returned);
         };
@@ -170,13 +168,13 @@ impl Rules<'_> {
     }
 
     /// Ends the deliveries that the consumer has failed to handle, or returns.
-    fn take_back(&mut self, call: &Call) -> Result<(), Stop> {
+    fn take_back(&mut self, call: &Call) -> Result<(), Need> {
         let (name, reports) = (&call.consumer, &call.reports);
         let is_ordered = !self.input.records.declaration.shared && !call.is_receive;
         let own = self.consumer(name);
         // A request that is repeated or late ends nothing, and says nothing about what the consumer has got since.
         let mut ended = reports.failed.iter().chain(&reports.returned);
-        let ends_any = own.is_some_and(|own| ended.any(|receipt| own.place_of(receipt).is_some()));
+        let ends_any = own.is_some_and(|own| ended.any(|receipt| own.holds(receipt)));
         self.end_receipts(name, &reports.failed, End::Failed(call))?;
         self.end_receipts(name, &reports.returned, End::Returned)?;
         let Some(own) = self.consumer(name).filter(|_| is_ordered && ends_any) else {
@@ -189,45 +187,39 @@ impl Rules<'_> {
     }
 
     /// Acknowledges messages, also those that another consumer holds.
-    fn acknowledge_ids(&mut self, ids: &[String]) -> Result<(), Stop> {
+    fn acknowledge_ids(&mut self, ids: &[String]) -> Result<(), Need> {
         let mut unheld: BTreeSet<&String> = ids.iter().collect();
         let mut released = Vec::new();
         for consumer in self.made.state.consumers.iter_mut().filter(|_| !ids.is_empty()) {
             released.extend(consumer.held.extract_if(.., |one| unheld.remove(&one.message_id)));
         }
-        for delivery in released {
-            self.acknowledge(&delivery.message_id, delivery.has_history())?;
-        }
+        released.iter().for_each(|one| self.acknowledge(&one.message_id, one.has_history()));
         self.need_progress(unheld.iter().copied())?;
         for id in unheld {
-            let has_history = self.history_of(id)? != History::default();
-            self.acknowledge(id, has_history)?;
+            self.acknowledge(id, self.history_of(id)? != History::default());
         }
         Ok(())
     }
 
     /// Returns `false` if the consumer has lost the message.
-    fn acknowledge_receipt(&mut self, name: &str, receipt: &Receipt) -> Result<bool, Stop> {
+    fn acknowledge_receipt(&mut self, name: &str, receipt: &Receipt) -> Result<bool, Need> {
         let id = &receipt.id;
         let is_far_pool = |one: &Consumer| one.is_pool && one.door != self.input.door;
-        let mut pools = self.made.state.consumers.iter().filter(|one| is_far_pool(one));
-        let makes_room_elsewhere =
-            name.is_empty() && pools.any(|one| one.place_of(receipt).is_some());
+        let mut holders = self.made.state.consumers.iter().filter(|one| one.holds(receipt));
+        let wakes_pool = name.is_empty() && holders.any(is_far_pool);
         if let Some(delivery) = self.take_from(name, receipt) {
             // The deletion of a history gives the commit a hint for pools.
-            return self
-                .acknowledge_held(&delivery, delivery.has_history() || makes_room_elsewhere);
+            return self.acknowledge_held(&delivery, delivery.has_history() || wakes_pool);
         }
-        let mut deliveries = self.made.state.consumers.iter().flat_map(|consumer| &consumer.held);
-        if deliveries.any(|delivery| delivery.message_id == *id) {
-            return Ok(!self.is_taken_over(receipt)?);
+        if self.is_held(id) {
+            return Ok(!self.is_taken_over(id)?);
         }
         // Without guards, the round of another node can overwrite the state. The history still tells a present receipt.
-        if !self.input.has_guards
+        if !self.input.node.has_guards()
             && !self.is_handled(id)?
             && self.history_of(id)?.ended == receipt.number
         {
-            self.acknowledge(id, true)?;
+            self.acknowledge(id, true);
             return Ok(true);
         }
         // The receipt is outdated: the request is repeated, or late. The work of a late one may not have taken effect, because
@@ -238,21 +230,17 @@ impl Rules<'_> {
     }
 
     /// Returns `false` if the message must come again.
-    fn acknowledge_held(
-        &mut self,
-        delivery: &Delivery,
-        deletes_history: bool,
-    ) -> Result<bool, Stop> {
-        let id = &delivery.message_id;
+    fn acknowledge_held(&mut self, held: &Delivery, deletes_history: bool) -> Result<bool, Need> {
+        let id = &held.message_id;
         let is_committed = self.input.committed.contains(id);
         // A failover can lose the consumer's transaction. An acknowledgement of this round would outlive the transaction's
         // writes, and the message would be gone without its effect.
-        if !is_committed || !self.input.shares_store {
-            self.acknowledge(id, deletes_history)?;
+        if !is_committed || !self.input.node.shares_store {
+            self.acknowledge(id, deletes_history);
         } else if self.open_payload(id)?.is_none() {
             self.made.passed.push(id.clone());
         } else {
-            self.end(delivery, End::Returned)?;
+            self.end(held, End::Returned)?;
             return Ok(false);
         }
         self.made.settled.insert(id.clone());
@@ -260,24 +248,18 @@ impl Rules<'_> {
     }
 
     /// Whether the group gets the message of an ended delivery again.
-    fn is_taken_over(&mut self, receipt: &Receipt) -> Result<bool, Stop> {
-        let id = &receipt.id;
-        if self.open_payload(id)?.is_some() {
-            return Ok(true);
-        }
-        // This node may lack the message only because it is behind.
-        let mut deliveries = self.made.state.consumers.iter().flat_map(|consumer| &consumer.held);
-        let is_held = deliveries.any(|delivery| delivery.message_id == *id);
-        Ok(is_held && !self.is_handled(id)?)
+    fn is_taken_over(&self, id: &str) -> Result<bool, Need> {
+        // This node may lack a held message only because it is behind.
+        Ok(self.open_payload(id)?.is_some() || self.is_held(id) && !self.is_handled(id)?)
     }
 
     /// Ends the earlier loops of Receive steps, unless they are on another open connection.
-    fn replace_loops(&mut self, call: &Call) -> Result<(), Stop> {
-        let super::Input { shares_store, door, bound, now_ns: began_ns, .. } = *self.input;
+    fn replace_loops(&mut self, call: &Call) -> Result<(), Need> {
+        let super::Input { node, door, bound, now_ns: began_ns, .. } = *self.input;
         let is_replaced = move |earlier: &Consumer| {
             let is_open = match earlier.door {
                 0 => false,
-                other if other != door => shares_store,
+                other if other != door => node.shares_store,
                 _ => bound.get(&earlier.name).is_some_and(|one| one.connection != call.connection),
             };
             // A loop with a request in this round lives.
@@ -287,7 +269,7 @@ impl Rules<'_> {
     }
 
     /// Takes the messages away from consumers whose leases have ended, or whose jobs hang. A consumer whose request waits here lives.
-    pub(super) fn end_leases(&mut self) -> Result<(), Stop> {
+    pub(super) fn end_leases(&mut self) -> Result<(), Need> {
         let present: BTreeSet<_> = self.input.batch.takers().map(|call| &call.consumer).collect();
         let now_ns = self.input.now_ns;
         for consumer in &mut self.made.state.consumers {

@@ -5,23 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::prefetch::{Prefetch, SHORT_JOB};
-use super::{Fetched, Rest, has_lease_records};
+use super::{Fetch, Fetched, Rest, has_lease_records};
 use crate::failure::mismatch;
 use crate::first_reads::EARLY_KEYS_MAX;
+use crate::queue::access::{Context, Result, keys};
 use crate::queue::batch::Batch;
-use crate::queue::group::Group;
 use crate::queue::records::{READ_AHEAD_MAX, Records, expected_keys};
-use crate::queue::{NS_PER_MS, ids, time};
+use crate::queue::{NS_PER_MS, ids};
 use crate::task::Task;
-use aft_api::v1::Failure;
 use aft_node::{EarlyLookUp, Errand, Report, Reported};
 use aft_storage::hints::Reach;
-use aft_storage::ready::{Finding, ListName, Pick, Picked, Purpose, ReadsAlong, Verdict};
+use aft_storage::queue::Group;
+use aft_storage::ready::{Finding, Pick, Picked, Purpose, ReadsAlong, Verdict};
 
 /// The longest reservation. If this node dies before its commit, others get the messages after this time.
 pub(in crate::queue) const RESERVED_MS: u64 = 1_000;
 /// The list may name messages that a pool holds already. So a fetch for such a pool brings only this number of bytes along.
 const POOL_BYTES_MAX: usize = 16 << 10;
+
+/// What a list has picked, and the reads that have come along.
+type Answer = (Picked, Option<EarlyLookUp>);
 
 #[derive(Default)]
 pub(super) struct List {
@@ -31,8 +34,7 @@ pub(super) struct List {
     is_gated: bool,
     /// The end of the reservation of each candidate.
     reservations: BTreeMap<String, u64>,
-    pub(super) look_up: Option<EarlyLookUp>,
-    prefetch: Prefetch,
+    pub(super) prefetch: Prefetch,
     /// Whether a log scan has followed the fetch of the prefetched messages.
     is_covered: bool,
     /// What the store has not heard yet.
@@ -41,16 +43,10 @@ pub(super) struct List {
 }
 
 fn request(group: &Group, purpose: Purpose, now_ns: u64) -> Pick {
-    let Group { topic, name, digest } = group.clone();
-    let list = ListName { topic, group: name, digest };
-    Pick { list, purpose, now_ms: now_ns / NS_PER_MS, ..Pick::default() }
+    Pick { list: group.clone(), purpose, now_ms: now_ns / NS_PER_MS, ..Pick::default() }
 }
 
-async fn ask(
-    task: &Task,
-    request: Pick,
-    is_idle: bool,
-) -> Result<(Picked, Option<EarlyLookUp>), Failure> {
+async fn ask(task: &Task, request: Pick, is_idle: bool) -> Result<Answer> {
     match task.errand(Errand::Pick(Arc::new(request)), is_idle).await? {
         Reported { report: Report::Picked(answer), early } => Ok((answer, early)),
         _ => Err(mismatch()),
@@ -58,16 +54,16 @@ async fn ask(
 }
 
 /// A time before which the group has probably handled all messages. `None` if no ready list tells.
-pub(in crate::queue) async fn head_ns(task: &Task, group: &Group) -> Option<u64> {
-    let now_ns = time(task).await.ok().filter(|_| has_lease_records(task))?;
-    let (list, _) = ask(task, request(group, Purpose::Inspect, now_ns), false).await.ok()?;
+pub(in crate::queue) async fn head_ns(cx: Context<'_>) -> Option<u64> {
+    let now_ns = cx.task.time().await.ok().filter(|_| has_lease_records(cx.task))?;
+    let (list, _) = ask(cx.task, request(cx.group, Purpose::Inspect, now_ns), false).await.ok()?;
     let times = [list.oldest.map(|id| ids::due_ns(&id)), list.next_ms.map(|ms| ms * NS_PER_MS)];
     (!list.is_behind).then(|| times.into_iter().flatten().fold(now_ns, u64::min))
 }
 
-pub(in crate::queue) async fn drop_list(task: &Task, group: &Group) -> Result<(), Failure> {
-    if has_lease_records(task) {
-        ask(task, request(group, Purpose::Drop, task.now().wall_ns), false).await?;
+pub(in crate::queue) async fn drop_list(cx: Context<'_>) -> Result<()> {
+    if has_lease_records(cx.task) {
+        ask(cx.task, request(cx.group, Purpose::Drop, cx.task.now().wall_ns), false).await?;
     }
     Ok(())
 }
@@ -81,15 +77,11 @@ fn reserved_ms(batch: &Batch) -> u64 {
 fn rest_of(answer: &Picked) -> Option<Rest> {
     let Picked { has_more, has_paused, has_reserved, has_successor, .. } = *answer;
     let next_ns = answer.next_ms.map(|at_ms| at_ms * NS_PER_MS);
-    Some(Rest { has_more, has_paused, has_reserved, has_successor, next_ns })
-        .filter(|_| !answer.is_behind)
+    let rest = Rest { has_more, has_paused, has_reserved, has_successor, next_ns };
+    (!answer.is_behind).then_some(rest)
 }
 
 impl List {
-    pub(super) fn begin_batch(&mut self, now: Duration) {
-        self.prefetch.begin_batch(now);
-    }
-
     pub(super) fn begin(&mut self, records: &Records, fetched: &mut Fetched) {
         self.is_gated = records.pause.is_some() || records.declaration.limit > 0;
         let is_shared = Some(records.declaration.shared);
@@ -99,16 +91,11 @@ impl List {
         }
     }
 
-    pub(super) async fn fetch_early(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        batch: &Batch,
-        fetched: &mut Fetched,
-    ) -> Result<(), Failure> {
-        let can_tell = !self.is_gated && fetched.count == 0 && batch.has_taker();
+    pub(super) async fn fetch_early(&mut self, fetch: Fetch<'_>) -> Result<()> {
+        let Fetch { cx, batch, .. } = fetch;
+        let can_tell = !self.is_gated && fetch.fetched.count == 0 && batch.has_taker();
         let Some(is_shared) = self.is_shared.filter(|_| can_tell) else { return Ok(()) };
-        let committed = task.state().queues.of(group).committed.len();
+        let committed = cx.queue().committed.len();
         let wanted = batch.takers().map(|call| {
             let holding = call.reports.holding.len();
             match (is_shared, call.held_max) {
@@ -118,20 +105,13 @@ impl List {
                 (true, held_max) => call.limit.min((held_max + committed).saturating_sub(holding)),
             }
         });
-        let wanted = wanted.sum();
-        self.fetch(task, group, batch, wanted, fetched).await
+        self.fetch(fetch, wanted.sum()).await
     }
 
     /// Gets this number of further candidates: prefetched ones, and the rest from the store.
-    pub(super) async fn fetch(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        batch: &Batch,
-        wanted: usize,
-        fetched: &mut Fetched,
-    ) -> Result<(), Failure> {
-        let now_ms = time(task).await? / NS_PER_MS;
+    pub(super) async fn fetch(&mut self, fetch: Fetch<'_>, wanted: usize) -> Result<()> {
+        let Fetch { cx, batch, fetched } = fetch;
+        let now_ms = cx.task.time().await? / NS_PER_MS;
         let is_shared = self.is_shared == Some(true);
         let may_prefetch = is_shared && !self.is_gated && reserved_ms(batch) == RESERVED_MS;
         // A pool without room must hear from the list whether a message waits.
@@ -144,31 +124,26 @@ impl List {
         if wanted > 0 && missing == 0 {
             fetched.is_covered = self.is_covered && (fetched.count == 0 || fetched.is_covered);
             fetched.count += 1;
-            self.look_up = self.prefetch.look_up(task).await;
+            fetched.look_up = self.prefetch.look_up(cx.task).await;
             return Ok(());
         }
         // Without reservations, each fetch begins at the first message again.
         let again = if is_shared { 0 } else { std::mem::take(&mut fetched.ids).len() };
-        self.fetch_from_store(task, group, batch, missing + again, fetched).await
+        self.pick(Fetch { cx, batch, fetched }, missing + again).await
     }
 
-    async fn fetch_from_store(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        batch: &Batch,
-        wanted: usize,
-        fetched: &mut Fetched,
-    ) -> Result<(), Failure> {
+    async fn pick(&mut self, fetch: Fetch<'_>, wanted: usize) -> Result<()> {
+        let Fetch { cx, batch, fetched } = fetch;
         let keys: BTreeSet<_> = batch.held_by_pools().filter_map(ids::ordering_key).collect();
-        let mut request = self.request(task, group).await?;
+        let mut request = self.request(cx).await?;
         request.limit = u32::try_from(wanted + self.prefetch.size()).unwrap_or(u32::MAX);
         request.reserved_until_ms = request.now_ms + reserved_ms(batch);
         request.lanes = keys.into_iter().filter(|_| request.is_shared).map(Into::into).collect();
-        request.reads = self.reads_along(task, group, batch, fetched)?;
+        request.reads = self.along(cx, batch, &fetched.ids)?;
         let reservation = request.reserved_until_ms;
-        let mut answer = self.send(task, group, request, false).await?;
-        self.prefetch.keep(&mut answer, self.look_up.as_ref(), wanted, reservation);
+        let mut answer;
+        (answer, fetched.look_up) = self.send(cx, request, false).await?;
+        self.prefetch.keep(&mut answer, fetched.look_up.as_ref(), wanted, reservation);
         self.add(answer.ids.drain(..).map(|id| (id, reservation)), fetched);
         // A list that is being built takes many calls, and none of them is a search.
         fetched.count += usize::from(!answer.is_behind || fetched.count == 0);
@@ -187,17 +162,11 @@ impl List {
 
     /// What a fetch brings along for the round. A node that follows the log needs only messages that its index may still lack,
     /// and the payloads of prefetched ones.
-    fn reads_along(
-        &self,
-        task: &Task,
-        group: &Group,
-        batch: &Batch,
-        fetched: &Fetched,
-    ) -> Result<ReadsAlong, Failure> {
-        let node = &task.shared.node;
-        let may_lag = batch.has_changed && task.state().log_scans.are_catching_up();
+    fn along(&self, cx: Context, batch: &Batch, ids: &[String]) -> Result<ReadsAlong> {
+        let node = &cx.task.shared.node;
+        let may_lag = batch.has_changed && cx.task.state().log_scans.are_catching_up();
         let mut keys = match node.mode().looks_up_each_read() {
-            true => expected_keys(group, batch, &fetched.ids)?,
+            true => keys(&expected_keys(cx.group, batch, ids))?,
             false if may_lag || self.prefetch.size() > 0 => Vec::new(),
             false => return Ok(ReadsAlong::default()),
         };
@@ -212,32 +181,20 @@ impl List {
     /// Lets the next call to the store give the prefetched messages back.
     fn cancel_prefetch(&mut self) {
         let free = |(id, ticket)| Verdict { id, ticket, finding: Finding::Free };
-        self.releases.extend(self.prefetch.cancel().into_iter().map(free));
+        self.releases.extend(std::mem::take(&mut self.prefetch).messages.into_iter().map(free));
     }
 
-    pub(super) async fn poll(
-        &mut self,
-        task: &Task,
-        group: &Group,
-    ) -> Result<Option<Rest>, Failure> {
-        let request = self.request(task, group).await?;
-        let is_idle = task.state().hints.arrive_for(Reach::Work);
-        Ok(rest_of(&self.send(task, group, request, is_idle).await?))
+    pub(super) async fn poll(&mut self, cx: Context<'_>) -> Result<Option<Rest>> {
+        let request = self.request(cx).await?;
+        let is_idle = cx.task.state().hints.arrive_for(Reach::Work);
+        Ok(rest_of(&self.send(cx, request, is_idle).await?.0))
     }
 
     /// Lets the store add those of these messages that the list lacks. Returns whether a message may be free.
-    pub(super) async fn take_in(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        ids: Vec<String>,
-    ) -> Result<bool, Failure> {
-        if ids.is_empty() {
-            return Ok(false);
-        }
+    pub(super) async fn heal(&mut self, cx: Context<'_>, ids: &[String]) -> Result<bool> {
         let examine = |id| Verdict { id, ticket: 0, finding: Finding::Gone };
-        self.releases.extend(ids.into_iter().map(examine));
-        Ok(self.poll(task, group).await?.is_none_or(|rest| rest.has_more))
+        self.releases.extend(ids.iter().cloned().map(examine));
+        Ok(!ids.is_empty() && self.poll(cx).await?.is_none_or(|rest| rest.has_more))
     }
 
     pub(super) fn release(&mut self, reasons: impl IntoIterator<Item = (String, Finding)>) {
@@ -249,59 +206,46 @@ impl List {
     }
 
     /// Prefetched messages wait a moment for the next request, if the batch `goes_on`.
-    pub(super) async fn end_batch(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        fetched: Fetched,
-        goes_on: bool,
-    ) {
+    pub(super) async fn end_batch(&mut self, cx: Context<'_>, fetched: Fetched, goes_on: bool) {
         if self.is_shared == Some(true) {
             self.release(fetched.ids.into_iter().map(|id| (id, Finding::Free)));
         }
         self.reservations.clear();
         self.is_covered = fetched.is_covered;
         if goes_on {
-            self.give_back(task, group).await;
-            self.prefetch.end_batch(task.now().elapsed);
-            let until = task.now().elapsed + SHORT_JOB;
-            if self.prefetch.is_empty() || task.wait(until, |it| it.queues.has_work(group)).await {
+            self.give_back(cx).await;
+            self.prefetch.served_at = cx.task.now().elapsed;
+            let until = self.prefetch.served_at + SHORT_JOB;
+            let next = cx.task.wait(until, |state| state.queues.has_work(cx.group));
+            if self.prefetch.messages.is_empty() || next.await {
                 return;
             }
         }
         self.cancel_prefetch();
-        self.give_back(task, group).await;
+        self.give_back(cx).await;
     }
 
-    async fn give_back(&mut self, task: &Task, group: &Group) {
+    async fn give_back(&mut self, cx: Context<'_>) {
         if !self.releases.is_empty()
-            && let Err(failure) = self.poll(task, group).await
+            && let Err(failure) = self.poll(cx).await
         {
             // The reservations end by themselves.
-            tracing::debug!(group = group.name, "messages are not given back: {}", failure.detail);
+            tracing::debug!(group = cx.group.name(), "nothing is given back: {}", failure.detail);
         }
-        self.look_up = None;
     }
 
-    async fn request(&mut self, task: &Task, group: &Group) -> Result<Pick, Failure> {
+    async fn request(&mut self, cx: Context<'_>) -> Result<Pick> {
         Ok(Pick {
             is_shared: self.is_shared.unwrap_or_default(),
             verdicts: std::mem::take(&mut self.releases),
-            ..request(group, Purpose::Take, time(task).await?)
+            ..request(cx.group, Purpose::Take, cx.task.time().await?)
         })
     }
 
-    async fn send(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        request: Pick,
-        is_idle: bool,
-    ) -> Result<Picked, Failure> {
-        let (mut answer, look_up) = ask(task, request, is_idle).await?;
-        self.look_up = look_up;
+    async fn send(&self, cx: Context<'_>, request: Pick, is_idle: bool) -> Result<Answer> {
+        let (mut answer, look_up) = ask(cx.task, request, is_idle).await?;
         // The node that has handled these may have ended before it removed them.
-        task.state().queues.untidy.note(&group.topic, std::mem::take(&mut answer.handled));
-        Ok(answer)
+        cx.task.state().queues.untidy.note(&cx.group.topic, std::mem::take(&mut answer.handled));
+        Ok((answer, look_up))
     }
 }

@@ -11,13 +11,13 @@ mod window;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::access::{Context, Result};
 use super::batch::Batch;
-use super::group::{DELAYED, Group};
 use super::records::Records;
 use super::rules::Decision;
 use crate::task::Task;
-use aft_api::v1::Failure;
 use aft_node::EarlyLookUp;
+use aft_storage::queue::DELAYED;
 use list::List;
 use reader::Reader;
 
@@ -52,6 +52,13 @@ enum Kind {
     Reader(Reader),
 }
 
+/// What a fetch is for, and where its candidates go.
+struct Fetch<'a> {
+    cx: Context<'a>,
+    batch: &'a Batch,
+    fetched: &'a mut Fetched,
+}
+
 /// What the source has given to the present batch.
 #[derive(Default)]
 pub(super) struct Fetched {
@@ -59,6 +66,8 @@ pub(super) struct Fetched {
     pub(super) ids: Vec<String>,
     /// Since when the source thinks that candidates have waited, if it may have missed that they have come again.
     pub(super) places_ns: BTreeMap<String, u64>,
+    /// The latest versions that have come along with the last fetch.
+    pub(super) look_up: Option<EarlyLookUp>,
     /// `None` if the source has not looked behind the candidates.
     pub(super) rest: Option<Rest>,
     /// The number of searches in the store.
@@ -94,7 +103,7 @@ pub(super) struct Demand {
 impl Fetched {
     /// Whether the batch may search the store again. A long search must hold up neither the reply nor the other consumers.
     pub(super) fn may_go_on(&self, task: &Task) -> bool {
-        self.count == 0 || self.count < FETCHES_MAX && task.now().elapsed < task.last_round_at()
+        self.count == 0 || self.count < FETCHES_MAX && task.has_time()
     }
 }
 
@@ -107,42 +116,23 @@ impl Source {
         Self { fetched: Fetched::default(), kind, audit_at: None, audit_after: Default::default() }
     }
 
-    /// Fetches what a batch will probably take, if the source can tell that before the round has read the group.
-    pub(super) async fn fetch_early(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        batch: &Batch,
-    ) -> Result<(), Failure> {
-        match &mut self.kind {
-            Kind::List(list) => list.fetch_early(task, group, batch, &mut self.fetched).await,
-            Kind::Reader(_) => Ok(()),
-        }
-    }
-
-    /// Fetches further candidates. Returns whether the round must read the group again.
+    /// Fetches further candidates. Without a demand, these are what the batch will probably take, if the source can tell that before
+    /// the round has read the group. Returns whether the round must read the group again.
     pub(super) async fn fetch(
         &mut self,
-        task: &Task,
-        group: &Group,
+        cx: Context<'_>,
         batch: &Batch,
-        demand: &Demand,
-    ) -> Result<bool, Failure> {
-        let fetched = &mut self.fetched;
-        match &mut self.kind {
+        demand: Option<&Demand>,
+    ) -> Result<bool> {
+        let fetch = Fetch { cx, batch, fetched: &mut self.fetched };
+        match (&mut self.kind, demand) {
             // The reads must be younger than the fetch. Otherwise the list could be told of a lease that has ended.
-            Kind::List(it) => {
-                it.fetch(task, group, batch, demand.count, fetched).await.map(|()| true)
+            (Kind::List(list), Some(demand)) => {
+                list.fetch(fetch, demand.count).await.map(|()| true)
             }
-            Kind::Reader(it) => it.fetch(task, group, batch, demand, fetched).await.map(|()| false),
-        }
-    }
-
-    /// The latest versions that have come along with the last fetch.
-    pub(super) fn take_look_up(&mut self) -> Option<EarlyLookUp> {
-        match &mut self.kind {
-            Kind::List(list) => list.look_up.take(),
-            Kind::Reader(_) => None,
+            (Kind::List(list), None) => list.fetch_early(fetch).await.map(|()| true),
+            (Kind::Reader(it), Some(demand)) => it.fetch(fetch, demand).await.map(|()| false),
+            (Kind::Reader(_), None) => Ok(false),
         }
     }
 
@@ -161,16 +151,14 @@ impl Source {
 
     /// How far the group has got, if the source needs that in the group's state.
     pub(super) fn position(&self, task: &Task, now_ns: u64) -> Option<Position> {
-        match &self.kind {
-            Kind::Reader(reader) if self.fetched.count > 0 => Some(reader.position(task, now_ns)),
-            _ => None,
-        }
+        let Kind::Reader(reader) = &self.kind else { return None };
+        (self.fetched.count > 0).then(|| reader.position(task, now_ns))
     }
 
     /// Takes back the candidates that a decision has no use for.
-    pub(super) fn release(&mut self, task: &Task, group: &Group, decision: &Decision) {
+    pub(super) fn release(&mut self, cx: Context<'_>, decision: &Decision) {
         self.fetched.ids.retain(|id| !decision.releases.contains_key(id));
-        task.state().queues.untidy.note(&group.topic, decision.passed.clone());
+        cx.task.state().queues.untidy.note(&cx.group.topic, decision.passed.clone());
         match &mut self.kind {
             Kind::List(list) => list.release(decision.releases.clone()),
             Kind::Reader(reader) => reader.release(decision),
@@ -178,11 +166,10 @@ impl Source {
     }
 
     /// Notes that a decision has committed.
-    pub(super) fn settle(&mut self, task: &Task, group: &Group, decision: &Decision) {
-        self.release(task, group, decision);
-        let is_used = |id| decision.delivered.contains(id) || decision.acknowledged.contains(id);
-        let unused = self.fetched.ids.iter().filter(|id| !is_used(*id)).cloned().collect();
-        self.fetched.ids = unused;
+    pub(super) fn settle(&mut self, cx: Context<'_>, decision: &Decision) {
+        self.release(cx, decision);
+        let Decision { delivered, acknowledged, .. } = decision;
+        self.fetched.ids.retain(|id| !delivered.contains(id) && !acknowledged.contains(id));
         if let Kind::Reader(reader) = &mut self.kind {
             reader.settle(decision);
         }
@@ -190,54 +177,58 @@ impl Source {
 
     pub(super) fn begin_batch(&mut self, now: Duration) {
         if let Kind::List(list) = &mut self.kind {
-            list.begin_batch(now);
+            list.prefetch.begin_batch(now);
         }
     }
 
     /// Gives back what a batch has not used. `goes_on`: all its consumers have their answers, and may soon ask again.
-    pub(super) async fn end_batch(&mut self, task: &Task, group: &Group, goes_on: bool) {
+    pub(super) async fn end_batch(&mut self, cx: Context<'_>, goes_on: bool) {
         let fetched = std::mem::take(&mut self.fetched);
         if let Kind::List(list) = &mut self.kind {
-            list.end_batch(task, group, fetched, goes_on).await;
+            list.end_batch(cx, fetched, goes_on).await;
         }
     }
 
     /// Looks for messages with one call to the store, and without a read. `None` if that is not possible.
-    pub(super) async fn poll(&mut self, task: &Task, group: &Group) -> Option<Rest> {
-        match &mut self.kind {
-            Kind::List(list) => list.poll(task, group).await.ok()?,
-            Kind::Reader(_) => None,
-        }
+    pub(super) async fn poll(&mut self, cx: Context<'_>) -> Option<Rest> {
+        if let Kind::List(list) = &mut self.kind { list.poll(cx).await.ok()? } else { None }
     }
 
     /// Audits the next page, if it is time. `is_idle`: a consumer waits, and has found nothing. Returns whether a round may find more now.
-    pub(super) async fn audit(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        is_idle: bool,
-    ) -> Result<bool, Failure> {
-        let now = task.now().elapsed;
-        let is_first = self.audit_at.is_none();
-        // The backlog comes first, and a short script pays for no audit.
-        let waits = self.audit_at.map_or(!is_idle && !self.is_old(now), |at| now < at);
-        if waits || task.state().is_draining {
-            return Ok(false);
+    pub(super) async fn audit(&mut self, cx: Context<'_>, is_idle: bool) -> bool {
+        let now = cx.task.now().elapsed;
+        let waits = match (self.audit_at, &mut self.kind) {
+            (Some(at), _) => now < at,
+            // The backlog comes first, and a short script pays for no audit.
+            (None, Kind::List(it)) if !is_idle => {
+                now < *it.first_used_at.get_or_insert(now) + LIST_AUDITED_EACH
+            }
+            _ => false,
+        };
+        if waits || cx.task.state().is_draining {
+            return false;
         }
+        self.audit_page(cx, is_idle).await.unwrap_or_else(|failure| {
+            tracing::debug!(group = cx.group.name(), "the audit has failed: {}", failure.detail);
+            false
+        })
+    }
+
+    async fn audit_page(&mut self, cx: Context<'_>, is_idle: bool) -> Result<bool> {
+        let (now, is_first) = (cx.task.now().elapsed, self.audit_at.is_none());
         self.audit_at = Some(now + AUDIT_PAUSE);
         let mut open = Vec::new();
         for (after, folder) in self.audit_after.iter_mut().zip(["", DELAYED]) {
-            let end =
-                if let Kind::Reader(it) = &self.kind { Some(it.cursor(folder)) } else { None };
-            let page = group.page(task, folder, (after, end), AUDIT_PAGE).await?;
+            let end = if let Kind::Reader(r) = &self.kind { Some(r.cursor(folder)) } else { None };
+            let page = cx.page(folder, (after, end), AUDIT_PAGE).await?;
             *after = page.next.unwrap_or_default();
             open.extend(page.open);
             // A node may have ended before it removed them, or the last other group may have expired.
-            let untidy = &mut task.state().queues.untidy;
+            let untidy = &mut cx.task.state().queues.untidy;
             if is_first && !page.handled.is_empty() && !after.is_empty() {
-                untidy.walk(&group.topic);
+                untidy.walk(&cx.group.topic);
             }
-            untidy.note(&group.topic, page.handled);
+            untidy.note(&cx.group.topic, page.handled);
         }
         match &mut self.kind {
             Kind::Reader(reader) => Ok(reader.take_in(&open)),
@@ -247,15 +238,8 @@ impl Source {
                 } else if is_idle {
                     self.audit_at = Some(now + IDLE_AUDIT_PAUSE);
                 }
-                list.take_in(task, group, open).await
+                list.heal(cx, &open).await
             }
-        }
-    }
-
-    fn is_old(&mut self, now: Duration) -> bool {
-        match &mut self.kind {
-            Kind::List(list) => now >= *list.first_used_at.get_or_insert(now) + LIST_AUDITED_EACH,
-            Kind::Reader(_) => true,
         }
     }
 }

@@ -22,21 +22,17 @@ type Reserved = (String, u64);
 
 #[derive(Default)]
 pub(super) struct Prefetch {
-    messages: VecDeque<Reserved>,
+    pub(super) messages: VecDeque<Reserved>,
     /// The keys of the group and of these messages, as the fetch has brought them along.
     look_up: Option<EarlyLookUp>,
     /// The number of batches in a row that have followed a short job.
     streak: usize,
     /// Whether the last fetch has left messages, and has found none with a key.
     has_backlog: bool,
-    served_at: Duration,
+    pub(super) served_at: Duration,
 }
 
 impl Prefetch {
-    pub(super) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-    }
-
     /// The number of messages that the next fetch brings beyond the wanted ones.
     pub(super) fn size(&self) -> usize {
         (self.streak / 2).min(MESSAGES_MAX)
@@ -45,10 +41,6 @@ impl Prefetch {
     pub(super) fn begin_batch(&mut self, now: Duration) {
         let goes_on = self.has_backlog && now < self.served_at + SHORT_JOB;
         self.streak = if goes_on { self.streak.saturating_add(1) } else { 0 };
-    }
-
-    pub(super) fn end_batch(&mut self, now: Duration) {
-        self.served_at = now;
     }
 
     /// Takes the messages behind the `wanted` ones out of an answer.
@@ -83,12 +75,7 @@ impl Prefetch {
     pub(super) async fn look_up(&mut self, task: &Task) -> Option<EarlyLookUp> {
         let kept = self.look_up.take()?;
         let updated = task.consult(move |_, node| node.update_look_up(kept)).await;
-        self.look_up = (!self.is_empty()).then(|| updated.clone());
+        self.look_up = (!self.messages.is_empty()).then(|| updated.clone());
         Some(updated)
-    }
-
-    /// Ends the prefetch, and returns the messages that must go back to the list.
-    pub(super) fn cancel(&mut self) -> VecDeque<Reserved> {
-        std::mem::take(self).messages
     }
 }

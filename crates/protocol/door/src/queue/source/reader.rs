@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 
 use super::window::{Order, Window};
-use super::{AUDIT_PAGE, Demand, Fetched, Rest};
-use crate::queue::batch::Batch;
-use crate::queue::group::{DELAYED, Group, Page};
+use super::{AUDIT_PAGE, Demand, Fetch, Fetched, Rest};
+use crate::queue::access::{Context, Result};
+use crate::queue::group::Page;
 use crate::queue::ids::{self, position};
 use crate::queue::registry::Arrivals;
 use crate::queue::rules::Decision;
-use crate::queue::{MESSAGES_MAX, NS_PER_MS, time};
+use crate::queue::{MESSAGES_MAX, NS_PER_MS};
 use crate::task::Task;
-use aft_api::v1::Failure;
+use aft_storage::queue::DELAYED;
 use aft_storage::ready::Finding;
 
 /// The most messages in the window. A shared group looks so far ahead for a message whose key is free.
@@ -88,51 +88,47 @@ impl Reader {
         *fetched = Fetched::default();
     }
 
-    pub(super) async fn fetch(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        batch: &Batch,
-        demand: &Demand,
-        fetched: &mut Fetched,
-    ) -> Result<(), Failure> {
-        let now_ns = time(task).await?;
-        self.catch_up(task, group, now_ns).await?;
+    pub(super) async fn fetch(&mut self, fetch: Fetch<'_>, demand: &Demand) -> Result<()> {
+        let Fetch { cx, batch, fetched } = fetch;
+        let now_ns = cx.task.time().await?;
+        self.catch_up(cx, now_ns).await?;
         // The decision rests on those candidates that it has made dead letters.
         let earlier =
             fetched.ids.len().max(demand.held.len() * usize::from(demand.order != Order::ByKey));
-        fetched.ids.retain(|id| self.tentative.contains(id) && !self.window.contains(id));
+        let entries = &self.window.entries;
+        fetched.ids.retain(|id| self.tentative.contains(id) && !entries.contains_key(id));
         let wanted = (demand.count + earlier).max(1);
         let (mut ids, is_unfinished) = loop {
             fetched.count += 1;
             let ids = self.candidates(demand, wanted + 1);
             // Gossip may bring a message before an earlier one, and before the commits that its handler must see.
-            let is_early = |id: &String| !self.window.came_before(id, self.scanned_epoch);
-            let shares_store = task.shared.node.shares_store;
-            let known = ids.iter().take_while(|id| !shares_store || !is_early(id)).count();
+            let is_scanned = |id: &&String| self.window.entries[*id].epoch < self.scanned_epoch;
+            let shares_store = cx.task.shared.node.shares_store;
+            let known = ids.iter().take_while(|id| !shares_store || is_scanned(id)).count();
             if known >= wanted || known == ids.len() && !self.can_read_on() {
                 break (ids, false);
-            } else if !fetched.may_go_on(task) {
+            } else if !fetched.may_go_on(cx.task) {
                 break (ids.into_iter().take(known).collect(), true);
             } else if known < ids.len() {
-                self.scan_log(task, group, now_ns).await?;
+                self.scan_log(cx, now_ns).await?;
                 fetched.has_scanned = true;
             } else {
-                self.read_on(task, group, now_ns).await?;
+                self.read_on(cx, now_ns).await?;
             }
         };
         let has_more = is_unfinished || ids.len() > wanted || self.can_read_on();
         ids.truncate(wanted);
-        let places = ids.iter().filter_map(|id| Some((id.clone(), self.window.place_ns(id)?)));
+        let places = ids.iter().map(|id| (id.clone(), self.window.entries[id].place_ns));
         fetched.places_ns = places.collect();
-        let first_pause = self.window.first_pause();
+        let first_pause = self.window.paused.first().cloned();
         // A message may have been handled or cancelled during its pause, which only its keys tell.
         let paused = first_pause.clone().filter(|_| ids.is_empty() && !has_more);
         fetched.ids.extend(ids.into_iter().chain(paused.map(|(_, id)| id)));
         let ends = first_pause.map(|(until_ns, _)| until_ns).into_iter();
+        let has_paused = self.window.paused.iter().any(|(_, id)| !fetched.ids.contains(id));
         fetched.rest = Some(Rest {
             has_more,
-            has_paused: self.window.has_pause_beside(&fetched.ids) && demand.order != Order::Strict,
+            has_paused: has_paused && demand.order != Order::Strict,
             has_reserved: false,
             has_successor: batch.held_by_pools().any(|id| self.window.has_successor(id)),
             next_ns: ends.chain(self.delayed.is_at_end.then_some(self.next_due_ns)).min(),
@@ -141,10 +137,10 @@ impl Reader {
         Ok(())
     }
 
-    async fn catch_up(&mut self, task: &Task, group: &Group, now_ns: u64) -> Result<(), Failure> {
-        self.take_arrivals(task, group, now_ns);
+    async fn catch_up(&mut self, cx: Context<'_>, now_ns: u64) -> Result<()> {
+        self.take_arrivals(cx, now_ns);
         // A floor from a clock that was ahead must not hide new messages.
-        let floor_ns = self.stored_floor_ns.min(task.shared.node.superseded_before(now_ns).0);
+        let floor_ns = self.stored_floor_ns.min(cx.task.shared.node.superseded_before(now_ns).0);
         // Other nodes have handled all messages below a floor that has risen.
         if floor_ns > std::mem::replace(&mut self.floor_ns, floor_ns) {
             self.plain.advance(position(floor_ns));
@@ -153,8 +149,7 @@ impl Reader {
         self.window.end_pauses(now_ns);
         // What lies below the floor is older than all else, so a new reader looks there first.
         for folder in ["", DELAYED].into_iter().take(2 * usize::from(!self.has_looked_below)) {
-            let page =
-                group.page(task, folder, ("", Some(self.cursor(folder))), AUDIT_PAGE).await?;
+            let page = cx.page(folder, ("", Some(self.cursor(folder))), AUDIT_PAGE).await?;
             self.take_in(&page.open);
         }
         self.has_looked_below = true;
@@ -209,13 +204,13 @@ impl Reader {
 
     /// Adds unhandled messages before the cursors. Returns whether the window has lacked one.
     pub(super) fn take_in(&mut self, ids: &[String]) -> bool {
-        let room = WINDOW_MAX.saturating_sub(self.window.len());
+        let room = WINDOW_MAX.saturating_sub(self.window.entries.len());
         ids.iter().take(room).filter(|id| self.window.insert(id)).count() > 0
     }
 
     /// Takes in the messages that have committed since the last call.
-    fn take_arrivals(&mut self, task: &Task, group: &Group, now_ns: u64) {
-        let Arrivals { ids, dropped_from_ns, has_gap } = task.state().queues.take_arrivals(group);
+    fn take_arrivals(&mut self, cx: Context<'_>, now_ns: u64) {
+        let Arrivals { ids, dropped_from_ns, has_gap } = std::mem::take(&mut cx.queue().arrivals);
         if has_gap {
             // The cursors begin at the stored floor again, which a failover may have lowered.
             let tentative = std::mem::take(&mut self.tentative);
@@ -243,7 +238,7 @@ impl Reader {
         // No listing would find a message behind the cursor, so such a message gets all the room that the window has.
         let is_late = id <= cursor.after.as_str();
         let room = if is_late { WINDOW_MAX } else { MESSAGES_MAX };
-        if self.window.len() >= room {
+        if self.window.entries.len() >= room {
             match is_late {
                 true => cursor.rewind(due_ns),
                 false => cursor.is_at_end = false,
@@ -262,38 +257,32 @@ impl Reader {
     }
 
     fn can_read_on(&self) -> bool {
-        self.horizon().is_some() && self.window.len() < WINDOW_MAX
+        self.horizon().is_some() && self.window.entries.len() < WINDOW_MAX
     }
 
     /// Lists the next page behind the horizon.
-    async fn read_on(&mut self, task: &Task, group: &Group, now_ns: u64) -> Result<(), Failure> {
+    async fn read_on(&mut self, cx: Context<'_>, now_ns: u64) -> Result<()> {
         // The folder that is further behind comes first, because no message beyond the horizon may be delivered.
         if !self.delayed.is_at_end && self.horizon() == Some(&self.delayed.after) {
-            self.read_delayed(task, group, now_ns).await?;
+            self.read_delayed(cx, now_ns).await?;
         } else {
             let limit = if self.plain.is_in_handled { MESSAGES_MAX } else { PAGE };
-            let page = group.page(task, "", (&self.plain.after, None), limit).await?;
+            let page = cx.page("", (&self.plain.after, None), limit).await?;
             let last = page.next.iter().chain(&page.open).chain(&page.handled).max();
             last.into_iter().for_each(|last| self.plain.advance(last.clone()));
             self.plain.is_at_end = page.next.is_none();
             self.plain.is_in_handled = !self.take_page(&page);
         }
-        self.take_arrivals(task, group, now_ns);
+        self.take_arrivals(cx, now_ns);
         Ok(())
     }
 
-    async fn read_delayed(
-        &mut self,
-        task: &Task,
-        group: &Group,
-        now_ns: u64,
-    ) -> Result<(), Failure> {
+    async fn read_delayed(&mut self, cx: Context<'_>, now_ns: u64) -> Result<()> {
         let (due, ahead_ns) = (position(now_ns + 1), now_ns + LOOK_AHEAD_NS);
         let ahead = position(ahead_ns);
         // As a rule, one message has become due, and a second one tells the next time.
         let limit = if self.delayed.is_in_handled { MESSAGES_MAX } else { PAGE / 8 };
-        let mut page =
-            group.page(task, DELAYED, (&self.delayed.after, Some(&ahead)), limit).await?;
+        let mut page = cx.page(DELAYED, (&self.delayed.after, Some(&ahead)), limit).await?;
         let first_later = page.open.iter().chain(&page.next).filter(|id| **id > due).min();
         match (first_later, &page.next) {
             (None, Some(next)) => self.delayed.after.clone_from(next),
@@ -323,16 +312,17 @@ impl Reader {
         self.last_passed_ns = self.last_passed_ns.max(ids::due_ns(id));
     }
 
-    async fn scan_log(&mut self, task: &Task, group: &Group, now_ns: u64) -> Result<(), Failure> {
-        let epoch = self.window.next_epoch();
-        task.refresh().await?;
-        self.scanned_epoch = epoch;
-        self.take_arrivals(task, group, now_ns);
+    async fn scan_log(&mut self, cx: Context<'_>, now_ns: u64) -> Result<()> {
+        self.window.epoch += 1;
+        cx.task.refresh().await?;
+        self.scanned_epoch = self.window.epoch;
+        self.take_arrivals(cx, now_ns);
         Ok(())
     }
 
     pub(super) fn position(&self, task: &Task, now_ns: u64) -> Position {
-        let unhandled = self.window.first().map(String::as_str).into_iter().chain(self.horizon());
+        let unhandled =
+            self.window.entries.keys().take(1).map(String::as_str).chain(self.horizon());
         let head_ns = unhandled.map(ids::due_ns).fold(now_ns, u64::min);
         // A running transaction may still commit a message below the head, but none below the age of all transactions.
         let floor_ns = head_ns.min(task.shared.node.superseded_before(now_ns).0);

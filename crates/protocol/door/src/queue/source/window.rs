@@ -7,21 +7,21 @@ use crate::queue::ids::{due_ns, ordering_key};
 
 #[derive(Default)]
 pub(super) struct Window {
-    entries: BTreeMap<String, Entry>,
+    pub(super) entries: BTreeMap<String, Entry>,
     /// The ordering key and the id of each message that has one.
     keyed: BTreeSet<(String, String)>,
     /// The place and the id of each message that is not paused, and has no earlier one with its key.
     ready: BTreeSet<(u64, String)>,
     /// The end of each pause, with the id.
-    paused: BTreeSet<(u64, String)>,
+    pub(super) paused: BTreeSet<(u64, String)>,
     /// Grows when a log scan is asked for.
-    epoch: u64,
+    pub(super) epoch: u64,
 }
 
-struct Entry {
-    epoch: u64,
+pub(super) struct Entry {
+    pub(super) epoch: u64,
     /// The time from which the message has waited.
-    place_ns: u64,
+    pub(super) place_ns: u64,
     paused_until_ns: Option<u64>,
 }
 
@@ -38,31 +38,13 @@ pub(in crate::queue) enum Order {
 }
 
 impl Window {
-    pub(super) fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub(super) fn first(&self) -> Option<&String> {
-        self.entries.keys().next()
-    }
-
-    pub(super) fn contains(&self, id: &str) -> bool {
-        self.entries.contains_key(id)
-    }
-
-    pub(super) fn place_ns(&self, id: &str) -> Option<u64> {
-        self.entries.get(id).map(|entry| entry.place_ns)
-    }
-
     /// Returns whether the message is new here.
     pub(super) fn insert(&mut self, id: &str) -> bool {
         if self.entries.contains_key(id) {
             return false;
         }
-        self.entries.insert(
-            id.to_owned(),
-            Entry { epoch: self.epoch, place_ns: due_ns(id), paused_until_ns: None },
-        );
+        let entry = Entry { epoch: self.epoch, place_ns: due_ns(id), paused_until_ns: None };
+        self.entries.insert(id.to_owned(), entry);
         let overtaken = ordering_key(id).and_then(|key| self.first_of(key));
         self.keyed.extend(ordering_key(id).map(|key| (key.to_owned(), id.to_owned())));
         overtaken.iter().for_each(|other| self.update(other));
@@ -101,18 +83,8 @@ impl Window {
         self.update(id);
     }
 
-    /// The pause that ends first.
-    pub(super) fn first_pause(&self) -> Option<(u64, String)> {
-        self.paused.first().cloned()
-    }
-
-    /// Whether another message than these pauses.
-    pub(super) fn has_pause_beside(&self, ids: &[String]) -> bool {
-        self.paused.iter().any(|(_, id)| !ids.contains(id))
-    }
-
     pub(super) fn end_pauses(&mut self, now_ns: u64) {
-        while let Some((until_ns, id)) = self.first_pause().filter(|(until, _)| *until <= now_ns) {
+        while let Some((until_ns, id)) = self.paused.first().filter(|it| it.0 <= now_ns).cloned() {
             self.set_pause(&id, None);
             self.requeue(&id, until_ns);
         }
@@ -126,16 +98,6 @@ impl Window {
         let counts = move |entry: &Entry| order == Order::Strict || entry.paused_until_ns.is_none();
         let entries = self.entries.iter().filter(move |(_, entry)| counts(entry));
         Box::new(entries.map(|(id, _)| (due_ns(id), id)))
-    }
-
-    /// Ends the present epoch, and returns the number of the next one.
-    pub(super) fn next_epoch(&mut self) -> u64 {
-        self.epoch += 1;
-        self.epoch
-    }
-
-    pub(super) fn came_before(&self, id: &str, epoch: u64) -> bool {
-        self.entries.get(id).is_some_and(|entry| entry.epoch < epoch)
     }
 
     /// Whether a later message has the same key.
