@@ -68,6 +68,15 @@ fn messages_from_sql_arrive() {
 }
 
 #[test]
+fn a_node_that_cannot_list_resumes_a_group() {
+    // In these seeds, the last consumer's node has only a part of the keys, and the group is paused.
+    for seed in [90_000_058, 90_000_161] {
+        let report = aft_sim::run(seed, &on(StoreKind::S3, Feature::Queue));
+        assert_eq!(report.violations, [], "seed {seed}");
+    }
+}
+
+#[test]
 fn a_lost_wake_up_is_caught() {
     assert_flaw_is_caught(Flaw::LosesWakeUps, "a message wakes a waiting consumer");
 }

@@ -28,12 +28,10 @@ const DEAD: &str = "c";
 pub(super) async fn serve(task: &mut Task, group: &Group, manage: &Manage) -> Result<StepResult> {
     // The operator has seen the group and its messages through any node.
     task.refresh().await?;
-    let mut groups = removal::groups(task, &group.topic).await?;
-    groups.retain(|one| one == group || group.name().is_empty());
-    if groups.is_empty() && !group.name().is_empty() {
-        let (topic, name) = (unescaped(&group.topic), unescaped(group.name()));
-        return Err(invalid("unknown_group", format!("the topic {topic:?} has no group {name:?}")));
-    }
+    let groups = match group.name().is_empty() {
+        true => removal::groups(task, &group.topic).await?,
+        false => BTreeSet::from([existing(task, group).await?]),
+    };
     let pause = match manage.action() {
         Action::Pause => Bytes::new().into(),
         Action::Resume => NewValue::DELETION,
@@ -41,6 +39,14 @@ pub(super) async fn serve(task: &mut Task, group: &Group, manage: &Manage) -> Re
     };
     access::put(task, None, vec![(group.pause_key(), pause)]).await?;
     Ok(StepResult::default())
+}
+
+/// Reads the group's keys. A listing would fail on a node that can still serve the group's consumers.
+async fn existing(task: &Task, group: &Group) -> Result<Group> {
+    let values = access::read(task, vec![group.key(), group.declaration_key()]).await?;
+    let (topic, name) = (unescaped(&group.topic), unescaped(group.name()));
+    let unknown = || invalid("unknown_group", format!("the topic {topic:?} has no group {name:?}"));
+    values.iter().any(Option::is_some).then(|| group.clone()).ok_or_else(unknown)
 }
 
 /// One request of a purge or a drop.
