@@ -65,7 +65,7 @@ struct Run {
 fn run_all(seeds: Range<u64>, options: &Options, how: Run) -> u64 {
     let Run { counts, until_failed } = how;
     let next = AtomicU64::new(seeds.start);
-    let total = Mutex::new((Report::default(), 0));
+    let total = Mutex::new((Report::default(), 0_u64, 0_u64));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -76,7 +76,8 @@ fn run_all(seeds: Range<u64>, options: &Options, how: Run) -> u64 {
                         break;
                     }
                     let report = aft_sim::run(seed, options);
-                    let (sum, failed) = &mut *total.lock();
+                    let (sum, ran, failed) = &mut *total.lock();
+                    *ran += 1;
                     for violation in &report.violations {
                         output::print_line(format_args!("seed {seed}: {violation}"));
                     }
@@ -89,10 +90,9 @@ fn run_all(seeds: Range<u64>, options: &Options, how: Run) -> u64 {
             });
         }
     });
-    let (sum, failed) = total.into_inner();
+    let (sum, ran, failed) = total.into_inner();
     output::print_line(format_args!(
-        "{} seeds, {failed} failed: {} attempts, {} commits ({} on several nodes), {} reads ({} gone, {} refused in vain, {} after an eviction), {} messages, {} crashes, at most {} steps for one event, fingerprint {:016x}",
-        seeds.end.saturating_sub(seeds.start),
+        "{ran} seeds, {failed} failed: {} attempts, {} commits ({} on several nodes), {} reads ({} gone, {} refused in vain, {} after an eviction), {} messages, {} crashes, at most {} steps for one event, fingerprint {:016x}",
         sum.attempts,
         sum.commits,
         sum.spread_commits,
