@@ -157,6 +157,9 @@ fn advice(error: &Error) -> &'static str {
         ErrorCode::OutcomeUnknown => {
             "Repeat the command if it has an --id. Otherwise read the keys to learn the outcome"
         }
+        ErrorCode::StoreUnavailable => {
+            "Nothing took effect. Run the command again when the store is there"
+        }
         code => code.advice(),
     }
 }
