@@ -77,6 +77,15 @@ fn a_node_that_cannot_list_resumes_a_group() {
 }
 
 #[test]
+fn a_failed_message_stays_behind_when_a_node_gives_it_back() {
+    // In these seeds, a round reserves the message together with an earlier one, and delivers only that.
+    for seed in [91_000_111, 91_000_167] {
+        let report = aft_sim::run(seed, &on(StoreKind::Postgres, Feature::Queue));
+        assert_eq!(report.violations, [], "seed {seed}");
+    }
+}
+
+#[test]
 fn a_lost_wake_up_is_caught() {
     assert_flaw_is_caught(Flaw::LosesWakeUps, "a message wakes a waiting consumer");
 }

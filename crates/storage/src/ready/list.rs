@@ -61,6 +61,8 @@ struct Entry {
     /// When the state ends. Of a free message: its place, or its rank if the group is not shared.
     at: u64,
     rank: u64,
+    /// The place of a message that has come again. It outlasts a reservation.
+    place_ms: Option<u64>,
 }
 
 /// The ready lists of a store, by digest.
@@ -319,7 +321,7 @@ impl List {
     }
 
     fn leave(&mut self, id: &str) {
-        let Some(Entry { state, at, rank }) = self.entries.remove(id) else { return };
+        let Some(Entry { state, at, rank, .. }) = self.entries.remove(id) else { return };
         self.by_state.remove(&(state, at, id.to_owned()));
         if let Some(lane) = self.lane_of(id) {
             self.lanes.remove(&(lane.to_owned(), rank, id.to_owned()));
@@ -335,12 +337,14 @@ impl List {
         }
     }
 
-    fn line_up(&mut self, id: &str) {
-        self.line_up_at(id, time_ms(id));
+    fn line_up_at(&mut self, id: &str, place_ms: u64) {
+        self.entries.entry(id.to_owned()).and_modify(|entry| entry.place_ms = Some(place_ms));
+        self.line_up(id);
     }
 
     /// Only the first message of a lane is free, so no pick walks through a long lane.
-    fn line_up_at(&mut self, id: &str, place_ms: u64) {
+    fn line_up(&mut self, id: &str) {
+        let place_ms = self.place_of(id).unwrap_or_else(|| time_ms(id));
         let is_first = self.lane_of(id).is_none_or(|lane| self.in_lane(lane).next() == Some(id));
         match (is_first, self.is_shared) {
             (false, _) => self.set(id, State::Behind, 0),
@@ -350,7 +354,7 @@ impl List {
     }
 
     fn set(&mut self, id: &str, state: State, at: u64) {
-        let entry = Entry { state, at, rank: self.rank_of(id) };
+        let entry = Entry { state, at, rank: self.rank_of(id), place_ms: self.place_of(id) };
         if let Some(before) = self.entries.insert(id.to_owned(), entry) {
             self.by_state.remove(&(before.state, before.at, id.to_owned()));
         }
@@ -359,6 +363,10 @@ impl List {
 
     fn rank_of(&self, id: &str) -> u64 {
         self.entries.get(id).map_or(0, |entry| entry.rank)
+    }
+
+    fn place_of(&self, id: &str) -> Option<u64> {
+        self.entries.get(id)?.place_ms
     }
 
     fn state_of(&self, id: &str) -> Option<State> {

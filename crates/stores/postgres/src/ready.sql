@@ -64,6 +64,8 @@ CREATE UNLOGGED TABLE aft.ready (
     at_ms bigint NOT NULL,
     -- The log entry of the message's commit. A delayed message gets its rank when it becomes due.
     rank bigint NOT NULL,
+    -- The place of a message that has come again. It outlasts a reservation.
+    again_ms bigint,
     -- The generation of the list while the message is due and unhandled, or else 0.
     generation bigint NOT NULL,
     -- Whether the lane has no earlier message.

@@ -76,7 +76,7 @@ END
 $$;
 
 -- Lines a message up again if it is in one of these states. Only the first message of a lane is free.
--- Without place_ms, the message gets the time in its id as its place.
+-- Without place_ms, the message keeps its place. The first one is the time in its id.
 CREATE OR REPLACE FUNCTION aft.ready_wake(its aft.ready_lists, INOUT marks aft.ready_marks, message bytea, states text[], place_ms bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -84,7 +84,8 @@ DECLARE
 BEGIN
     UPDATE aft.ready SET
         state = CASE WHEN is_first THEN 'free' ELSE 'behind' END,
-        at_ms = CASE WHEN NOT is_first THEN 0 WHEN its.is_shared THEN coalesce(place_ms, aft.ready_time(id)) ELSE rank END
+        at_ms = CASE WHEN NOT is_first THEN 0 WHEN its.is_shared THEN coalesce(place_ms, again_ms, aft.ready_time(id)) ELSE rank END,
+        again_ms = coalesce(place_ms, again_ms)
     WHERE list = its.list AND id = message AND array_position(states, state) IS NOT NULL
     RETURNING state, turn INTO woken;
     IF FOUND THEN

@@ -2,7 +2,7 @@
 --
 -- A list is a hash `entries` with the state, the time and the rank of each message, a sorted set for each state but `behind`, the
 -- sorted set `open` of the due and unhandled messages, and the sorted set `lanes` of those with a key. The time of a free message
--- is its place in a shared group, and its rank in another one.
+-- is its place in a shared group, and its rank in another one. The entry of a message that has come again ends with its place.
 --
 -- `stored.has_value(key)` gives the latest version of a key if it has a value. `stored.rank_of(version)` gives the number of that
 -- commit in the log, and `stored.last_rank()` the last number.
@@ -36,27 +36,29 @@ end
 
 -- The entry of a message. It has no state if the list lacks it.
 local function entry_of(list, id)
-    local state, at_ms, rank = string.match(redis.call('HGET', list.keys.entries, id) or '', '^(%a+) (%d+) (%d+)$')
-    return {id = id, state = state, at_ms = tonumber(at_ms or '0'), rank = rank or '0'}
+    local state, at_ms, rank, place = string.match(redis.call('HGET', list.keys.entries, id) or '', '^(%a+) (%d+) (%d+) ?(%d*)$')
+    return {id = id, state = state, at_ms = tonumber(at_ms or '0'), rank = rank or '0', place_ms = tonumber(place or '')}
 end
 
 local function set(list, entry, state, at_ms)
     if entry.state and entry.state ~= 'behind' then
         write(list, 'ZREM', list.keys[entry.state], entry.id)
     end
-    write(list, 'HSET', list.keys.entries, entry.id, state .. ' ' .. digits(at_ms) .. ' ' .. entry.rank)
+    local place = entry.place_ms and ' ' .. digits(entry.place_ms) or ''
+    write(list, 'HSET', list.keys.entries, entry.id, state .. ' ' .. digits(at_ms) .. ' ' .. entry.rank .. place)
     if state ~= 'behind' then
         write(list, 'ZADD', list.keys[state], digits(at_ms), entry.id)
     end
 end
 
--- Without `place_ms`, the place is the time in the id.
+-- Without `place_ms`, the message keeps its place. The first one is the time in the id.
 local function line_up(list, entry, place_ms)
+    entry.place_ms = place_ms or entry.place_ms
     local lane = lane_of(list, entry.id)
     if not list.is_shared then
         set(list, entry, 'free', tonumber(entry.rank))
     elseif not lane or in_lane(list, lane, 1) == entry.id then
-        set(list, entry, 'free', place_ms or time_in(entry.id))
+        set(list, entry, 'free', entry.place_ms or time_in(entry.id))
     else
         set(list, entry, 'behind', 0)
     end
@@ -93,7 +95,7 @@ local function leave(list, entry)
     if entry.state ~= 'behind' then
         write(list, 'ZREM', list.keys[entry.state], entry.id)
     end
-    entry.state = nil
+    entry.state, entry.place_ms = nil, nil
     local lane = lane_of(list, entry.id)
     if lane then
         write(list, 'ZREM', list.keys.lanes, lane_member(lane, entry))
@@ -167,7 +169,7 @@ local function rank_when_due(list, id, stored)
     if not before.err then
         local greatest = 0
         for _, entry in ipairs(before[1] and redis.call('HMGET', list.keys.entries, unpack(before)) or {}) do
-            greatest = math.max(greatest, tonumber(string.match(entry or '', '^%a+ %d+ (%d+)$') or '0'))
+            greatest = math.max(greatest, tonumber(string.match(entry or '', '^%a+ %d+ (%d+)') or '0'))
         end
         return digits(greatest)
     end
