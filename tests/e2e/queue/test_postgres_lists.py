@@ -40,23 +40,29 @@ def snapshot(stores: Stores, isolation: str = "REPEATABLE READ") -> psycopg.Conn
     return database
 
 
-def entries_read(jobs: ReadyList, tags: bytes) -> int:
-    """The entries of the lists' indexes that one message and an empty poll make the server read."""
+def counted_take(jobs: ReadyList, limit: int) -> tuple[list[bytes], int]:
+    """Take messages, and count the entries of the lists' indexes that the server reads for that."""
     count = (
         "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class"
         " WHERE relnamespace = 'aft'::regnamespace AND relname LIKE 'ready%'"
     )
+    # The server reports its counters between transactions.
+    with jobs.database.transaction():
+        [(before,)] = jobs.database.execute(count)
+        taken = jobs.take(limit)
+        [(after,)] = jobs.database.execute(count)
+    return taken, after - before
+
+
+def entries_read(jobs: ReadyList, tags: bytes) -> int:
+    """The entries that one message and an empty poll make the server read."""
     total = 0
     jobs.send(new_ids(1, tags))
     for expected in (1, 0):
-        # The server reports its counters between transactions.
-        with jobs.database.transaction():
-            [(before,)] = jobs.database.execute(count)
-            taken = jobs.take(expected)
-            [(after,)] = jobs.database.execute(count)
+        taken, entries = counted_take(jobs, expected)
         assert len(taken) == expected
         jobs.acknowledge(taken)
-        total += after - before
+        total += entries
     return total
 
 
@@ -79,6 +85,17 @@ def test_a_pick_beside_an_open_snapshot_skips_the_handled_messages(
         jobs.acknowledge({*jobs.take(100), *([] if backlog else ids)})
     jobs.take(0)
     assert entries_read(jobs, tags) < 400
+
+
+@pytest.mark.parametrize("count", [999, 1000, 2000])
+def test_an_empty_poll_skips_the_changes_of_the_last_commit(
+    stores: Stores, jobs: ReadyList, count: int
+) -> None:
+    # One pick takes 1,000 changes in, and cannot tell whether these were all.
+    snapshot(stores)
+    jobs.send(new_ids(count))
+    jobs.take(0)
+    assert counted_take(jobs, 0)[1] < 100
 
 
 def test_a_change_that_commits_after_later_ones_is_taken_in(stores: Stores, jobs: ReadyList) -> None:

@@ -57,6 +57,7 @@ DECLARE
     began CONSTANT pg_snapshot := pg_current_snapshot();
     steps integer;
     last_writer xid8;
+    has_late boolean;
     keys bytea[];
     messages bytea[];
     histories bytea[];
@@ -82,15 +83,16 @@ BEGIN
         DELETE FROM aft.ready_changes WHERE ctid = ANY (ARRAY(SELECT row_id FROM aft.ready_waiting(marks, its.list, steps_max)))
         RETURNING writer, kind, name
     )
-    SELECT count(*), max(writer::text::bigint)::text::xid8, array_agg(DISTINCT name) FILTER (WHERE kind = 1),
-        array_agg(name) FILTER (WHERE kind = 2), array_agg(name) FILTER (WHERE kind = 3)
-    INTO steps, last_writer, messages, histories, holds FROM taken;
+    SELECT count(*), max(writer::text::bigint)::text::xid8, bool_or(NOT pg_visible_in_snapshot(writer, began)),
+        array_agg(DISTINCT name) FILTER (WHERE kind = 1), array_agg(name) FILTER (WHERE kind = 2), array_agg(name) FILTER (WHERE kind = 3)
+    INTO steps, last_writer, has_late, messages, histories, holds FROM taken;
     is_done := steps < steps_max;
     -- A pick without changes leaves the mark alone, and so writes nothing. So does one that has not got as far as the mark.
-    IF steps > 0 AND (is_done OR last_writer >= marks.changes_from) THEN
+    IF (steps > 0 OR marks.has_leftovers) AND (is_done OR last_writer >= marks.changes_from) THEN
         marks.changes_from := least(pg_snapshot_xmax(began), CASE WHEN NOT is_done THEN last_writer END);
         marks.changes_open := ARRAY(SELECT running FROM pg_snapshot_xip(began) AS running WHERE running < marks.changes_from);
     END IF;
+    marks.has_leftovers := NOT is_done OR coalesce(has_late, false);
     IF messages IS NOT NULL THEN
         marks := aft.ready_examine_all(its, marks, messages, now_ms);
     END IF;
@@ -280,7 +282,8 @@ BEGIN
     IF marks IS DISTINCT FROM stored THEN
         UPDATE aft.ready_marks SET
             version = pg_current_xact_id(), changes_from = marks.changes_from, changes_open = marks.changes_open, server_start = marks.server_start,
-            turns = marks.turns, generation = marks.generation, due_count = marks.due_count, moves = marks.moves
+            has_leftovers = marks.has_leftovers, turns = marks.turns, generation = marks.generation,
+            due_count = marks.due_count, moves = marks.moves
         WHERE list = its_list AND version = stored.version;
     END IF;
 END

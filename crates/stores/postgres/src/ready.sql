@@ -97,6 +97,8 @@ CREATE UNLOGGED TABLE aft.ready_marks (
     -- Only transactions from this one on, and those that were open before it, can have changes that the list has not taken in.
     changes_from xid8 NOT NULL,
     changes_open xid8[] NOT NULL,
+    -- Some changes of those transactions are taken in already, so each search would pass their deleted rows.
+    has_leftovers boolean NOT NULL DEFAULT false,
     -- The start of the server that has given those numbers. A dump may bring the row to another server.
     server_start timestamptz NOT NULL,
     -- For each state, at the index that ready_slot gives: no entry has an earlier turn. NULL: no entry has the state.
