@@ -79,7 +79,8 @@ fn a_node_that_cannot_list_resumes_a_group() {
 #[test]
 fn a_failed_message_stays_behind_when_a_node_gives_it_back() {
     // In these seeds, a round reserves the message together with an earlier one, and delivers only that.
-    for seed in [91_000_111, 91_000_167] {
+    // In the last one, the message fails in the round that makes a node's own list.
+    for seed in [91_000_111, 91_000_167, 91_000_951] {
         let report = aft_sim::run(seed, &on(StoreKind::Postgres, Feature::Queue));
         assert_eq!(report.violations, [], "seed {seed}");
     }

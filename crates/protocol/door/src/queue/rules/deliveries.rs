@@ -301,7 +301,7 @@ impl Rules<'_> {
         let is_early = match fetched.places_ns.get(id) {
             Some(place_ns) => *place_ns < place_ms * NS_PER_MS,
             // A list hears of a failure in this round only from the round's commit.
-            None => history.failed_ns == now_ns && fetched.count <= 1,
+            None => history.failed_ns == now_ns && !fetched.released.contains(id),
         };
         (is_early && !is_far_ahead(ended_ns, now_ns)).then_some(place_ms)
     }

@@ -1,6 +1,7 @@
 //! Fetches candidates from the store's [ready list](aft_storage::ready) of a group. A fetch brings their keys along.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ impl List {
     pub(super) fn begin(&mut self, records: &Records, fetched: &mut Fetched) {
         self.is_gated = records.pause.is_some() || records.declaration.limit > 0;
         let is_shared = Some(records.declaration.shared);
-        if std::mem::replace(&mut self.is_shared, is_shared) != is_shared {
+        if mem::replace(&mut self.is_shared, is_shared) != is_shared {
             // The list of the other kind of group is of no use.
             (fetched.ids, fetched.rest) = (Vec::new(), None);
         }
@@ -128,7 +129,7 @@ impl List {
             return Ok(());
         }
         // Without reservations, each fetch begins at the first message again.
-        let again = if is_shared { 0 } else { std::mem::take(&mut fetched.ids).len() };
+        let again = if is_shared { 0 } else { mem::take(&mut fetched.ids).len() };
         self.pick(Fetch { cx, batch, fetched }, missing + again).await
     }
 
@@ -181,7 +182,7 @@ impl List {
     /// Lets the next call to the store give the prefetched messages back.
     fn cancel_prefetch(&mut self) {
         let free = |(id, ticket)| Verdict { id, ticket, finding: Finding::Free };
-        self.releases.extend(std::mem::take(&mut self.prefetch).messages.into_iter().map(free));
+        self.releases.extend(mem::take(&mut self.prefetch).messages.into_iter().map(free));
     }
 
     pub(super) async fn poll(&mut self, cx: Context<'_>) -> Result<Option<Rest>> {
@@ -235,17 +236,14 @@ impl List {
     }
 
     async fn request(&mut self, cx: Context<'_>) -> Result<Pick> {
-        Ok(Pick {
-            is_shared: self.is_shared.unwrap_or_default(),
-            verdicts: std::mem::take(&mut self.releases),
-            ..request(cx.group, Purpose::Take, cx.task.time().await?)
-        })
+        let (is_shared, verdicts) = (self.is_shared == Some(true), mem::take(&mut self.releases));
+        Ok(Pick { is_shared, verdicts, ..request(cx.group, Purpose::Take, cx.task.time().await?) })
     }
 
     async fn send(&self, cx: Context<'_>, request: Pick, is_idle: bool) -> Result<Answer> {
         let (mut answer, look_up) = ask(cx.task, request, is_idle).await?;
         // The node that has handled these may have ended before it removed them.
-        cx.task.state().queues.untidy.note(&cx.group.topic, std::mem::take(&mut answer.handled));
+        cx.task.state().queues.untidy.note(&cx.group.topic, mem::take(&mut answer.handled));
         Ok((answer, look_up))
     }
 }

@@ -66,6 +66,8 @@ pub(super) struct Fetched {
     pub(super) ids: Vec<String>,
     /// Since when the source thinks that candidates have waited, if it may have missed that they have come again.
     pub(super) places_ns: BTreeMap<String, u64>,
+    /// The candidates that have gone back to the source.
+    pub(super) released: BTreeSet<String>,
     /// The latest versions that have come along with the last fetch.
     pub(super) look_up: Option<EarlyLookUp>,
     /// `None` if the source has not looked behind the candidates.
@@ -158,6 +160,7 @@ impl Source {
     /// Takes back the candidates that a decision has no use for.
     pub(super) fn release(&mut self, cx: Context<'_>, decision: &Decision) {
         self.fetched.ids.retain(|id| !decision.releases.contains_key(id));
+        self.fetched.released.extend(decision.releases.keys().cloned());
         cx.task.state().queues.untidy.note(&cx.group.topic, decision.passed.clone());
         match &mut self.kind {
             Kind::List(list) => list.release(decision.releases.clone()),
