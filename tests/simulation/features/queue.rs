@@ -87,6 +87,15 @@ fn a_failed_message_stays_behind_when_a_node_gives_it_back() {
 }
 
 #[test]
+fn a_clock_that_jumps_neither_hides_a_lost_receipt_nor_spares_a_message_its_purge() {
+    // After a restart, the clock is years ahead in the first seed, and has gone back by seconds in the second one.
+    for seed in [91_002_314, 91_002_357] {
+        let report = aft_sim::run(seed, &on(StoreKind::Embedded, Feature::Queue));
+        assert_eq!(report.violations, [], "seed {seed}");
+    }
+}
+
+#[test]
 fn a_lost_wake_up_is_caught() {
     assert_flaw_is_caught(Flaw::LosesWakeUps, "a message wakes a waiting consumer");
 }

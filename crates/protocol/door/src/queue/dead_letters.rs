@@ -58,7 +58,7 @@ pub(super) async fn redrive(cx: Context<'_>, redrive: &v1::Redrive) -> Result<St
     let Some(letters) = DeadLetters::writable(cx).await? else { return Ok(StepResult::default()) };
     let (end, after) = match redrive.start_after.split_once('.') {
         Some((end, after)) => (end.to_owned(), after),
-        None if redrive.start_after.is_empty() => (end_of_messages(cx.task), ""),
+        None if redrive.start_after.is_empty() => (end_of_messages(cx.task).await, ""),
         None => return Err(invalid("start_after", "start_after is not the next of a redrive")),
     };
     let (ids, mut next) = match redrive.message_ids.is_empty() {
@@ -84,11 +84,12 @@ pub(super) async fn redrive(cx: Context<'_>, redrive: &v1::Redrive) -> Result<St
 }
 
 /// A redrive and a purge leave out the messages that come after their beginning, which could keep them going.
-pub(super) fn end_of_messages(task: &Task) -> String {
-    let state = task.state();
-    let node = &task.shared.node;
+pub(super) async fn end_of_messages(task: &Task) -> String {
+    // Ids come from the clock of commits, which stays ahead of a clock that was set back.
+    let drawn_ns = task.consult(|now, node| node.draw_time(now)).await;
+    let (state, node) = (task.state(), &task.shared.node);
     let ahead = if node.shares_store { node.clock_bound.as_nanos() } else { 0 };
-    let now_ns = state.now.wall_ns.max(state.queues.last_emit_ns) + 1;
+    let now_ns = drawn_ns.max(state.now.wall_ns).max(state.queues.last_emit_ns) + 1;
     ids::position(now_ns.saturating_add(u64::try_from(ahead).unwrap_or(0)))
 }
 

@@ -62,7 +62,7 @@ impl Dropping<'_> {
         let (manage, ends_at) = (self.manage, task.last_round_at());
         let parts: Vec<_> = manage.start_after.splitn(3, '.').collect();
         let (end, from, start) = match parts[..] {
-            [""] => (end_of_messages(task), PLAIN, ""),
+            [""] => (end_of_messages(task).await, PLAIN, ""),
             [end, from @ (PLAIN | LATER | DEAD), after] => (end.to_owned(), from, after),
             _ => return Err(invalid("start_after", "start_after is not the next of this step")),
         };

@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::access::{Context, Result, read, record_in, value_of};
-use super::change::{Change, Tries};
-use super::group::{GROUP_LIFETIME, Receipt};
+use super::change::Change;
+use super::group::Receipt;
+use super::records::Reads;
 use crate::failure::{invalid, mismatch};
 use crate::records::{GroupState, LostReceipts};
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
 use aft_core::abbreviated;
-use aft_node::{Lifetime, NewValue};
+use aft_node::NewValue;
 use aft_storage::queue::Group;
 
 const MESSAGE_LOST: &str = "message_lost";
@@ -41,38 +42,35 @@ impl Receipt {
     }
 }
 
+/// Adds lost receipts to the commit of the round that ends their deliveries.
+pub(super) async fn note_lost(
+    reads: &mut Reads<'_>,
+    lost: &[Receipt],
+    change: &mut Change,
+) -> Result<()> {
+    let mut parts: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+    for receipt in lost {
+        parts.entry(receipt.lost_key(reads.cx.group)).or_default().push(receipt.digest());
+    }
+    let lifetime = reads.records.lifetime(&reads.cx.task.shared.node);
+    let values = reads.tries.read(parts.keys().cloned().collect()).await?;
+    for ((key, digests), stored) in parts.into_iter().zip(values) {
+        let mut lost: LostReceipts = record_in(stored.value.as_ref());
+        lost.digests.extend(digests);
+        lost.digests.drain(..lost.digests.len().saturating_sub(PART_MAX));
+        change.guard(key.clone(), stored.value);
+        change.write(key, NewValue { value: value_of(&lost), lifetime });
+    }
+    Ok(())
+}
+
 impl Context<'_> {
     /// The failure of an Ack with an outdated receipt.
     pub(super) async fn refusal_of(self, receipt: &Receipt) -> Result<Failure> {
         self.check_unacknowledged(std::slice::from_ref(receipt)).await?;
-        let id = abbreviated(&receipt.id);
-        let why = format!(
-            "the consumer has lost the message {id}: it is taken over, handled or cancelled"
-        );
+        let (id, fate) = (abbreviated(&receipt.id), "it is taken over, handled or cancelled");
+        let why = format!("the consumer has lost the message {id}: {fate}");
         Ok(Failure::new(ErrorCode::PreconditionFailed, MESSAGE_LOST, why))
-    }
-
-    /// Adds lost receipts to the commit of the round that ends their deliveries.
-    pub(super) async fn note_lost(
-        self,
-        receipts: &[Receipt],
-        change: &mut Change,
-        tries: &mut Tries<'_>,
-    ) -> Result<()> {
-        let mut parts: BTreeMap<String, Vec<u32>> = BTreeMap::new();
-        for receipt in receipts {
-            parts.entry(receipt.lost_key(self.group)).or_default().push(receipt.digest());
-        }
-        let reads = tries.read(parts.keys().cloned().collect()).await?;
-        for ((key, digests), stored) in parts.into_iter().zip(reads) {
-            let mut lost: LostReceipts = record_in(stored.value.as_ref());
-            lost.digests.extend(digests);
-            lost.digests.drain(..lost.digests.len().saturating_sub(PART_MAX));
-            change.guard(key.clone(), stored.value);
-            let lifetime = Lifetime::For(GROUP_LIFETIME);
-            change.write(key, NewValue { value: value_of(&lost), lifetime });
-        }
-        Ok(())
     }
 
     /// Fails if a consumer has acknowledged one of these deliveries, and has let it go.
@@ -110,7 +108,7 @@ impl Context<'_> {
         }
         let state: GroupState = record_in(state.as_ref());
         let is_held = state.consumers.iter().chain(&holder).any(|one| one.holds(receipt));
-        Ok(!is_held
-            && !record_in::<LostReceipts>(lost.as_ref()).digests.contains(&receipt.digest()))
+        let lost: LostReceipts = record_in(lost.as_ref());
+        Ok(!is_held && !lost.digests.contains(&receipt.digest()))
     }
 }

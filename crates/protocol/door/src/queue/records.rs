@@ -20,7 +20,7 @@ use crate::config::PAGE_BYTES;
 use crate::failure::mismatch;
 use crate::records::{Consumer, Declaration, GroupState};
 use crate::task::Task;
-use aft_node::ReadValue;
+use aft_node::{Lifetime, NodeConfig, ReadValue};
 use aft_storage::queue::{DELAYED, Group, messages_of};
 
 /// The most messages whose keys the first read of a round brings, and the most payloads in one read.
@@ -197,6 +197,13 @@ pub(super) fn deliveries_of(consumers: &[Consumer]) -> impl Iterator<Item = (&St
 }
 
 impl Records {
+    /// The lifetime of a state, a history and lost receipts. Without them, an outdated receipt could pass for another one. So they
+    /// last as long as a declared group does, if guards keep a round from writing them after the group's removal.
+    pub(super) fn lifetime(&self, node: &NodeConfig) -> Lifetime {
+        let lasts = self.declaration_value.is_some() && node.has_guards();
+        if lasts { Lifetime::Unlimited } else { Lifetime::For(GROUP_LIFETIME) }
+    }
+
     /// Whether a consumer has a record of its own.
     pub(super) fn is_apart(&self, name: &str) -> bool {
         self.consumers.get(name).is_some_and(Option::is_some)

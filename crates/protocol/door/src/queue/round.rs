@@ -11,9 +11,9 @@ use super::access::{Context, Result};
 use super::batch::{Batch, Outcome};
 use super::change::Tries;
 use super::records::{Need, Reads, Records};
-use super::removal;
 use super::rules::{self, Decision, Input};
 use super::source::{Source, has_lease_records};
+use super::{receipts, removal};
 
 struct Round<'a> {
     reads: Reads<'a>,
@@ -127,7 +127,7 @@ impl Round<'_> {
         let (cx, mut change) = (self.reads.cx, std::mem::take(&mut decision.change));
         let acknowledged = decision.acknowledged.iter().cloned().collect();
         let untidy = removal::acknowledge(cx, acknowledged, &mut change).await?;
-        cx.note_lost(&decision.lost, &mut change, &mut self.reads.tries).await?;
+        receipts::note_lost(&mut self.reads, &decision.lost, &mut change).await?;
         for letter in std::mem::take(&mut decision.dead_letters) {
             letter.add(cx, &self.reads.records.declaration.dead_letter_topic, &mut change).await;
         }

@@ -215,10 +215,8 @@ impl Rules<'_> {
             return Ok(!self.is_taken_over(id)?);
         }
         // Without guards, the round of another node can overwrite the state. The history still tells a present receipt.
-        if !self.input.node.has_guards()
-            && !self.is_handled(id)?
-            && self.history_of(id)?.ended == receipt.number
-        {
+        let is_unguarded = !self.input.node.has_guards() && !self.is_handled(id)?;
+        if is_unguarded && self.history_of(id)?.ended == receipt.number {
             self.acknowledge(id, true);
             return Ok(true);
         }

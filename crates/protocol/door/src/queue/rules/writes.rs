@@ -55,14 +55,9 @@ impl Rules<'_> {
         lost.map(|(id, number)| Receipt { id: id.clone(), number }).collect()
     }
 
-    /// Writes a state or a history. Without them, a new delivery would get the receipt of an earlier one. So they last as
-    /// long as a declared group does, if guards keep a round from writing them after the group's removal.
     pub(super) fn put(&mut self, key: String, value: Option<Bytes>) {
-        let lasts = self.input.records.declaration_value.is_some() && self.input.node.has_guards();
-        let value = value.map_or(NewValue::DELETION, |value| match lasts {
-            true => value.into(),
-            false => NewValue { value, lifetime: Lifetime::For(GROUP_LIFETIME) },
-        });
+        let lifetime = self.input.records.lifetime(self.input.node);
+        let value = value.map_or(NewValue::DELETION, |value| NewValue { value, lifetime });
         self.made.change.write(key, value);
     }
 
