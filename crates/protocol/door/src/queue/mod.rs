@@ -20,7 +20,6 @@ mod idle;
 mod ids;
 mod inspection;
 mod keeper;
-mod leases;
 mod manage;
 mod partial_loss;
 mod receipts;

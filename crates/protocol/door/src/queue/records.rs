@@ -1,6 +1,6 @@
 //! The records of a group and of its messages, as a round has read them.
 //!
-//! Consumers lie in the group's state, unless they have [records of their own](super::leases). A round reads only those of
+//! Consumers lie in the group's state, unless they have [records of their own](Source::finds_holders). A round reads only those of
 //! these records that it can need: of its own consumers, and of the holders of the messages that it deals with.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +12,8 @@ use super::access::{Context, Result, list, record_in};
 use super::batch::Batch;
 use super::change::Tries;
 use super::group::{GROUP_LIFETIME, Receipt};
-use super::leases::{consumer_key, holder_in};
 use super::request::Call;
-use super::source::has_lease_records;
+use super::source::{Source, consumer_key, holder_in};
 use super::{MESSAGES_MAX, ids};
 use crate::config::PAGE_BYTES;
 use crate::failure::mismatch;
@@ -82,8 +81,8 @@ impl Reads<'_> {
     }
 
     /// Begins the records anew.
-    pub(super) async fn group(&mut self, batch: &Batch, candidates: &[String]) -> Result<()> {
-        let Context { task, group } = self.cx;
+    pub(super) async fn group(&mut self, batch: &Batch, source: &Source) -> Result<()> {
+        let (Context { task, group }, candidates) = (self.cx, &source.fetched.ids);
         // Consumers may have records from before the group got its limit.
         let may_have_holders = !self.cx.queue().has_only_state;
         if task.shared.node.mode().looks_up_each_read() {
@@ -104,7 +103,7 @@ impl Reads<'_> {
             state_value: state.value,
             ..Records::default()
         };
-        if !has_lease_records(task) {
+        if !source.finds_holders() {
             return Ok(());
         }
         self.consumers(batch.consumers().cloned().collect()).await?;

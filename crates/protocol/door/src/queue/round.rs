@@ -12,7 +12,7 @@ use super::batch::{Batch, Outcome};
 use super::change::Tries;
 use super::records::{Need, Reads, Records};
 use super::rules::{self, Decision, Input};
-use super::source::{Source, has_lease_records};
+use super::source::Source;
 use super::{receipts, removal};
 
 struct Round<'a> {
@@ -96,7 +96,7 @@ impl Round<'_> {
         let look_up = self.source.fetched.look_up.take();
         self.reads.tries.prepare().await?;
         self.reads.tries.use_look_up(look_up).await?;
-        self.reads.group(batch, &self.source.fetched.ids).await?;
+        self.reads.group(batch, self.source).await?;
         let may_mislead = batch.new_calls().any(|call| self.reads.records.may_mislead(task, call));
         // Without the log, an empty result says nothing. But reports and renewals must not wait for the log.
         let may_wait = batch.has_taker() && !batch.has_reports();
@@ -105,7 +105,7 @@ impl Round<'_> {
             may_wait && self.source.needs_declaration() && !self.reads.records.declaration.shared;
         if self.may_lag() && !self.is_fresh && (may_mislead || is_blind || may_lack_declaration) {
             self.scan_log().await?;
-            self.reads.group(batch, &self.source.fetched.ids).await?;
+            self.reads.group(batch, self.source).await?;
         }
         self.source.begin(&self.reads.records);
         (self.now_ns, self.began) = (task.time().await?, task.now().elapsed);
@@ -175,7 +175,7 @@ impl Round<'_> {
             // Both clocks tick on their own, so the time must not be just short of the change.
             self.began + Duration::from_nanos(at_ns.saturating_sub(self.now_ns).max(100_000))
         });
-        let has_records = has_lease_records(self.reads.cx.task) && records.declaration.shared;
+        let has_records = self.source.finds_holders() && records.declaration.shared;
         Outcome {
             consumers: consumers.iter().map(|one| one.name.clone()).collect(),
             looked_for: has_records.then(|| records.consumers.keys().cloned().collect()),

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::Rules;
 use crate::queue::access::{record_in, value_of};
 use crate::queue::group::{GROUP_LIFETIME, Receipt};
-use crate::queue::leases::{consumer_key, holder_in};
 use crate::queue::records::deliveries_of;
 use crate::queue::request::Call;
+use crate::queue::source::{consumer_key, holder_in};
 use crate::records::{Consumer, GroupState};
 use aft_node::{Lifetime, NewValue};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::prefetch::{Prefetch, SHORT_JOB};
-use super::{Fetch, Fetched, Rest, has_lease_records};
+use super::{Fetch, Fetched, Rest};
 use crate::failure::mismatch;
 use crate::first_reads::EARLY_KEYS_MAX;
 use crate::queue::access::{Context, Result, keys};
@@ -24,7 +24,7 @@ pub(in crate::queue) const RESERVED_MS: u64 = 1_000;
 /// The list may name messages that a pool holds already. So a fetch for such a pool brings only this number of bytes along.
 const POOL_BYTES_MAX: usize = 16 << 10;
 
-/// What a list has picked, and the reads that have come along.
+/// The candidates of a list, and the reads that have come along.
 type Answer = (Picked, Option<EarlyLookUp>);
 
 #[derive(Default)]
@@ -56,14 +56,14 @@ async fn ask(task: &Task, request: Pick, is_idle: bool) -> Result<Answer> {
 
 /// A time before which the group has probably handled all messages. `None` if no ready list tells.
 pub(in crate::queue) async fn head_ns(cx: Context<'_>) -> Option<u64> {
-    let now_ns = cx.task.time().await.ok().filter(|_| has_lease_records(cx.task))?;
+    let now_ns = cx.task.time().await.ok().filter(|_| cx.task.shared.node.has_ready_lists())?;
     let (list, _) = ask(cx.task, request(cx.group, Purpose::Inspect, now_ns), false).await.ok()?;
     let times = [list.oldest.map(|id| ids::due_ns(&id)), list.next_ms.map(|ms| ms * NS_PER_MS)];
     (!list.is_behind).then(|| times.into_iter().flatten().fold(now_ns, u64::min))
 }
 
 pub(in crate::queue) async fn drop_list(cx: Context<'_>) -> Result<()> {
-    if has_lease_records(cx.task) {
+    if cx.task.shared.node.has_ready_lists() {
         ask(cx.task, request(cx.group, Purpose::Drop, cx.task.now().wall_ns), false).await?;
     }
     Ok(())
@@ -130,10 +130,10 @@ impl List {
         }
         // Without reservations, each fetch begins at the first message again.
         let again = if is_shared { 0 } else { mem::take(&mut fetched.ids).len() };
-        self.pick(Fetch { cx, batch, fetched }, missing + again).await
+        self.fetch_from_store(Fetch { cx, batch, fetched }, missing + again).await
     }
 
-    async fn pick(&mut self, fetch: Fetch<'_>, wanted: usize) -> Result<()> {
+    async fn fetch_from_store(&mut self, fetch: Fetch<'_>, wanted: usize) -> Result<()> {
         let Fetch { cx, batch, fetched } = fetch;
         let keys: BTreeSet<_> = batch.held_by_pools().filter_map(ids::ordering_key).collect();
         let mut request = self.request(cx).await?;

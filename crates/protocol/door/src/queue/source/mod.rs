@@ -3,6 +3,7 @@
 //! A source only proposes *candidates*. The round reads their keys, and its commit guards them. So a source that is wrong costs time,
 //! and an *audit* finds what it has missed: it compares the stored messages with the source, page by page.
 
+mod leases;
 mod list;
 mod prefetch;
 mod reader;
@@ -21,6 +22,7 @@ use aft_storage::queue::DELAYED;
 use list::List;
 use reader::Reader;
 
+pub(super) use leases::{consumer_key, holder_in};
 pub(super) use list::{RESERVED_MS, drop_list, head_ns};
 pub(super) use reader::Position;
 pub(super) use window::Order;
@@ -33,11 +35,6 @@ const AUDIT_PAGE: usize = 256;
 const AUDIT_PAUSE: Duration = Duration::from_secs(10);
 const IDLE_AUDIT_PAUSE: Duration = Duration::from_secs(1);
 const LIST_AUDITED_EACH: Duration = Duration::from_secs(30);
-
-/// Whether the consumers of a shared group have [records of their own](super::leases). Only a list can find those records.
-pub(super) fn has_lease_records(task: &Task) -> bool {
-    task.shared.node.has_ready_lists()
-}
 
 pub(super) struct Source {
     pub(super) fetched: Fetched,
@@ -136,6 +133,11 @@ impl Source {
             (Kind::Reader(it), Some(demand)) => it.fetch(fetch, demand).await.map(|()| false),
             (Kind::Reader(_), None) => Ok(false),
         }
+    }
+
+    /// Whether the source can find consumers that have [records of their own](leases).
+    pub(super) fn finds_holders(&self) -> bool {
+        matches!(self.kind, Kind::List(_))
     }
 
     /// Whether the source would suffer if this node had missed the group's declaration.

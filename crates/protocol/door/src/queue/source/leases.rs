@@ -6,9 +6,8 @@
 
 use bytes::Bytes;
 
-use super::MESSAGES_MAX;
-use super::access::{Context, Result, key, record_in};
-use super::source::has_lease_records;
+use crate::queue::MESSAGES_MAX;
+use crate::queue::access::{Context, Result, key, record_in};
 use crate::records::Consumer;
 use aft_api::ids::escaped;
 use aft_core::KeyRange;
@@ -17,14 +16,14 @@ use aft_storage::queue::{CONSUMER, Group};
 /// A listing of records ends after this number of pages.
 const PAGES_MAX: usize = 8;
 
-pub(super) fn consumer_key(group: &Group, name: &str) -> String {
+pub(in crate::queue) fn consumer_key(group: &Group, name: &str) -> String {
     group.hold_key(CONSUMER) + &escaped(name)
 }
 
 impl Context<'_> {
     /// The consumer with a record of its own that holds a message, or its ordering key.
-    pub(super) async fn holder_of(self, id: &str) -> Result<Option<Consumer>> {
-        if !has_lease_records(self.task) {
+    pub(in crate::queue) async fn holder_of(self, id: &str) -> Result<Option<Consumer>> {
+        if !self.task.shared.node.has_ready_lists() {
             return Ok(None);
         }
         let lease = self.task.get_one(None, key(&self.group.lease_key(id))?).await?;
@@ -34,10 +33,10 @@ impl Context<'_> {
     }
 
     /// The consumers that have records of their own.
-    pub(super) async fn holders(self) -> Result<Vec<Consumer>> {
+    pub(in crate::queue) async fn holders(self) -> Result<Vec<Consumer>> {
         let mut consumers: Vec<Consumer> = Vec::new();
         let mut range = KeyRange { prefix: self.group.hold_key(CONSUMER), ..KeyRange::default() };
-        for _ in (0..PAGES_MAX).filter(|_| has_lease_records(self.task)) {
+        for _ in (0..PAGES_MAX).filter(|_| self.task.shared.node.has_ready_lists()) {
             let (page, next) = self.task.scan(None, range.clone(), MESSAGES_MAX, true).await?;
             consumers.extend(page.iter().map(|(_, it)| record_in::<Consumer>(it.value.as_ref())));
             let Some(next) = next else { break };
@@ -48,6 +47,6 @@ impl Context<'_> {
 }
 
 /// The name of the consumer in the value of a lease record.
-pub(super) fn holder_in(lease: &Bytes) -> String {
+pub(in crate::queue) fn holder_in(lease: &Bytes) -> String {
     String::from_utf8_lossy(lease).into_owned()
 }
