@@ -21,7 +21,7 @@ pub mod ids;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use aft_core::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
+use aft_core::reserved::{ACKNOWLEDGED, GROUPS, LOCKS, MESSAGES};
 
 /// Follows the topic in the keys of declarations.
 pub const DECLARED: &str = ".declared";
@@ -208,4 +208,15 @@ impl<'a> QueueKey<'a> {
 /// Whether a key is that of a dead letter or a redriven message, whose payload the store has taken before.
 pub fn is_moved_message(key: &str) -> bool {
     key.starts_with(MESSAGES) && ids::tag(key, 'i').is_some()
+}
+
+/// Whether a key needs a floor from a commit that guards the key and does not write it.
+///
+/// The queue goes by the order in which the store decides commits, so a later write may have a smaller timestamp. But a user's
+/// transaction can cancel a delayed message, and the timestamps give the serial order of such transactions.
+pub fn read_needs_floor(key: &[u8]) -> bool {
+    let key = str::from_utf8(key).unwrap_or_default();
+    let is_plain_message = key.starts_with(MESSAGES) && !key.contains(DELAYED);
+    let is_of_group = key.starts_with(GROUPS) && !key.starts_with(LOCKS);
+    !(is_plain_message || is_of_group || key.starts_with(ACKNOWLEDGED))
 }

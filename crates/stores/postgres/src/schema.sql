@@ -169,10 +169,20 @@ $$;
 -- The function has the privileges of its caller. Users of the store have no grant for it.
 GRANT EXECUTE ON FUNCTION aft.raise_floors TO PUBLIC;
 
--- COMMITS: an amendment also replaces the next functions. Their older forms are slower, and take the same locks.
+-- COMMITS: an amendment also replaces all further functions. Their older forms are slower, and take the same locks.
 --
 -- Starting a statement costs more than its few rows do. So these functions assign the result of a call in place of PERFORM, and
 -- call unnest in the list of a SELECT, where it stores no rows.
+
+-- Whether a key gets a floor from a commit that relies on the key and does not write it. The function of this name in the module
+-- `queue` of the crate aft-storage gives the reason. \056 is a dot.
+CREATE OR REPLACE FUNCTION aft.read_needs_floor(key bytea) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT NOT (
+        substring(key FOR 12) = '_aft\056groups/'::bytea AND substring(key FROM 13 FOR 7) <> '.locks/'::bytea
+        OR substring(key FOR 18) = '_aft\056acknowledged/'::bytea
+        OR substring(key FOR 14) = '_aft\056messages/'::bytea AND position('.delayed'::bytea IN key) = 0
+    )
+$$;
 
 -- Checks whether a commit may take effect now, and raises the floors of what the commit relies on. Returns NULL, or why the
 -- commit must not take effect:
@@ -268,6 +278,11 @@ BEGIN
         );
     END IF;
 
+    IF cardinality(read_keys) > 0 AND (is_large OR NOT read_keys <@ new_keys) THEN
+        read_keys := ARRAY(
+            SELECT key FROM (SELECT unnest(read_keys)) AS read (key) WHERE aft.read_needs_floor(key) OR key IN (SELECT unnest(new_keys))
+        );
+    END IF;
     IF cardinality(read_keys) > 0 AND NOT is_large AND read_keys <@ new_keys THEN
         -- The commit is above all floors of these keys. The function collect deletes the lower ones, many at a time.
         INSERT INTO aft.floors (key, floor) SELECT unnest(read_keys), committed_at ON CONFLICT DO NOTHING;
@@ -381,7 +396,7 @@ BEGIN
     RETURN NULL;
 END
 $$;
-GRANT EXECUTE ON FUNCTION aft.find_refusal, aft.decide_outcome TO PUBLIC;
+GRANT EXECUTE ON FUNCTION aft.read_needs_floor, aft.find_refusal, aft.decide_outcome TO PUBLIC;
 
 -- The same two functions as versions before 0.5.0 know them.
 CREATE OR REPLACE FUNCTION aft.check_guards(
@@ -626,7 +641,8 @@ BEGIN
     IF cardinality(read_keys) > 0 THEN
         PERFORM aft.raise_floors(array_agg(key), array_agg(floor)) FROM (
             SELECT key, max(timestamps[place]) AS floor FROM unnest(read_by, read_keys) AS read (place, key)
-            WHERE answers[place] IS NULL GROUP BY key
+            WHERE answers[place] IS NULL AND (aft.read_needs_floor(key) OR (place, key) IN (SELECT unnest(written_by), unnest(new_keys)))
+            GROUP BY key
         ) AS raised;
     END IF;
     RETURN answers;

@@ -31,7 +31,7 @@ const ALSO_IN_UPGRADE: &str = "-- UPGRADE:";
 const AMENDMENT: &str = "-- AMENDMENT:";
 /// Begins the function in [`SQL`] that lists keys.
 const LISTING: &str = "-- LISTING:";
-/// Begins the functions in [`SQL`] that decide one outcome, or delete garbage.
+/// Begins the functions in [`SQL`] that decide outcomes, or delete garbage.
 const COMMITS: &str = "-- COMMITS:";
 /// Begins the second step of the amendment.
 const GROUPS: &str = "-- GROUPS:";
@@ -64,7 +64,7 @@ pub(crate) enum Amendment {
     None,
     /// That of version 0.5.0: the ready lists, and the functions of the frequent statements.
     ReadyLists,
-    /// That of version 0.6.0: the look-ups that omit large write sets, new ready lists, and the routines for jobs.
+    /// That of version 0.6.0: the look-ups that omit large write sets, new ready lists, fewer floors, and the routines for jobs.
     Excerpts,
 }
 
@@ -159,7 +159,10 @@ fn additions(schema: &str, found: Amendment) -> String {
     let first =
         if found < Amendment::ReadyLists { faster_functions(schema) } else { String::new() };
     let look_ups = definitions(&PLANNED_FOR_EXCERPTS);
-    first + &in_schema(&format!("\n{look_ups}{READY}{JOBS}"), schema)
+    first
+        + "\n"
+        + &sql_from(COMMITS, schema)
+        + &in_schema(&format!("\n{look_ups}{READY}{JOBS}"), schema)
 }
 
 fn definitions(statements: &[Planned]) -> String {
@@ -172,14 +175,12 @@ fn hand_over(schema: &str) -> String {
     in_schema(&owners::hand_over(&all.concat()), schema)
 }
 
-/// What [`Amendment::ReadyLists`] has beside the lists, which the next amendment replaces.
+/// What [`Amendment::ReadyLists`] has beside the lists and the commits, which the next amendment replaces.
 fn faster_functions(schema: &str) -> String {
     let functions = definitions(&PLANNED);
     let from_listing = sql_from(LISTING, schema);
     let listing = from_listing.split_inclusive("\n$$;\n").next().unwrap_or_default();
-    let from_commits = sql_from(COMMITS, schema);
-    let commits = from_commits.split(GROUPS).next().unwrap_or_default();
-    format!("\n{listing}\n{commits}") + &in_schema(&format!("\n{functions}"), schema)
+    format!("\n{listing}") + &in_schema(&format!("\n{functions}"), schema)
 }
 
 async fn has_function(client: &Client, schema: &str, name: &str) -> Result<bool, Error> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use aft_core::AttemptId;
+use aft_storage::queue::read_needs_floor;
 
 use super::Tables;
 use crate::call::{Decision, NewCommit, Reply, StoredGuards};
@@ -42,8 +43,11 @@ impl Floors {
         self.ranges.values().all(|floor| *floor < timestamp)
     }
 
-    pub fn raise(&mut self, guards: &StoredGuards, timestamp: i64) {
-        for (key, _) in &guards.reads {
+    pub fn raise(&mut self, guards: &StoredGuards, commit: &NewCommit) {
+        let timestamp = commit.timestamp;
+        let written: BTreeSet<_> = commit.values.iter().map(|value| &value.key).collect();
+        let read = guards.reads.iter().map(|(key, _)| key);
+        for key in read.filter(|key| written.contains(key) || read_needs_floor(key)) {
             let floor = self.keys.entry(key.clone()).or_insert(timestamp);
             *floor = timestamp.max(*floor);
         }

@@ -296,7 +296,7 @@ impl Tables {
     fn insert(&mut self, decision: &Decision, now_ns: i64, choice: Option<usize>) {
         let commit = decision.commit.as_ref();
         if let (Some(commit), Some(guards)) = (commit, decision.guards()) {
-            self.floors.raise(guards, commit.timestamp);
+            self.floors.raise(guards, commit);
         }
         let recorded = commit.map_or(now_ns, |commit| commit.timestamp).min(now_ns + DAY_NS / 24);
         let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
