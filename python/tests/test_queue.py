@@ -87,6 +87,7 @@ def test_a_message_that_was_given_back_takes_no_ack(world: World) -> None:
     with pytest.raises(aft.UnexpectedValue) as raised:
         world.client.run(lambda txn: txn.ack(message))
     assert raised.value.reason == "message_lost"
+    assert str(raised.value).endswith("(go on with the next message)")
 
 
 def test_a_key_stays_busy_until_the_body_ends(world: World) -> None:

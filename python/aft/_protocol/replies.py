@@ -82,6 +82,8 @@ def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftErr
     if failure.reason == "parallel_writes":
         cure = "let one function change the key, or only increment it"
         error.hint = f"nothing took effect: {cure if failure.key else 'correct the functions'}"
+    elif failure.reason == "message_lost":
+        error.hint = "go on with the next message"
     if failure.HasField("retry"):
         error._advice = failure.retry.pause_ms / 1000, failure.retry.wait_ms / 1000
     return error
