@@ -99,11 +99,8 @@ impl<'a> Tries<'a> {
     }
 
     async fn take_attempt(&mut self) -> Result<Attempt> {
-        if let Some(attempt) = self.attempt.take() {
-            Ok(attempt)
-        } else {
-            self.task.begin_own().await
-        }
+        let Some(attempt) = self.attempt.take() else { return self.task.begin_own().await };
+        Ok(attempt)
     }
 
     async fn read_in(&mut self, txn: &AttemptId, keys: Vec<Key>) -> Result<Vec<ReadValue>> {

@@ -95,3 +95,25 @@ fn an_audit_removes_the_handled_messages_that_a_short_lived_node_has_left() {
     next(&mut worker, v1::Consume { wait_ms: 3_000, ..consumer("worker") });
     assert_eq!(stored(&mut worker), 0);
 }
+
+#[test]
+fn a_frozen_process_uses_up_one_delivery_however_many_of_its_threads_wait() {
+    for (lease_ms, job_timeout_ms) in [(1_000, 0), (10_000, 1_000)] {
+        for mut driver in both_sources() {
+            declare(&mut driver, shared());
+            let thread = |name| {
+                let host = "box:7".into();
+                v1::Consume { host, wait_ms: 4_000, lease_ms, job_timeout_ms, ..consumer(name) }
+            };
+            let calls =
+                ["a", "b", "c"].map(|name| driver.send(2, alone(Step::Consume(thread(name)))));
+            (0..50).for_each(|_| driver.round());
+            emit(&mut driver, &["mail"]);
+            let results = calls.map(|call| driver.response(call).results.remove(0));
+            let answers = results.map(|result| (result.messages.len(), result.is_pending));
+            assert_eq!(answers, [(1, false), (0, true), (0, true)]);
+            let again = next(&mut driver, thread("b")).expect("a process that asks again lives");
+            assert_eq!(again.deliveries, 2);
+        }
+    }
+}

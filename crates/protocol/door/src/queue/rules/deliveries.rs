@@ -288,6 +288,14 @@ impl Rules<'_> {
             search.note_waiting();
             return Ok(false);
         }
+        // A process that has let a delivery expire may be frozen. Each of its waiting requests would use up a further one.
+        let Call { host, consumer, .. } = search.call;
+        let has_expired = history.failed_ns == 0 && !host.is_empty();
+        let is_suspect = has_expired && history.past.last().is_some_and(|last| last.host == *host);
+        if is_suspect && !self.input.batch.new_calls().any(|call| call.consumer == *consumer) {
+            search.reply.is_unfinished = true;
+            return Ok(false);
+        }
         self.hand_out(search, id, payload)?;
         Ok(true)
     }

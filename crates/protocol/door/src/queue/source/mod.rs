@@ -126,10 +126,8 @@ impl Source {
         let fetch = Fetch { cx, batch, fetched: &mut self.fetched };
         match (&mut self.kind, demand) {
             // The reads must be younger than the fetch. Otherwise the list could be told of a lease that has ended.
-            (Kind::List(list), Some(demand)) => {
-                list.fetch(fetch, demand.count).await.map(|()| true)
-            }
-            (Kind::List(list), None) => list.fetch_early(fetch).await.map(|()| true),
+            (Kind::List(it), Some(demand)) => it.fetch(fetch, demand.count).await.map(|()| true),
+            (Kind::List(it), None) => it.fetch_early(fetch).await.map(|()| true),
             (Kind::Reader(it), Some(demand)) => it.fetch(fetch, demand).await.map(|()| false),
             (Kind::Reader(_), None) => Ok(false),
         }
