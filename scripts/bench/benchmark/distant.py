@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from typing import Any
 
 import aft
@@ -16,6 +17,8 @@ from benchmark.timing import FORK
 DELAY_S = 0.0005
 CHILD, PERMANENT = "`aft.start`", "a daemon"
 KINDS = (CHILD, PERMANENT)
+TITLE = re.compile(r"(?P<what>.+), (?P<store>\w+) 0\.5 ms away, (?P<kind>.+)")
+"""The parts of `Distant.title`."""
 
 
 class Distant:

@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmark import picture
+from benchmark.distant import KINDS, TITLE
 from benchmark.figure import Figure, Results, lines_of
+from benchmark.rows import DISTANT
 
 PAGE = "docs/performance.md"
 PICTURE = "docs/pictures/performance.svg"
@@ -29,10 +31,13 @@ HEADLINES = (
 
 
 def write(root: Path, results: Results, program: str) -> None:
-    """Write the table, the picture and the headlines."""
-    _replace(root / PAGE, "\n".join(["", *_table(results), "", _machine(program), ""]))
+    """Write the tables, the picture and the headlines."""
+    near = results | {"all": {name: row for name, row in results["all"].items() if name not in DISTANT}}
+    distant = [figure for name in DISTANT for figure in results["all"].get(name, ())]
+    lines = ["", _machine(program), "", *_table(near), "", *_distant_table(distant), ""]
+    _replace(root / PAGE, "\n".join(lines))
     _replace(root / "README.md", "\n".join(_headlines(results)))
-    picture.draw(results, root / PICTURE)
+    picture.draw(near, root / PICTURE)
 
 
 def _replace(page: Path, text: str) -> None:
@@ -51,6 +56,20 @@ def _table(results: Results) -> Iterator[str]:
         peer = figure.peer_title, figure.amount(figure.peer)
         cells = (figure.title, figure.amount(figure.own), *peer, ratio, _score(on_one) if on_one else "")
         yield f"| {' | '.join(cells)} |"
+
+
+def _distant_table(figures: list[Figure]) -> Iterator[str]:
+    """Both kinds of sidecars share a line."""
+    lines: dict[tuple[str, ...], dict[str, str]] = {}
+    for figure in figures:
+        [(what, store, kind)] = TITLE.findall(figure.title)
+        line = store, what, figure.peer_title, figure.amount(figure.peer)
+        lines.setdefault(line, dict.fromkeys(KINDS, ""))[kind] = _score(figure)
+    yield "## With a distant store\n"
+    yield f"| store | measure | peer | its result | {' | '.join(KINDS)} |"
+    yield "| --- | --- | --- | ---: | ---: | ---: |"
+    for cells, scores in lines.items():
+        yield f"| {' | '.join([*cells, *scores.values()])} |"
 
 
 def _score(figure: Figure) -> str:

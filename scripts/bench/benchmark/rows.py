@@ -56,8 +56,10 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
     )
 }
 
+DISTANT = ("distant-redis", "workers-redis", "distant-postgres", "workers-postgres")
 UNTIMED = ("anomalies", "child-garbage", "log-postgres", "key-memory", "freed-memory")
-"""These rows measure no time, so one number of cores is enough."""
+ONCE = (*UNTIMED, *DISTANT, "pile-postgres", "pile-redis")
+"""One number of cores is enough: these rows count, wait for a network, or compare aft with itself."""
 
 
 def measure(name: str, program: str, effort: Effort, on_one_core: bool) -> list[Figure]:

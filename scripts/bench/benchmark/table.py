@@ -11,7 +11,7 @@ from pathlib import Path
 
 from benchmark.figure import Figure, Results
 from benchmark.rig import ROOT, TARGET
-from benchmark.rows import ROWS, UNTIMED, measure
+from benchmark.rows import ONCE, ROWS, measure
 from benchmark.timing import FULL, SHORT
 
 CORES = {"all": "all cores", "one": "one core"}
@@ -47,7 +47,7 @@ def _measure_all(program: str, options: argparse.Namespace) -> tuple[Results, li
         (cores, name)
         for cores in ([options.cores] if options.cores else CORES)
         for name in options.rows or ROWS
-        if cores == (options.cores or "all") or name not in UNTIMED
+        if cores == (options.cores or "all") or name not in ONCE
     ]
     results: Results = {cores: {} for cores in CORES}
     failed, began = [], time.monotonic()

@@ -43,11 +43,13 @@ def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
     headlines, table = (MARKED.findall((tmp_path / page).read_text())[0] for page in PAGES)
     picture = (tmp_path / "docs/pictures/performance.svg").read_text()
     for figure in (figure for row in results["all"].values() for figure in row):
-        assert f"| {figure['title']} |" in table
+        title = re.sub(r"(.+), (\w+) 0\.5 ms away, .+", r"\2 | \1", figure["title"])
+        lines = "".join(line for line in table.splitlines() if line.startswith(f"| {title} |"))
+        assert lines, title
         if figure["unit"] in ("us", "/s"):
             ratio = figure["own"] / figure["peer"]
-            assert f"| {1 / ratio if figure['unit'] == '/s' else ratio:.2f} |" in table
-            assert figure["title"] in picture
+            assert f"| {1 / ratio if figure['unit'] == '/s' else ratio:.2f} |" in lines
+            assert (figure["title"] in picture) == (title == figure["title"])
     (on_one,) = results["one"]["paper"]
     assert f"| {on_one['own'] / on_one['peer']:.2f} |\n" in table
     assert results["all"]["anomalies"][0]["own"] == 0
