@@ -11,7 +11,7 @@ use super::log::BUCKETS_AT_ONCE;
 use super::objects::{delete, lww, write_max};
 use super::pack::{CompactedOutcome, DecodedOutcome};
 use super::tombstones::{remains_of, tombstone};
-use super::{AnnaStore, held, latest_versions, names, read, together};
+use super::{AnnaStore, held, latest_versions, names, together};
 use aft_core::{AttemptId, Commit, Outcome, Version};
 use aft_storage::{Garbage, StorageError, Superseded, remains};
 use aft_wire::LogEntry;
@@ -127,7 +127,7 @@ impl<K: KeyValue> AnnaStore<K> {
                 self.log.restore(number, generation, entries);
                 continue;
             }
-            let Some(read) = read::bucket(&*self.kv, &self.log.chain.view(), number).await? else {
+            let Some(read) = self.own_bucket(number).await? else {
                 going.iter().for_each(|gone| self.log.forget(&gone.commit.version.writer, number));
                 return Ok(deleted);
             };
@@ -201,7 +201,7 @@ impl<K: KeyValue> AnnaStore<K> {
                 if self.log.in_memory(*number).is_some() {
                     return Ok(None);
                 }
-                let bucket = read::bucket(&*self.kv, &chain, *number).await?;
+                let bucket = self.own_bucket(*number).await?;
                 Ok(Some(bucket.map(|read| read.bucket.entries).unwrap_or_default()))
             });
             let stored = together(stored).await?;

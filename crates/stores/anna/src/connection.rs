@@ -74,6 +74,10 @@ impl KeyValue for Connection {
         self.client.get_merged(key).await.map_err(read_failed)
     }
 
+    async fn get_from_all(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        self.client.get_and_repair(key).await.map_err(read_failed)
+    }
+
     async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
         let acks = self.acks(&value);
         self.client.put(key, value, acks).await.map_err(write_failed)

@@ -57,8 +57,11 @@ impl<K: KeyValue> AnnaStore<K> {
             write_max(kv, &log.first_tombstones(), first).await?;
             chain.delete(kv, [first - 1]).await?;
         }
-        // Otherwise another process has deleted the bucket that looked like the end.
-        if read_max(kv, &log.first_tombstones()).await? == first {
+        // A silent replica may have the bucket that looked like the end, or another process may have deleted it.
+        let all = &self.all_replicas();
+        let chain = Chain::load(all, log.tombstones()).await?;
+        let is_end = tombstones::bucket(all, &chain, first).await?.is_none();
+        if is_end && read_max(all, &log.first_tombstones()).await? == first {
             self.give_up_list(&chain, first).await?;
         }
         Ok(count)

@@ -34,6 +34,14 @@ pub trait KeyValue: Send + Sync + 'static {
         self.get(key).await
     }
 
+    /// Like [`get_newest`](Self::get_newest), but also waits for the replicas that have been silent.
+    ///
+    /// # Errors
+    /// [`StorageError::Unconfirmed`] if a replica did not answer.
+    async fn get_from_all(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        self.get_newest(key).await
+    }
+
     /// Merges a value into the stored value of a key.
     ///
     /// # Errors

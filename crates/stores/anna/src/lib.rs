@@ -53,6 +53,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod adopt;
+mod all_replicas;
 mod catalog;
 mod chain;
 mod commit;

@@ -149,16 +149,17 @@ impl<K: KeyValue> AnnaStore<K> {
     async fn scan_dead_log(&self, log: &LogName) -> Result<DeadLogContents, StorageError> {
         held::seal(&*self.kv, log).await?;
         let mut contents = DeadLogContents::default();
-        let extent = read::extent(&*self.kv, log).await?;
+        let kv = &self.all_replicas();
+        let extent = read::extent(kv, log).await?;
         let mut next = extent.first;
         let mut numbers: Vec<_> = left_before(next).collect();
-        while let Some(buckets) = read::next_buckets(&*self.kv, &extent, &mut next).await? {
+        while let Some(buckets) = read::next_buckets(kv, &extent, &mut next).await? {
             for (number, read) in buckets {
                 self.resolve_bucket(read, &mut contents).await?;
                 numbers.push(number);
             }
         }
-        if read_max(&*self.kv, &log.first()).await? != extent.first {
+        if read_max(kv, &log.first()).await? != extent.first {
             // The buckets that it has deleted may have looked like the end of the log.
             return Err(StorageError::Unconfirmed(format!(
                 "another node adopts the log {log} now"

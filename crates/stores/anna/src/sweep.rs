@@ -197,7 +197,10 @@ impl<K: KeyValue> AnnaStore<K> {
     async fn forget_old(&self, before: Timestamp) -> Result<u64, StorageError> {
         let mut count = 0;
         for number in self.tombstones.due(&*self.kv, before).await? {
-            let graves = self.tombstones.read(&*self.kv, number).await?;
+            let mut graves = self.tombstones.read(&*self.kv, number).await?;
+            if graves.is_empty() {
+                graves = self.tombstones.read(&self.all_replicas(), number).await?;
+            }
             let (forgotten, young) = self.forget_graves(graves, before).await?;
             count += forgotten;
             self.tombstones.keep(&*self.kv, number, young).await?;

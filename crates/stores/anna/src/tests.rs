@@ -15,6 +15,7 @@ mod losses;
 mod newer_format;
 mod published;
 mod registration;
+mod silent_replica;
 
 use super::*;
 use aft_core::{AttemptId, Timestamp, WrittenKey};
@@ -30,6 +31,8 @@ struct Objects {
     refused: Mutex<Option<&'static str>>,
     /// The store performs writes of names with this prefix, but does not confirm them. With an empty prefix, a replica is dead.
     unconfirmed: Mutex<Option<&'static str>>,
+    /// Only a silent replica has the names with this prefix.
+    hidden: Mutex<Option<&'static str>>,
     puts: Mutex<Vec<String>>,
     gets: Mutex<Vec<String>>,
     factors: look_ahead::Factors,
@@ -40,7 +43,15 @@ impl KeyValue for Objects {
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
         self.factors.trip(key).await?;
         self.gets.lock().push(key.to_owned());
-        Ok(read(&self.map.lock(), key))
+        let is_hidden = self.hidden.lock().is_some_and(|prefix| key.starts_with(prefix));
+        Ok(read(&self.map.lock(), key).filter(|_| !is_hidden))
+    }
+
+    async fn get_from_all(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if self.hidden.lock().is_some() {
+            return Err(StorageError::Unconfirmed("a replica is silent".into()));
+        }
+        self.get(key).await
     }
 
     async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, StorageError> {

@@ -55,7 +55,11 @@ pub(super) async fn sweep_twice(store: &AnnaStore<Objects>, sweep: &Sweep) -> Sw
 }
 
 /// Writes a few keys repeatedly and collects the superseded versions. Returns the newest commit of each key.
-async fn overwrite(store: &AnnaStore<Objects>, keys: usize, commits: usize) -> Vec<CommitBatch> {
+pub(super) async fn overwrite(
+    store: &AnnaStore<Objects>,
+    keys: usize,
+    commits: usize,
+) -> Vec<CommitBatch> {
     let mut newest: Vec<CommitBatch> = Vec::new();
     for n in 0..commits {
         let key = format!("k{}", n % keys);

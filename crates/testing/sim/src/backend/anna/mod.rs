@@ -215,6 +215,10 @@ impl KeyValue for Flawed {
         }
     }
 
+    async fn get_from_all(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if self.hides(key) { Ok(None) } else { self.connection.get_from_all(key).await }
+    }
+
     async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
         let value = self.written(key, value);
         if self.loses(key) { Ok(()) } else { self.connection.put(key, value).await }

@@ -1,0 +1,43 @@
+//! Reads for the steps that give a bucket up because it is missing.
+//!
+//! The usual read does without a silent replica. If the other replica has restarted empty, a bucket then only seems to be missing.
+//! A step that acted on that would turn a short silence into a loss.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::AnnaStore;
+use super::kv::KeyValue;
+use super::read::{self, ReadBucket};
+use aft_storage::StorageError;
+use aft_wire::lattice::Lattice;
+
+/// A store whose reads fail unless each replica answers.
+pub(super) struct AllReplicas<K>(Arc<K>);
+
+#[async_trait]
+impl<K: KeyValue> KeyValue for AllReplicas<K> {
+    async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        self.0.get_from_all(key).await
+    }
+
+    async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
+        self.0.put_everywhere(key, value).await
+    }
+}
+
+impl<K: KeyValue> AnnaStore<K> {
+    pub(super) fn all_replicas(&self) -> AllReplicas<K> {
+        AllReplicas(self.kv.clone())
+    }
+
+    /// Reads a bucket of this incarnation's log. Only `None` needs all replicas, so compaction goes on beside a dead one.
+    pub(super) async fn own_bucket(&self, number: u64) -> Result<Option<ReadBucket>, StorageError> {
+        let chain = self.log.chain.view();
+        match read::bucket(&*self.kv, &chain, number).await? {
+            None => read::bucket(&self.all_replicas(), &chain, number).await,
+            found => Ok(found),
+        }
+    }
+}
