@@ -123,7 +123,7 @@ async fn conforms_while_one_of_two_replicas_is_dead() {
         store.close().await;
 
         let again = anna.open(2, acks).await;
-        again.recover_dead_logs(u64::MAX).await.expect("clear_up");
+        again.recover_dead_logs(u64::MAX).await.expect_err("the dead replica may have more");
         // These keys make the store ask every storage thread.
         let unknown: Vec<_> = (0..30).map(|n| Key::parse(&format!("key {n}")).unwrap()).collect();
         again.plain_values(&unknown).await.expect("nothing");
