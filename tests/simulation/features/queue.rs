@@ -197,3 +197,9 @@ fn a_message_from_sql_that_does_not_follow_its_transaction_is_caught() {
     assert_flaw_is_caught_on(store, Flaw::IgnoresRollbacks, "no message without its commit");
     assert_flaw_is_caught_on(store, Flaw::LosesSqlCommits, "each group gets each message");
 }
+
+#[test]
+fn a_message_whose_acknowledgement_a_failover_has_lost_keeps_the_order() {
+    let options = Options { nodes: 1, ..on(StoreKind::Redis, Feature::Queue) };
+    assert_eq!(aft_sim::run(92_002_720, &options).violations, []);
+}

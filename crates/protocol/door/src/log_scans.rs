@@ -102,10 +102,14 @@ impl Task {
         is_read
     }
 
+    /// Whether other nodes may have made commits that this one does not know. A node without a log asks the store for each read.
+    pub(crate) fn may_lag(&self) -> bool {
+        self.shared.node.shares_store && !self.shared.node.mode().looks_up_each_read()
+    }
+
     /// Waits until the node knows all commits that have been acknowledged so far, on any node.
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
-        // Only this node writes to a store that is not shared, and a node without a log asks the store anyway.
-        if !self.shared.node.shares_store || self.shared.node.mode().looks_up_each_read() {
+        if !self.may_lag() {
             return Ok(());
         }
         self.state().log_scans.is_urgent = true;

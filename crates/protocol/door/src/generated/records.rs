@@ -149,6 +149,9 @@ pub struct Delivery {
     /// When the delivery began, in milliseconds. 0 in the records of releases before 0.6.0.
     #[prost(uint64, tag = "5")]
     pub began_ms: u64,
+    /// In a group that is not shared: the last earlier message that has come back while the consumer held this one.
+    #[prost(string, tag = "6")]
+    pub follows: ::prost::alloc::string::String,
 }
 /// The last deliveries that have ended otherwise than by their consumer's acknowledgement: the value of
 /// `_aft.groups/.lost/TOPIC/GROUP`.

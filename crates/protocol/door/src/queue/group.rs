@@ -101,10 +101,9 @@ pub(super) fn is_far_ahead(time_ns: u64, now_ns: u64) -> bool {
 
 impl Declaration {
     pub(super) fn first_pause_ms(&self) -> u32 {
-        if self.pause_ms == 0 {
-            DEFAULT_PAUSE_MS.min(self.longest_pause_ms())
-        } else {
-            self.pause_ms
+        match self.pause_ms {
+            0 => DEFAULT_PAUSE_MS.min(self.longest_pause_ms()),
+            first => first,
         }
     }
 

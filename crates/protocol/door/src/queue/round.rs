@@ -64,12 +64,6 @@ impl Round<'_> {
         }
     }
 
-    /// Whether other nodes may have made commits that this one does not know.
-    fn may_lag(&self) -> bool {
-        let node = &self.reads.cx.task.shared.node;
-        node.shares_store && !node.mode().looks_up_each_read()
-    }
-
     fn decide(&self) -> Result<Decision, Need> {
         let (Context { task, group }, fetched) = (self.reads.cx, &self.source.fetched);
         let (may_fetch, door) = (fetched.may_go_on(task), task.state().queues.door);
@@ -86,8 +80,8 @@ impl Round<'_> {
             committed: &queue.committed,
             bound: &queue.bound,
             node: &task.shared.node,
-            may_lack_deliveries: self.may_lag() && !self.is_fresh,
-            may_lack_candidates: self.may_lag() && !fetched.is_covered,
+            may_lack_deliveries: task.may_lag() && !self.is_fresh,
+            may_lack_candidates: task.may_lag() && !fetched.is_covered,
         })
     }
 
@@ -103,7 +97,7 @@ impl Round<'_> {
         let is_blind = may_wait && task.state().is_log_stuck();
         let may_lack_declaration =
             may_wait && self.source.needs_declaration() && !self.reads.records.declaration.shared;
-        if self.may_lag() && !self.is_fresh && (may_mislead || is_blind || may_lack_declaration) {
+        if task.may_lag() && !self.is_fresh && (may_mislead || is_blind || may_lack_declaration) {
             self.scan_log().await?;
             self.reads.group(batch, self.source).await?;
         }
@@ -132,7 +126,7 @@ impl Round<'_> {
             letter.add(cx, &self.reads.records.declaration.dead_letter_topic, &mut change).await;
         }
         // A handler must see what was acknowledged before its message. The scan for that runs beside the commit.
-        let needs_scan = self.may_lag() && self.lacks_scan(&decision);
+        let needs_scan = cx.task.may_lag() && self.lacks_scan(&decision);
         let scan = async { if needs_scan { cx.task.refresh().await } else { Ok(()) } };
         let (scanned, committed) = join(scan, self.reads.tries.commit(change)).await;
         committed?;

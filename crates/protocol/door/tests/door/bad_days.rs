@@ -6,7 +6,7 @@ use aft_door::Config;
 
 use crate::driver::{Driver, alone};
 use crate::queue::{
-    TOPIC, consumer, declare, drain, emit, failed, handled, next, pass, shared, text,
+    TOPIC, consumer, declare, drain, emit, failed, handled, next, pass, shared, take, text,
 };
 
 /// One node for each source of messages.
@@ -114,6 +114,28 @@ fn a_frozen_process_uses_up_one_delivery_however_many_of_its_threads_wait() {
             assert_eq!(answers, [(1, false), (0, true), (0, true)]);
             let again = next(&mut driver, thread("b")).expect("a process that asks again lives");
             assert_eq!(again.deliveries, 2);
+        }
+    }
+}
+
+#[test]
+fn a_delivery_that_is_sent_again_waits_for_an_earlier_message_that_has_failed() {
+    for held_max in [0, 1, 3] {
+        for mut driver in both_sources() {
+            emit(&mut driver, &["a", "b", "c"]);
+            let two = v1::Consume { limit: 2, ..consumer("ada") };
+            let batch = take(&mut driver, Step::Consume(two)).messages;
+            let holding = vec![batch[1].receipt.clone()];
+            next(&mut driver, v1::Consume { limit: 0, holding, ..failed("ada", &batch[0]) });
+            // The store still has the second delivery, as after a failover that has lost its acknowledgement.
+            let (mut request, mut seen) = (consumer("ada"), Vec::new());
+            for _ in 0..3 {
+                let many = v1::Consume { limit: 3, wait_ms: 3_000, held_max, ..request };
+                let messages = take(&mut driver, Step::Consume(many)).messages;
+                seen.extend(messages.iter().map(|one| format!("{}{}", text(one), one.deliveries)));
+                request = handled("ada", &messages[0]);
+            }
+            assert_eq!(seen, ["a2", "b1", "c1"]);
         }
     }
 }

@@ -118,12 +118,9 @@ impl Rules<'_> {
 
     /// Whether another consumer is the active one.
     fn stands_by(&self, call: &Call, reply: &mut Reply) -> bool {
-        if self.input.records.declaration.shared {
-            return false;
-        }
         let is_active = |one: &&Consumer| {
             let is_idle_loop = (one.is_receive || one.is_closing) && one.held.is_empty();
-            one.name != call.consumer && !is_idle_loop
+            !self.input.records.declaration.shared && one.name != call.consumer && !is_idle_loop
         };
         let active = self.made.state.consumers.iter().find(is_active);
         // A released loop does not know of standing by, and would take an empty result for the end of the messages.
@@ -160,6 +157,13 @@ impl Rules<'_> {
                 self.note_held();
                 continue;
             };
+            // A failover can undo an acknowledgement. That message must wait for an earlier one that has come back.
+            let earlier = &delivery.follows;
+            let is_at_hand = call.reports.holding.iter().any(|receipt| receipt.id == *earlier);
+            if !earlier.is_empty() && !is_at_hand && self.open_payload(earlier)?.is_some() {
+                self.rely_on(earlier)?;
+                continue;
+            }
             bytes += payload.len();
             if bytes > PAGE_BYTES && !reply.messages.is_empty() {
                 break;
@@ -181,7 +185,12 @@ impl Rules<'_> {
         // A Receive cannot return messages, so those of a batch would fail without having been reached.
         let limit = if call.is_receive && declaration.deliveries_max > 0 { 1 } else { call.limit };
         let (in_pool, in_group) = (self.room_of(call), self.room_of_group());
-        let room = in_pool.min(in_group);
+        let mut room = in_pool.min(in_group);
+        // A delivery that is withheld must neither be overtaken, nor take the room of the message that it waits for.
+        let is_withheld = |one: &Delivery| !one.follows.is_empty() && !call.reports.is_holding(one);
+        if self.consumer(&call.consumer).is_some_and(|own| own.held.iter().any(is_withheld)) {
+            room = usize::from(room > 0 || call.reports.holding.is_empty());
+        }
         let (limit, is_full, is_pool_full) = (limit.min(room.max(1)), room == 0, in_pool == 0);
         let (has_requeued, bytes) = (false, 0);
         let mut search =
@@ -363,8 +372,8 @@ impl Rules<'_> {
         self.rely_on(id)?;
         self.rely_on_lease(id);
         let (number, count) = (history.ended, history.count.saturating_add(1));
-        let began_ms = self.input.now_ns / NS_PER_MS;
-        let delivery = Delivery { message_id: id.to_owned(), number, count, ends_ns: 0, began_ms };
+        let (message_id, began_ms) = (id.to_owned(), self.input.now_ns / NS_PER_MS);
+        let delivery = Delivery { message_id, number, count, began_ms, ..Delivery::default() };
         search.reply.messages.push(self.shown(call, &delivery, payload));
         search.reply.receipts.push(Receipt::of(&delivery));
         if self.consumer(&call.consumer).is_none() {

@@ -8,7 +8,7 @@ use crate::queue::dead_letters::DeadLetter;
 use crate::queue::records::{Need, Progress};
 use crate::queue::request::Call;
 use crate::queue::{NS_PER_MS, ids};
-use crate::records::{Delivery, History};
+use crate::records::{Consumer, Delivery, History};
 use aft_api::v1::PastDelivery;
 
 /// The most deliveries in a history.
@@ -109,6 +109,10 @@ impl<'a> Rules<'a> {
         // The acknowledgement deletes the history. Tidying finds one that a race leaves behind.
         self.put(self.input.group.history_key(id), Some(value_of(&history)));
         self.histories.insert(id.clone(), history);
+        let in_order = |one: &&mut Consumer| !declaration.shared && !one.is_receive;
+        let consumers = self.made.state.consumers.iter_mut().filter(in_order);
+        let later = consumers.flat_map(|one| &mut one.held).filter(|it| it.message_id > *id);
+        later.filter(|it| it.follows < *id).for_each(|it| it.follows.clone_from(id));
         self.made.changed.insert(id.clone());
         Ok(())
     }

@@ -181,8 +181,7 @@ impl Rules<'_> {
             return Ok(());
         };
         // The messages of a lost reply would be sent again, and overtake those that have just come back.
-        let known: BTreeSet<_> = reports.holding.iter().map(|receipt| &receipt.id).collect();
-        let unseen = own.held.extract_if(.., |one| !known.contains(&one.message_id)).collect();
+        let unseen = own.held.extract_if(.., |one| !reports.is_holding(one)).collect();
         self.end_all(unseen, End::Returned)
     }
 

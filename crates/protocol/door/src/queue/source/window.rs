@@ -72,11 +72,7 @@ impl Window {
 
     pub(super) fn set_pause(&mut self, id: &str, until_ns: Option<u64>) {
         let Some(entry) = self.entries.get_mut(id) else { return };
-        let before = std::mem::replace(&mut entry.paused_until_ns, until_ns);
-        if before == until_ns {
-            return;
-        }
-        if let Some(before) = before {
+        if let Some(before) = std::mem::replace(&mut entry.paused_until_ns, until_ns) {
             self.paused.remove(&(before, id.to_owned()));
         }
         self.paused.extend(until_ns.map(|until| (until, id.to_owned())));
