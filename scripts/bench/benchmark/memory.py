@@ -61,7 +61,9 @@ def freed_memory(rig: Rig) -> list[Figure]:
     _write(client, 0, keys)
     with_keys = _resident_bytes(sidecar)
     _in_commits(0, keys, client.delete_many)
-    time.sleep(rig.effort.settle_s)
-    title = f"added memory, {rig.effort.settle_s:g} s after {keys:,} keys were deleted"
+    # The collection must end, and the store must then be idle for a whole period.
+    wait_s = 2 * rig.effort.settle_s
+    time.sleep(wait_s)
+    title = f"added memory, {wait_s:g} s after {keys:,} keys were deleted"
     left, added = (_resident_bytes(sidecar) - at_start) / MIB, (with_keys - at_start) / MIB
     return [Figure(title, "MiB", left, "before the deletes", added)]
