@@ -39,8 +39,17 @@ pub struct Message {
 
 impl Message {
     pub(crate) fn of(message: v1::QueuedMessage, topic: &str, group: &str) -> Self {
-        let v1::QueuedMessage { id, payload, key, deliveries, receipt, due_ms, consumer, history } =
-            message;
+        let v1::QueuedMessage {
+            id,
+            payload,
+            key,
+            deliveries,
+            receipt,
+            due_ms,
+            consumer,
+            history,
+            ..
+        } = message;
         let delivery = (!receipt.is_empty()).then(|| [topic.to_owned(), group.to_owned(), receipt]);
         Self {
             id,

@@ -33,6 +33,24 @@ class AbortRequest(_message.Message):
     attempt: str
     def __init__(self, attempt: _Optional[str] = ...) -> None: ...
 
+class Accumulate(_message.Message):
+    __slots__ = ["amount", "at_least", "at_most", "expires_ms", "keep_ttl", "key", "ttl_ms"]
+    AMOUNT_FIELD_NUMBER: _ClassVar[int]
+    AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    AT_MOST_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    amount: str
+    at_least: str
+    at_most: str
+    expires_ms: int
+    keep_ttl: bool
+    key: str
+    ttl_ms: int
+    def __init__(self, key: _Optional[str] = ..., amount: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ttl: bool = ..., at_least: _Optional[str] = ..., at_most: _Optional[str] = ...) -> None: ...
+
 class Ack(_message.Message):
     __slots__ = ["group", "receipt", "topic"]
     GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -142,7 +160,7 @@ class CommitResponse(_message.Message):
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
 class Consume(_message.Message):
-    __slots__ = ["closes", "consumer", "counts_overdue", "delay_ms", "ends_with_connection", "error", "failed", "group", "handled", "held_max", "holding", "host", "job_timeout_ms", "lease_ms", "limit", "renews_while_running", "returned", "topic", "wait_ms"]
+    __slots__ = ["closes", "consumer", "counts_overdue", "delay_ms", "ends_with_connection", "error", "failed", "group", "handled", "held_max", "holding", "host", "is_worker", "job_timeout_ms", "lease_ms", "limit", "renews_while_running", "returned", "runs_alone", "skips_timeout_pause", "topic", "wait_ms"]
     CLOSES_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     COUNTS_OVERDUE_FIELD_NUMBER: _ClassVar[int]
@@ -155,11 +173,14 @@ class Consume(_message.Message):
     HELD_MAX_FIELD_NUMBER: _ClassVar[int]
     HOLDING_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
+    IS_WORKER_FIELD_NUMBER: _ClassVar[int]
     JOB_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     RENEWS_WHILE_RUNNING_FIELD_NUMBER: _ClassVar[int]
     RETURNED_FIELD_NUMBER: _ClassVar[int]
+    RUNS_ALONE_FIELD_NUMBER: _ClassVar[int]
+    SKIPS_TIMEOUT_PAUSE_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     closes: bool
@@ -174,14 +195,25 @@ class Consume(_message.Message):
     held_max: int
     holding: _containers.RepeatedScalarFieldContainer[str]
     host: str
+    is_worker: bool
     job_timeout_ms: int
     lease_ms: int
     limit: int
     renews_while_running: bool
     returned: _containers.RepeatedScalarFieldContainer[str]
+    runs_alone: bool
+    skips_timeout_pause: bool
     topic: str
     wait_ms: int
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ..., held_max: _Optional[int] = ..., job_timeout_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., host: _Optional[str] = ..., counts_overdue: bool = ..., renews_while_running: bool = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ..., held_max: _Optional[int] = ..., job_timeout_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., host: _Optional[str] = ..., counts_overdue: bool = ..., renews_while_running: bool = ..., is_worker: bool = ..., runs_alone: bool = ..., skips_timeout_pause: bool = ...) -> None: ...
+
+class Culprit(_message.Message):
+    __slots__ = ["call", "name"]
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    call: int
+    name: str
+    def __init__(self, name: _Optional[str] = ..., call: _Optional[int] = ...) -> None: ...
 
 class Declaration(_message.Message):
     __slots__ = ["dead_letter_topic", "deliveries_max"]
@@ -269,20 +301,22 @@ class ErrorInfo(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., domain: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Failure(_message.Message):
-    __slots__ = ["code", "detail", "key", "node", "reason", "retry"]
+    __slots__ = ["code", "culprit", "detail", "key", "node", "reason", "retry"]
     CODE_FIELD_NUMBER: _ClassVar[int]
+    CULPRIT_FIELD_NUMBER: _ClassVar[int]
     DETAIL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
     code: str
+    culprit: Culprit
     detail: str
     key: str
     node: str
     reason: str
     retry: Retry
-    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ..., retry: _Optional[_Union[Retry, _Mapping]] = ...) -> None: ...
+    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ..., retry: _Optional[_Union[Retry, _Mapping]] = ..., culprit: _Optional[_Union[Culprit, _Mapping]] = ...) -> None: ...
 
 class Fence(_message.Message):
     __slots__ = ["name", "token"]
@@ -291,6 +325,16 @@ class Fence(_message.Message):
     name: str
     token: int
     def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ...) -> None: ...
+
+class Function(_message.Message):
+    __slots__ = ["call", "has_siblings", "name"]
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    HAS_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    call: int
+    has_siblings: bool
+    name: str
+    def __init__(self, name: _Optional[str] = ..., call: _Optional[int] = ..., has_siblings: bool = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ["content_types", "keys", "known_versions"]
@@ -315,6 +359,12 @@ class GetResponse(_message.Message):
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ...) -> None: ...
+
+class GroupDetails(_message.Message):
+    __slots__ = ["overdue"]
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    overdue: int
+    def __init__(self, overdue: _Optional[int] = ...) -> None: ...
 
 class GroupStatus(_message.Message):
     __slots__ = ["backlog", "dead_letter_topic", "dead_letters", "delayed", "deliveries_max", "group", "held", "is_declared", "is_partial", "is_paused", "limit", "oldest_age_ms", "pause_max_ms", "pause_ms", "shared", "topic"]
@@ -555,13 +605,15 @@ class PutResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class QueuedMessage(_message.Message):
-    __slots__ = ["consumer", "deliveries", "due_ms", "history", "id", "key", "payload", "receipt"]
+    __slots__ = ["consumer", "deliveries", "due_ms", "history", "id", "idempotency_key", "key", "must_run_alone", "payload", "receipt"]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     DUE_MS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    MUST_RUN_ALONE_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     consumer: str
@@ -569,10 +621,12 @@ class QueuedMessage(_message.Message):
     due_ms: int
     history: _containers.RepeatedCompositeFieldContainer[PastDelivery]
     id: str
+    idempotency_key: str
     key: str
+    must_run_alone: bool
     payload: bytes
     receipt: str
-    def __init__(self, id: _Optional[str] = ..., payload: _Optional[bytes] = ..., key: _Optional[str] = ..., deliveries: _Optional[int] = ..., receipt: _Optional[str] = ..., due_ms: _Optional[int] = ..., consumer: _Optional[str] = ..., history: _Optional[_Iterable[_Union[PastDelivery, _Mapping]]] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., payload: _Optional[bytes] = ..., key: _Optional[str] = ..., deliveries: _Optional[int] = ..., receipt: _Optional[str] = ..., due_ms: _Optional[int] = ..., consumer: _Optional[str] = ..., history: _Optional[_Iterable[_Union[PastDelivery, _Mapping]]] = ..., idempotency_key: _Optional[str] = ..., must_run_alone: bool = ...) -> None: ...
 
 class Receive(_message.Message):
     __slots__ = ["acknowledge", "group", "limit", "start_after", "topic", "wait_ms"]
@@ -615,12 +669,14 @@ class Release(_message.Message):
     def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ..., token: _Optional[int] = ..., gives_up: bool = ...) -> None: ...
 
 class Resume(_message.Message):
-    __slots__ = ["is_alone", "tokens"]
+    __slots__ = ["is_alone", "session", "tokens"]
     IS_ALONE_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     is_alone: bool
+    session: _containers.RepeatedScalarFieldContainer[bytes]
     tokens: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, tokens: _Optional[_Iterable[str]] = ..., is_alone: bool = ...) -> None: ...
+    def __init__(self, tokens: _Optional[_Iterable[str]] = ..., is_alone: bool = ..., session: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Retry(_message.Message):
     __slots__ = ["pause_ms", "wait_ms"]
@@ -709,7 +765,8 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "manage", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
+    __slots__ = ["accumulate", "ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "manage", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
+    ACCUMULATE_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
@@ -730,6 +787,7 @@ class Step(_message.Message):
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SCAN_FIELD_NUMBER: _ClassVar[int]
     WATCH_FIELD_NUMBER: _ClassVar[int]
+    accumulate: Accumulate
     ack: Ack
     acquire: Acquire
     add: Add
@@ -750,15 +808,16 @@ class Step(_message.Message):
     release: Release
     scan: Scan
     watch: Watch
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., manage: _Optional[_Union[Manage, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., accumulate: _Optional[_Union[Accumulate, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., manage: _Optional[_Union[Manage, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ["cursor", "dropped", "ended", "entries", "groups", "is_complete", "is_held_up", "is_pending", "lease", "locks", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
+    __slots__ = ["cursor", "dropped", "ended", "entries", "group_details", "groups", "is_complete", "is_held_up", "is_pending", "lease", "locks", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     DROPPED_FIELD_NUMBER: _ClassVar[int]
     ENDED_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_DETAILS_FIELD_NUMBER: _ClassVar[int]
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     IS_HELD_UP_FIELD_NUMBER: _ClassVar[int]
     IS_PENDING_FIELD_NUMBER: _ClassVar[int]
@@ -775,6 +834,7 @@ class StepResult(_message.Message):
     dropped: int
     ended: _containers.RepeatedScalarFieldContainer[str]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    group_details: _containers.RepeatedCompositeFieldContainer[GroupDetails]
     groups: _containers.RepeatedCompositeFieldContainer[GroupStatus]
     is_complete: bool
     is_held_up: bool
@@ -788,7 +848,7 @@ class StepResult(_message.Message):
     redriven: int
     resets: bool
     total: str
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., is_held_up: bool = ..., locks: _Optional[_Iterable[_Union[LockStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., redriven: _Optional[int] = ..., dropped: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., is_held_up: bool = ..., locks: _Optional[_Iterable[_Union[LockStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., group_details: _Optional[_Iterable[_Union[GroupDetails, _Mapping]]] = ..., redriven: _Optional[int] = ..., dropped: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
 
 class StoredResult(_message.Message):
     __slots__ = ["format", "is_optional", "value"]
@@ -801,7 +861,7 @@ class StoredResult(_message.Message):
     def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "hand_on", "is_future", "isolation", "keep_open", "late_result", "once", "outcome", "reserved", "resume", "seal", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
+    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_future", "isolation", "keep_open", "late_result", "once", "outcome", "reserved", "resume", "seal", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
     ABORT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -812,6 +872,7 @@ class TransactRequest(_message.Message):
     CONFIRM_FIELD_NUMBER: _ClassVar[int]
     FRESH_FIELD_NUMBER: _ClassVar[int]
     FROM_NODE_FIELD_NUMBER: _ClassVar[int]
+    FUNCTION_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     IS_FUTURE_FIELD_NUMBER: _ClassVar[int]
@@ -838,6 +899,7 @@ class TransactRequest(_message.Message):
     confirm: bool
     fresh: bool
     from_node: str
+    function: Function
     hand_on: Mark
     is_future: bool
     isolation: Isolation
@@ -854,10 +916,10 @@ class TransactRequest(_message.Message):
     view: View
     wants_id: bool
     wants_limits: bool
-    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ...) -> None: ...
 
 class TransactResponse(_message.Message):
-    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view"]
+    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view", "warnings"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -873,6 +935,7 @@ class TransactResponse(_message.Message):
     TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     attempt: str
     error: Failure
     id: str
@@ -888,7 +951,8 @@ class TransactResponse(_message.Message):
     timestamp_ns: int
     token: bytes
     view: View
-    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ..., next_token: _Optional[str] = ...) -> None: ...
+    warnings: _containers.RepeatedCompositeFieldContainer[Warning]
+    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ..., next_token: _Optional[str] = ..., warnings: _Optional[_Iterable[_Union[Warning, _Mapping]]] = ...) -> None: ...
 
 class Versions(_message.Message):
     __slots__ = ["any", "versions"]
@@ -907,6 +971,16 @@ class View(_message.Message):
     ends: bool
     pins: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, pins: _Optional[_Iterable[bytes]] = ..., began_ns: _Optional[int] = ..., ends: bool = ...) -> None: ...
+
+class Warning(_message.Message):
+    __slots__ = ["detail", "key", "reason"]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    detail: str
+    key: str
+    reason: str
+    def __init__(self, reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ...) -> None: ...
 
 class Watch(_message.Message):
     __slots__ = ["bytes_max", "cursor", "keys", "prefix", "stops", "wait_ms"]

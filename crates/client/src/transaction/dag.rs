@@ -55,7 +55,11 @@ impl Client {
     fn resumption(&self, tokens: &[Token], is_last: bool) -> TransactRequest {
         let texts = tokens.iter().map(Token::to_string).collect();
         // A fresh function reads the newest versions, as the last one does.
-        let resume = Some(v1::Resume { tokens: texts, is_alone: is_last || self.is_fresh });
+        let resume = Some(v1::Resume {
+            tokens: texts,
+            is_alone: is_last || self.is_fresh,
+            session: Vec::new(),
+        });
         TransactRequest { resume, fresh: self.is_fresh, ..TransactRequest::default() }
     }
 

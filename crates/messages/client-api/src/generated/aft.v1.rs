@@ -341,14 +341,18 @@ pub struct TransactRequest {
     /// This and the next two fields need the feature `tokens`.
     #[prost(message, optional, tag = "24")]
     pub resume: ::core::option::Option<Resume>,
-    /// With `hand_on`: the attempt ends, and the reply has the transaction in `next_token`. While the cluster has sidecars or
-    /// clients of an older release, a first attempt stays on this node instead, as it does without this field.
+    /// With `hand_on`: the attempt ends, and the reply has the transaction in `next_token`. If an older sidecar or client
+    /// needs that, a first attempt without a name stays on this node instead, with the warning `no_token`.
     #[prost(message, optional, tag = "25")]
     pub seal: ::core::option::Option<Seal>,
     /// With `abort`: only this run of a function ends, and its tokens serve another run. Otherwise the abort of a resumed
     /// attempt makes ABORTED the outcome of the id.
     #[prost(bool, tag = "26")]
     pub keep_open: bool,
+    /// With `begin`, `resume` or `abort`: the attempt is a step of a chain. The abort of a first step then makes ABORTED the
+    /// outcome of the id, too. Needs the feature `steps`.
+    #[prost(message, optional, tag = "27")]
+    pub function: ::core::option::Option<Function>,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
     pub end: ::core::option::Option<transact_request::End>,
 }
@@ -373,6 +377,22 @@ pub mod transact_request {
         LateResult(super::StoredResult),
     }
 }
+/// One function of a chain.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Function {
+    /// The name of the step, at most 200 bytes. A named step needs `resume` or `once.id`, and always ends in a token. It reads the
+    /// newest versions, unless branches of its last try have disagreed. A join fails with CONFLICT if the step has overlapped with
+    /// a parallel one (`parallel_writes`), or if two parallel runs have one name (`duplicate_step`).
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of the call, from 1, if a plan owns the order of the functions. Overlaps that a run in a row would cure then have
+    /// the reason `needs_row`. 0 outside of a plan.
+    #[prost(uint32, tag = "2")]
+    pub call: u32,
+    /// Other functions may run in parallel to this named one, so it prefers the versions from the end of the first function.
+    #[prost(bool, tag = "3")]
+    pub has_siblings: bool,
+}
 /// Goes on after earlier functions, on any sidecar of the same store. The new attempt has exactly the reads and writes of the
 /// tokens. So a function may run several times with the same tokens, and only the run whose token goes on counts.
 ///
@@ -386,14 +406,19 @@ pub struct Resume {
     /// The `next_token` of each function that comes directly before this one. All are of one try of one transaction.
     #[prost(string, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// No function runs in parallel to this one, so it reads the newest versions that fit. Otherwise it prefers those from the
-    /// end of the first function, as its siblings do.
+    /// No function runs in parallel to this one, so it reads the newest versions that fit. Otherwise a function without a name
+    /// prefers those from the end of the first function, as its siblings do.
     #[prost(bool, tag = "2")]
     pub is_alone: bool,
+    /// The `token` of the client's own commits. This function reads them, or newer versions. Unlike `after`, they do not bind
+    /// later functions, and other keys keep the versions on which the branches agree.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub session: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Seal {
-    /// The most characters of the token: from 1,000 to 4,194,304. 0 for 6,000. What does not fit waits in the store.
+    /// The most characters of the token: from 1,000 to 4,194,304. 0 for 6,000, or for 2,000 in a named step. What does not fit
+    /// waits in the store.
     #[prost(uint32, tag = "1")]
     pub chars_max: u32,
     /// The caller knows that the next functions and their sidecars take tokens. So older members of the cluster do not count.
@@ -455,7 +480,7 @@ pub struct Begin {
 pub struct Step {
     #[prost(
         oneof = "step::Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 21, 13, 14, 17, 18, 20, 19, 15"
+        tags = "1, 2, 3, 4, 5, 6, 22, 7, 8, 9, 10, 11, 12, 21, 13, 14, 17, 18, 20, 19, 15"
     )]
     pub step: ::core::option::Option<step::Step>,
 }
@@ -475,6 +500,8 @@ pub mod step {
         Add(super::Add),
         #[prost(message, tag = "6")]
         Emit(super::Emit),
+        #[prost(message, tag = "22")]
+        Accumulate(super::Accumulate),
         /// The steps from here to `manage` are no parts of transactions. Each is the only step of a request without `begin` and
         /// `attempt`.
         #[prost(message, tag = "7")]
@@ -593,6 +620,30 @@ pub struct Add {
     #[prost(bool, tag = "5")]
     pub keep_ttl: bool,
 }
+/// Adds to a number at the commit, and to its newest value. So the step conflicts with no other addition, and its result is empty.
+/// A transaction that also reads the key sees the sum, and is guarded as after Add. A later put replaces the addition. Needs the
+/// feature `additions`, and a store with isolation levels. The transaction becomes at least update-atomic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Accumulate {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// A whole number as decimal text, of at most 1,000 digits.
+    #[prost(string, tag = "2")]
+    pub amount: ::prost::alloc::string::String,
+    /// The lifetime of the new value, as in Change.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub expires_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub keep_ttl: bool,
+    /// Bounds for the value that the commit stores, as decimal text. Empty for no such bound. Outside of them, the commit fails
+    /// with PRECONDITION_FAILED and the reason `out_of_range`.
+    #[prost(string, tag = "6")]
+    pub at_least: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub at_most: ::prost::alloc::string::String,
+}
 /// Adds a message to a topic of the queue. The message exists if and only if the transaction commits. `key`, `delay_ms` and
 /// `at_ms` need the feature `queue`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -687,7 +738,8 @@ pub struct Consume {
     /// 0 for no such limit: then a message counts until a request reports it.
     #[prost(uint32, tag = "13")]
     pub held_max: u32,
-    /// A delivery ends this many milliseconds after its beginning as if its lease had ended, in spite of renewals. 0 for never.
+    /// A delivery fails this many milliseconds after its beginning, in spite of renewals. With `held_max`, its message comes again
+    /// without a pause. 0 for never.
     #[prost(uint32, tag = "14")]
     pub job_timeout_ms: u32,
     /// The messages in `failed` come again after this many milliseconds, at most 86,400,000. Absent for the pause of the group.
@@ -701,13 +753,24 @@ pub struct Consume {
     #[prost(string, tag = "17")]
     pub host: ::prost::alloc::string::String,
     /// A delivery that `job_timeout_ms` has ended still counts for `held_max` and for the group's `limit`, until a request no
-    /// longer names its receipt in `holding` or the lease ends. For a consumer whose jobs go on after their time-outs.
+    /// longer names its receipt in `holding` or the lease ends. The next message of its key waits as long, and at most two copies of
+    /// its message run at once. For a consumer whose jobs go on after their time-outs.
     #[prost(bool, tag = "18")]
     pub counts_overdue: bool,
     /// The sidecar renews the lease while the process that has sent this request runs and is not stopped. That ends with the
     /// consumer's first request without this field. Only on the local socket of Linux; elsewhere the field does nothing.
     #[prost(bool, tag = "19")]
     pub renews_while_running: bool,
+    /// The consumer is one of several in a process, runs one job at a time, and obeys `must_run_alone`. Its own renewal ends a
+    /// delivery that has timed out. Sidecars before 0.7.0 ignore this field and the next two.
+    #[prost(bool, tag = "20")]
+    pub is_worker: bool,
+    /// The job in `holding` had `must_run_alone`, and begins now.
+    #[prost(bool, tag = "21")]
+    pub runs_alone: bool,
+    /// A message whose job has timed out in this consumer comes again without a pause. For tests.
+    #[prost(bool, tag = "22")]
+    pub skips_timeout_pause: bool,
 }
 /// A message of the queue.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -736,6 +799,14 @@ pub struct QueuedMessage {
     /// Only in a Peek: the last five deliveries that have ended without an acknowledgement, oldest first.
     #[prost(message, repeated, tag = "8")]
     pub history: ::prost::alloc::vec::Vec<PastDelivery>,
+    /// The transaction id under which the handling takes effect once. It is `id`, but each dead letter has a key of its own. Empty
+    /// from a sidecar before 0.7.0.
+    #[prost(string, tag = "9")]
+    pub idempotency_key: ::prost::alloc::string::String,
+    /// Only for a consumer with `is_worker`: a worker has died during the last delivery, and this is the last try. The consumer waits
+    /// until its process runs no other job, and then sends `runs_alone`. The try and its time-out count from that request.
+    #[prost(bool, tag = "10")]
+    pub must_run_alone: bool,
 }
 /// A delivery that has ended without an acknowledgement.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -803,7 +874,7 @@ pub struct GroupStatus {
     /// The messages of the topic that are not due yet.
     #[prost(uint64, tag = "6")]
     pub delayed: u64,
-    /// The messages that consumers hold.
+    /// The messages that consumers hold, and the overdue jobs.
     #[prost(uint64, tag = "7")]
     pub held: u64,
     /// The counts are lower bounds, because the sidecar has stopped counting: at 100,000 or after about a second.
@@ -827,6 +898,13 @@ pub struct GroupStatus {
     /// A Manage has paused the group.
     #[prost(bool, tag = "16")]
     pub is_paused: bool,
+}
+/// Further counts of a group. GroupStatus gets no new field, because Rust programs build it as a literal.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupDetails {
+    /// The jobs that still run, although they have timed out or have lost their messages.
+    #[prost(uint64, tag = "1")]
+    pub overdue: u64,
 }
 /// Shows one page of a group's messages, and changes nothing. The result has `messages` and `next`. A page may be empty without
 /// being the last one.
@@ -1155,6 +1233,21 @@ pub struct TransactResponse {
     /// After `seal`: the transaction as a text for the next functions. It is safe in URLs and headers, and shows no key or value.
     #[prost(string, tag = "15")]
     pub next_token: ::prost::alloc::string::String,
+    /// What the client should log: the request has succeeded, and its program probably has a fault.
+    #[prost(message, repeated, tag = "16")]
+    pub warnings: ::prost::alloc::vec::Vec<Warning>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Warning {
+    /// `parallel_writes` or `no_token`.
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// The cause and the cure, in words.
+    #[prost(string, tag = "2")]
+    pub detail: ::prost::alloc::string::String,
+    /// The key that is the cause, if there is one. A long key is cut.
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepResult {
@@ -1192,6 +1285,9 @@ pub struct StepResult {
     /// Of a `groups` step.
     #[prost(message, repeated, tag = "8")]
     pub groups: ::prost::alloc::vec::Vec<GroupStatus>,
+    /// One for each of `groups`. Empty with `without_group`, and from a sidecar before 0.7.0.
+    #[prost(message, repeated, tag = "20")]
+    pub group_details: ::prost::alloc::vec::Vec<GroupDetails>,
     /// Of a redrive: the number of messages that were sent again.
     #[prost(uint32, tag = "9")]
     pub redriven: u32,
@@ -1232,6 +1328,18 @@ pub struct Failure {
     /// Present if the work may succeed when it runs again.
     #[prost(message, optional, tag = "6")]
     pub retry: ::core::option::Option<Retry>,
+    /// Present if no further run with the request's tokens can commit. A retry must then begin with the first function.
+    #[prost(message, optional, tag = "7")]
+    pub culprit: ::core::option::Option<Culprit>,
+}
+/// The function that has made the tokens of a try useless.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Culprit {
+    /// As in Function. Both are empty if the function has no name, or if no single function is the cause.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub call: u32,
 }
 /// How a client tries work again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -126,11 +126,17 @@ pub struct Consumer {
     /// The `host` of its last request.
     #[prost(string, tag = "11")]
     pub host: ::prost::alloc::string::String,
-    /// The consumer has set `counts_overdue`, and these deliveries have timed out while their jobs go on.
+    /// The consumer has set `counts_overdue`.
     #[prost(bool, tag = "12")]
     pub counts_overdue: bool,
+    /// The deliveries that have ended while their jobs go on.
     #[prost(message, repeated, tag = "13")]
     pub overdue: ::prost::alloc::vec::Vec<Delivery>,
+    /// As in the consumer's last request.
+    #[prost(bool, tag = "14")]
+    pub is_worker: bool,
+    #[prost(bool, tag = "15")]
+    pub skips_timeout_pause: bool,
 }
 /// A message that a consumer holds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -152,6 +158,12 @@ pub struct Delivery {
     /// In a group that is not shared: the last earlier message that has come back while the consumer held this one.
     #[prost(string, tag = "6")]
     pub follows: ::prost::alloc::string::String,
+    /// The job must be the only one of its process, and has not begun yet.
+    #[prost(bool, tag = "7")]
+    pub must_run_alone: bool,
+    /// The job has begun as the only one of its process.
+    #[prost(bool, tag = "8")]
+    pub runs_alone: bool,
 }
 /// The last deliveries that have ended otherwise than by their consumer's acknowledgement: the value of
 /// `_aft.groups/.lost/TOPIC/GROUP`.

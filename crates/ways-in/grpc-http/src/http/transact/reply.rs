@@ -217,9 +217,15 @@ enum Content<'a> {
 
 impl<'a> Reply<'a> {
     pub(super) fn new(reply: &'a TransactResponse, encoding: Encoding) -> Self {
-        let failure = |v1::Failure { code, reason, detail, key, node, retry }: &'a v1::Failure| {
-            Failure { code, reason, detail, key, node, retry: retry.map(Retry::from) }
-        };
+        let failure =
+            |v1::Failure { code, reason, detail, key, node, retry, .. }: &'a v1::Failure| Failure {
+                code,
+                reason,
+                detail,
+                key,
+                node,
+                retry: retry.map(Retry::from),
+            };
         Self {
             error: reply.error.as_ref().map(failure),
             state: match reply.state() {

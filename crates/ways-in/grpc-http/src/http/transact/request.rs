@@ -345,7 +345,12 @@ impl TryFrom<Transact> for TransactRequest {
             // Only executors of Cloudburst use these.
             view: None,
             is_future: false,
-            resume: asked.resume.map(|Resume { tokens, is_alone }| v1::Resume { tokens, is_alone }),
+            resume: asked.resume.map(|Resume { tokens, is_alone }| v1::Resume {
+                tokens,
+                is_alone,
+                session: Vec::new(),
+            }),
+            function: None,
             seal: asked.seal.map(|Seal { chars_max, insists }| v1::Seal { chars_max, insists }),
             keep_open: asked.keep_open,
         })

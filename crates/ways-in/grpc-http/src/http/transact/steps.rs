@@ -34,7 +34,8 @@ plain_step!(Declare { topic, group; deliveries_max: u32, dead_letter_topic: Stri
     pause_ms: u32, pause_max_ms: u32, limit: u32; });
 plain_step!(Consume { topic, group; consumer: String, limit: u32, wait_ms: u32, lease_ms: u32, closes: bool,
     ends_with_connection: bool, held_max: u32, job_timeout_ms: u32, delay_ms: Option<u32>, error: String, host: String,
-    counts_overdue: bool, renews_while_running: bool; handled, failed, returned, holding });
+    counts_overdue: bool, renews_while_running: bool, is_worker: bool, runs_alone: bool, skips_timeout_pause: bool;
+    handled, failed, returned, holding });
 plain_step!(Ack { topic, group, receipt; ; });
 plain_step!(Cancel { topic, message_id; ; });
 plain_step!(Groups { ; topic: String, start_after: String, without_group: bool; });
