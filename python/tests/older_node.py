@@ -13,7 +13,7 @@ from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest
 from aft.ids import checked_nonce, id_from_request, name_of_attempt, name_of_id, new_id
 from aft.policy import Level
-from aft.testing._cluster import Cluster, Conflict, NoFittingVersion, Range, Stored, View, Write
+from aft.testing._cluster import Cluster, NoFittingVersion, Range, Stored, View
 from aft.tokens import attempt_of_commit
 
 
@@ -123,14 +123,15 @@ class Node:
             return request.responseAddress, self._tag(attempt, wire.ABORTED, anna.RETRY, why)
         if attempt in self.running:
             if name not in self.outcomes:
-                self.running[attempt].isolation = Level(request.isolation)
-                try:
-                    self.cluster.commit(attempt, self.address)
-                except Conflict as conflict:
+                view = self.running[attempt]
+                if keys := self.versions.changed_since(
+                    view.reads, view.writes, Level(request.isolation)
+                ):
                     # The id stays open for the next attempt.
                     self.end(attempt)
-                    tag = self._tag(attempt, wire.ABORTED, anna.CONFLICT, conflict.args[0])
-                    return request.responseAddress, tag
+                    why = f"another transaction has written the key {keys[0]!r}"
+                    return request.responseAddress, self._tag(attempt, wire.ABORTED, anna.CONFLICT, why)
+                self.cluster.commit(attempt, self.address)
                 self.outcomes[name] = wire.COMMITTED
             self.end(attempt)
         elif name not in self.outcomes and self.cluster.has_attempt(name):
@@ -169,7 +170,6 @@ class Node:
         except NoFittingVersion:
             self.end(attempt or "")
             return _refused(request, anna.GET, tuples, anna.RETRY, "no version of a key fits")
-        view.read_back.update(tuple_.key for tuple_ in tuples if tuple_.key in view.writes)
         values |= self._written(view)
         response = anna.KeyResponse(type=anna.GET, response_id=request.request_id)
         for tuple_ in tuples:
@@ -194,10 +194,9 @@ class Node:
             error = anna.NO_ERROR if tuple_.lattice_type == anna.LWW else anna.LATTICE
             response.tuples.add(key=tuple_.key, lattice_type=anna.LWW, error=error)
             if error == anna.NO_ERROR:
-                write = Write(self._stored(tuple_))
-                view.writes[tuple_.key] = write
+                view.writes[tuple_.key] = self._stored(tuple_)
         if attempt is None:
-            self.versions.commit({key: write.stored for key, write in view.writes.items()})
+            self.versions.commit(view.writes)
         return request.response_address, response.SerializeToString()
 
     def _stored(self, tuple_: anna.KeyTuple) -> Stored:
@@ -211,7 +210,7 @@ class Node:
 
     def _written(self, view: View) -> dict[str, bytes | None]:
         """Give the values that an attempt has written."""
-        return {key: write.stored.at(view.began_ms) for key, write in view.writes.items()}
+        return {key: stored.at(view.began_ms) for key, stored in view.writes.items()}
 
     def _scan(self, frame: bytes) -> tuple[str, bytes]:
         request = wire.ScanRequest.FromString(frame)
@@ -241,7 +240,6 @@ class Node:
             if page and len(page) >= limit:
                 return page, max(page)
             if key in written:
-                view.read_back.add(key)
                 value = written[key]
             else:
                 value = self.versions.read([key], view.reads, view.began_ms)[key]

@@ -13,9 +13,11 @@ from aft.policy import Level
 from aft.testing import _limits as limits
 
 FEATURES = frozenset(
-    ("confirm", "fresh", "jobs", "locks", "queue", "ranges", "remember", "tokens", "watch", "workers")
+    {"additions", "confirm", "fresh", "jobs", "locks", "queue", "ranges", "remember", "steps"}
+    | {"tokens", "watch", "workers"}
 )
 
+STEP_NAME_BYTES_MAX = 200
 LOCK_NAME_BYTES_MAX = 512
 MESSAGE_KEY_BYTES_MAX = 128
 
@@ -30,6 +32,12 @@ class Refusal(Exception):
         super().__init__(detail)
         self.failure = v1.Failure(code=code, reason=reason, detail=detail, key=key)
         self.state = state
+
+    def caused_by(self, function: v1.Function | None) -> Refusal:
+        """Say that the request's tokens can never commit. ``None`` if no function is the cause."""
+        function = function or v1.Function()
+        self.failure.culprit.CopyFrom(v1.Culprit(name=function.name, call=function.call))
+        return self
 
 
 def limits_of(isolation: Level, scans: bool) -> v1.LimitsResponse:
@@ -58,7 +66,8 @@ def check_amount(
 
 def level_of(request: Request) -> Level:
     """Give the level that a request names, or the higher one that its steps need."""
-    is_guarded = any(step.WhichOneof("step") in ("ack", "add", "check") for step in request.steps)
+    guarded = ("accumulate", "ack", "add", "check")
+    is_guarded = any(step.WhichOneof("step") in guarded for step in request.steps)
     return max(Level(request.isolation), Level.UPDATE_ATOMIC if is_guarded else Level.READ_ATOMIC)
 
 
@@ -71,12 +80,20 @@ def check(request: Request, told: v1.LimitsResponse) -> None:
     )
     if request.HasField("begin") and not request.once.scope:
         _check_age(request.once.id)
+    _check_function(request)
     keys = sum(len(step.get.keys) + len(step.put.changes) or 1 for step in request.steps)
     check_amount("the request names {} keys", keys, limits.KEYS_MAX, "too_many_keys", "keys-max")
     for step in request.steps:
         _check_step(step, told)
     if (level := level_of(request)) > told.isolation and not request.HasField("abort"):
         raise _unsupported("not_guarded", f"isolation={str(level)!r}: {told.isolation_detail}")
+
+
+def _check_function(request: Request) -> None:
+    name = request.function.name
+    check_amount("the name of the step has {} bytes", len(name.encode()), STEP_NAME_BYTES_MAX, "name")
+    if name and request.HasField("begin") and not request.once.id:
+        raise Refusal("INVALID", "token", "a named step needs tokens or an id")
 
 
 def _check_age(id: str) -> None:  # noqa: A002
@@ -116,13 +133,11 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
     for change in step.put.changes:
         _check_key(change.key)
         _check_value(change.value, change.key)
-        if change.expires_ms in _LIKE_SECONDS:
-            why = "expires_ms looks like seconds since the Unix epoch, and must be milliseconds"
-            raise Refusal("INVALID", "lifetime", why, change.key)
+        _check_expiry(change.expires_ms, change.key)
     _check_value(step.emit.payload, "")
-    if len(step.add.amount.lstrip("-")) > limits.DIGITS_MAX:
-        why = f"is no whole number of at most {limits.DIGITS_MAX} digits"
-        raise Refusal("INVALID", "amount", f"the amount {quoted(step.add.amount)} {why}")
+    _check_digits(step.add.amount)
+    if kind == "accumulate":
+        _check_addition(step.accumulate)
     for topic in (
         step.emit.topic,
         step.consume.topic,
@@ -134,6 +149,27 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
         check_amount("the group has {} bytes", len(group.encode()), limits.TOPIC_BYTES_MAX, "group")
     if kind == "declare" and step.declare.dead_letter_topic == step.declare.topic:
         raise Refusal("INVALID", "dead_letter", "a topic is not its own dead-letter topic")
+
+
+def _check_expiry(expires_ms: int, key: str) -> None:
+    if expires_ms in _LIKE_SECONDS:
+        why = "expires_ms looks like seconds since the Unix epoch, and must be milliseconds"
+        raise Refusal("INVALID", "lifetime", why, key)
+
+
+def _check_digits(amount: str) -> None:
+    if len(amount.lstrip("-")) > limits.DIGITS_MAX:
+        why = f"is no whole number of at most {limits.DIGITS_MAX} digits"
+        raise Refusal("INVALID", "amount", f"the amount {quoted(amount)} {why}")
+
+
+def _check_addition(step: v1.Accumulate) -> None:
+    _check_key(step.key)
+    _check_expiry(step.expires_ms, step.key)
+    for number in (step.amount, step.at_least, step.at_most):
+        _check_digits(number)
+    if step.at_least and step.at_most and int(step.at_least) > int(step.at_most):
+        raise Refusal("INVALID", "amount", "at_least is greater than at_most", step.key)
 
 
 def _check_guards(what: str, told: v1.LimitsResponse) -> None:

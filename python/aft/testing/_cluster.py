@@ -15,6 +15,8 @@ from aft.ids import name_of_attempt
 from aft.policy import Level
 from aft.results import Outcome
 from aft.testing import _limits as limits
+from aft.testing._additions import Addition
+from aft.testing._runs import Run
 
 KEPT_MS = 2 * limits.RETRY_WINDOW * 1000
 """For so long, a sidecar keeps outcomes and results."""
@@ -182,21 +184,37 @@ class Versions:
         """List the keys of a range that have had a value, in order."""
         return sorted(key for key in self._by_key if key in scanned)
 
-    def changed_since(self, seen: ReadSet, writes: Collection[str], isolation: Level) -> str | None:
-        """Find a key whose change forbids a commit at this isolation."""
+    def changed_since(self, seen: ReadSet, writes: Collection[str], isolation: Level) -> list[str]:
+        """List the keys whose change forbids a commit at this isolation."""
         if isolation is Level.READ_ATOMIC:
-            return None
+            return []
         if isolation is Level.UPDATE_ATOMIC:
             read = {key for key in writes if key in seen}
         else:
             listed = {key for scanned in seen.ranges for key in self.keys_in(scanned)}
             listed = {key for key in listed if not is_reserved(key)}
             read = seen.versions.keys() | seen.missing | listed
-        for key in sorted(read):
-            newest = self._by_key[key][-1] if key in self._by_key else None
-            if key in seen.appeared or newest is not seen.versions.get(key):
-                return key
-        return None
+        return [key for key in sorted(read) if key in seen.appeared or self.is_outdated(key, seen)]
+
+    def is_outdated(self, key: str, seen: ReadSet) -> bool:
+        """Whether a key has a newer version than the one that was read."""
+        return self.latest_version(key) is not seen.versions.get(key)
+
+    def commits_after(self, moment: int, key: str) -> list[int]:
+        """List the numbers of the commits that have written a key after a moment."""
+        return [version.number for version in self._by_key.get(key, []) if version.number > moment]
+
+    def is_unborn(self, moment: int, key: str, seen: ReadSet) -> bool:
+        """Whether a key had no version at a moment, and no earlier read needs one."""
+        if key in self._by_key and self._by_key[key][0].number <= moment:
+            return False
+        return not any(key in read.write_set for read in seen.versions.values())
+
+    def can_show(self, moment: int, key: str, seen: ReadSet) -> bool:
+        """Whether the state of a key at a moment fits the earlier reads."""
+        if key in seen.versions:
+            return seen.versions[key].number <= moment
+        return self.is_unborn(moment, key, seen) or self._at(moment, key, seen) is not None
 
     def _read_one(self, key: str, seen: ReadSet, time_ms: int, moment: int | None) -> bytes | None:
         version = seen.versions.get(key) or self._at(moment, key, seen) or self._choose(key, seen)
@@ -243,29 +261,20 @@ def fits(version: Version, seen: ReadSet) -> bool:
     return True
 
 
-@dataclass(frozen=True)
-class Write:
-    """A value that a transaction wrote, with the runs of functions that have written its key."""
-
-    stored: Stored
-    #: The runs in their order, each with its amount if it has only added to the key.
-    writers: tuple[tuple[int, int | None], ...] = ()
-
-
 @dataclass
 class View:
     """The reads and writes of an attempt, or of a token."""
 
     #: Start of the attempt, in milliseconds since the Unix epoch. Values that expire later are readable.
     began_ms: int
-    #: Tells this run of a function from all others.
-    run: int = 0
+    #: The run of the current function, and the parallel runs that its commit joins.
+    run: Run = field(default_factory=Run)
+    joined_runs: tuple[Run, ...] = ()
+    has_branches: bool = False
     reads: ReadSet = field(default_factory=ReadSet)
-    writes: dict[str, Write] = field(default_factory=dict)
-    #: Keys whose written value the attempt has read back.
-    read_back: set[str] = field(default_factory=set)
-    #: Keys that were read, and that parallel branches wrote. The join has dropped one of the writes.
-    lost_updates: set[str] = field(default_factory=set)
+    writes: dict[str, Stored] = field(default_factory=dict)
+    #: What the commit adds to the written values, or else to the newest ones.
+    additions: dict[str, Addition] = field(default_factory=dict)
     #: The highest level that a request of the transaction has named.
     isolation: Level = Level.READ_ATOMIC
     written_bytes: int = 0
@@ -278,16 +287,18 @@ class View:
     #: The id in use, and the attempt of the first function.
     id: str = ""
     first: str = ""
-    #: The number of the last commit when the first function ended. ``None`` in the first function.
+    #: The fingerprint that the first function has given.
+    fingerprint: bytes = b""
+    #: The number of the last commit when a function without siblings ended. ``None`` in the first one.
     moment: int | None = None
     #: Whether the reads of this run prefer the versions at the moment.
     reads_at_moment: bool = False
-    #: What this run has added to each key. ``None`` for a key that it has put, or has read before.
-    added: dict[str, int | None] = field(default_factory=dict)
-
-
-class Conflict(Exception):
-    """The isolation of a transaction forbids it to commit. The arguments are a message and the key."""
+    is_alone: bool = True
+    #: The keys with a newer version than the moment has shown.
+    passed_over: set[str] = field(default_factory=set)
+    #: The commits that all further functions must see, and those that only this run must see.
+    after: frozenset[bytes] = frozenset()
+    session: frozenset[bytes] = frozenset()
 
 
 class Cluster:
@@ -304,6 +315,10 @@ class Cluster:
         self.forgotten: set[str] = set()
         #: The attempts that their clients have aborted.
         self.given_up: set[str] = set()
+        #: Why a chain has ended, by the name of its aborted id.
+        self.failures: dict[str, v1.Failure] = {}
+        #: Whether the try under an id reads at the moment, if the try before it has failed in its way.
+        self.prefers_moment: dict[str, bool] = {}
         #: What each token of a DAG holds, by its sealed part.
         self.sealed: dict[bytes, View] = {}
         #: Commit tokens by the name of the transaction id.
@@ -329,6 +344,7 @@ class Cluster:
         while self._ends and self._ends[0][1] <= self.now_ms():
             name, _ = self._ends.popleft()
             del self.outcomes[name]
+            self.failures.pop(name, None)
             self.forgotten.add(name)
 
     def end(self, attempt: str) -> None:
@@ -343,13 +359,13 @@ class Cluster:
         )
 
     def commit(self, attempt: str, here: str) -> None:
-        """Commit an attempt that runs on a node."""
-        mine = self.attempts[here][attempt]
-        changed = self.versions.changed_since(mine.reads, mine.writes, mine.isolation)
-        if changed is not None:
-            raise Conflict(f"another transaction has written the key {changed!r}", changed)
-        values = {key: write.stored for key, write in mine.writes.items()}
-        number = self.versions.commit(values)
+        """Commit an attempt that runs on a node. Its guards have passed."""
+        writes = self.attempts[here][attempt].writes
+        self.tokens[name_of_attempt(attempt)] = self.store(writes, attempt, here)
+        self.written_keys[name_of_attempt(attempt)] = frozenset(writes)
+
+    def store(self, writes: Mapping[str, Stored], attempt: str, here: str) -> bytes:
+        """Store the writes of one commit, and give its token."""
+        number = self.versions.commit(writes)
         token = wire.CommitToken(id=attempt, node=here, incarnation="fake", number=number)
-        self.tokens[name_of_attempt(attempt)] = token.SerializeToString()
-        self.written_keys[name_of_attempt(attempt)] = frozenset(values)
+        return token.SerializeToString()

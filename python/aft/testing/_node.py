@@ -15,10 +15,12 @@ from aft.results import Outcome
 from aft.testing import _limits as limits
 from aft.testing import _records as records
 from aft.testing import _tokens as tokens
+from aft.testing import _tries as tries
 from aft.testing._checks import Refusal, check, check_amount, level_of, too_old
-from aft.testing._cluster import Cluster, Conflict, NoFittingVersion, View
+from aft.testing._cluster import Cluster, NoFittingVersion, View
 from aft.testing._locks import Locks
 from aft.testing._outbox import Outbox
+from aft.testing._runs import Run
 from aft.testing._steps import Work
 from aft.testing._watches import state_of
 from aft.tokens import attempt_of_commit
@@ -27,10 +29,6 @@ Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
 """Surrounds each part of a request, given its kind and its attempt. Planned faults strike there."""
 
 _MESSAGE_LOST = "another consumer has taken the message over, or it is handled or cancelled"
-
-
-def _settled_aborted() -> Refusal:
-    return Refusal("ABORTED", "settled_aborted", "the transaction was aborted", state=v1.STATE_ABORTED)
 
 
 class Node:
@@ -177,12 +175,17 @@ class _Served:
                     self._cluster.end(earlier)
                     node.fenced.add(earlier)
                 view = View(self._cluster.now_ms(), id=self.reply.id, first=self._attempt)
+                view.run = Run(self._request.function)
+                view.fingerprint = once.fingerprint
                 view.to_remember = (named, once.remember_ms) if once.remember_ms else None
                 node.running[self._attempt] = view
         if remembered or self._outcome is not None:
             self._replay()
             return
-        self.reply.attempt, self.reply.node = self._attempt, node.address
+        self._go_on_in_new_attempt()
+
+    def _go_on_in_new_attempt(self) -> None:
+        self.reply.attempt, self.reply.node = self._attempt, self._node.address
         try:
             self._go_on()
         except Refusal:
@@ -198,16 +201,27 @@ class _Served:
             first = tokens.first_view(cluster, resume.tokens)
             self._attempt, self.reply.id = first.first, first.id
             if self._outcome is Outcome.ABORTED:
-                raise _settled_aborted()
-            if self._outcome is None:
-                view = tokens.joined(tokens.opened(cluster, resume.tokens), level_of(self._request))
-                self._attempt = tokens.begin_run(cluster, view, resume.is_alone)
+                raise tries.why_aborted(cluster, self._name)
+            has_committed = self._outcome is Outcome.COMMITTED or self._is_remembered(first)
+            if not has_committed:
+                views = tokens.opened(cluster, resume.tokens)
+                view = tokens.joined(cluster, views, level_of(self._request), self._request.function)
+                self._attempt = tokens.begin_run(cluster, view, self._request)
                 self._node.running[self._attempt] = view
-        if self._outcome is Outcome.COMMITTED:
+        if has_committed:
+            self._inherit_fingerprint(first)
             self._replay()
-            return
-        self.reply.attempt, self.reply.node = self._attempt, self._node.address
-        self._go_on()
+        else:
+            self._go_on_in_new_attempt()
+
+    def _is_remembered(self, view: View) -> bool:
+        named, remember_ms = view.to_remember or ("", 0)
+        once = v1.Once(id=named, remember_ms=remember_ms)
+        return records.remembered_name(self._cluster, once) == self._name
+
+    def _inherit_fingerprint(self, view: View) -> None:
+        if view.moment is not None and view.fingerprint and not self._request.once.fingerprint:
+            self._request.once.fingerprint = view.fingerprint
 
     def _go_on(self) -> None:
         request, reply = self._request, self.reply
@@ -215,6 +229,11 @@ class _Served:
         if (view := self._node.running.get(self._attempt)) is not None:
             view.isolation = max(view.isolation, level_of(request))
             reply.isolation = view.isolation.number
+            self._inherit_fingerprint(view)
+            # These commits may be newer than the moment.
+            if not view.after.issuperset(request.after):
+                view.after = view.after.union(request.after)
+                view.reads_at_moment = False
         for step in request.steps:
             self._take(step)
         if request.HasField("commit"):
@@ -265,14 +284,16 @@ class _Served:
                 raise Refusal(
                     "ABORTED", "no_fit", "no version of a key fits", state=v1.STATE_ABORTED
                 ) from None
-            if view.writes and not self._attempt:
-                cluster.versions.commit({key: write.stored for key, write in view.writes.items()})
+            if view.run.effects and not self._attempt:
+                Work(cluster, view).settle_additions()
+                attempt = f"{new_id()}.{checked_nonce(0)}"
+                self.reply.token = cluster.store(view.writes, attempt, self._node.address)
                 self.reply.state = v1.STATE_COMMITTED
 
     def _take(self, step: v1.Step) -> None:
         result = self.reply.results.add()
         keys = (*step.get.keys[:1], *(change.key for change in step.put.changes[:1]))
-        self.key = keys[0] if keys else step.add.key or step.check.key
+        self.key = keys[0] if keys else step.add.key or step.check.key or step.accumulate.key
         match step.WhichOneof("step"):
             case "get":
                 with self._work("get") as work:
@@ -287,9 +308,13 @@ class _Served:
                 self._put(step.put.changes)
             case "add":
                 with self._work("get") as work:
-                    change = work.added(step.add)
-                self._put([change], int(step.add.amount))
-                result.total = change.value.decode()
+                    total = work.incremented(step.add)
+                with self._work("put") as work:
+                    work.increment(step.add, total)
+                result.total = (total.value or b"").decode()
+            case "accumulate":
+                with self._work("put") as work:
+                    work.add(step.accumulate)
             case "fence":
                 view = self._view()
                 self._node.locks.check(step.fence.name, step.fence.token, self._attempt)
@@ -307,9 +332,9 @@ class _Served:
                 self._put([change])
         self.key = ""
 
-    def _put(self, changes: Sequence[v1.Change], amount: int | None = None) -> None:
+    def _put(self, changes: Sequence[v1.Change]) -> None:
         with self._work("put") as work:
-            work.put(changes, amount)
+            work.put(changes)
 
     def _store_record(self) -> None:
         """Write what a replay needs, in the attempt that is about to commit."""
@@ -343,7 +368,7 @@ class _Served:
             if self._outcome is None and cluster.has_attempt(self._name):
                 raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs")
             if cluster.decide(self._name, Outcome.ABORTED) is Outcome.ABORTED:
-                raise _settled_aborted()
+                raise tries.why_aborted(cluster, self._name)
         if self._has_lost:
             self._replay()
         else:
@@ -354,42 +379,50 @@ class _Served:
         cluster, view = self._cluster, self._node.running[self._attempt]
         try:
             branches = tokens.opened(cluster, self._request.commit.tokens)
-            view = self._node.running[self._attempt] = tokens.joined([view, *branches], view.isolation)
+            tokens.joined(cluster, [view, *branches], view.isolation, view.run.function)
+            warnings = tokens.check_branches(view)
+            tries.check_outdated_updates(view)
             acks = [self._node.outbox.acknowledged_by(ack) for ack in view.acks]
             if None in acks:
-                raise Conflict(_MESSAGE_LOST, "")
+                raise Refusal("CONFLICT", "conflict", _MESSAGE_LOST)
             for name, token in view.fences:
                 self._node.locks.check(name, token, self._attempt)
-            guards = view.reads.guards(view.writes, view.isolation)
-            check_amount("the commit relies on {} keys", guards, limits.GUARDS_MAX, "too_many_guards")
+            self._check_guards(view)
+            Work(cluster, view).settle_additions()
             cluster.commit(self._attempt, self._node.address)
-        except Conflict as conflict:
-            raise self._conflict(*conflict.args) from None
         except Refusal as refusal:
             refusal.state = v1.STATE_ABORTED
+            # The caller of a chain hears "sold out", so no late duplicate may commit.
+            if refusal.failure.reason == "out_of_range" and view.run.parents:
+                tries.end(cluster, self._name, refusal.caused_by(None))
             raise
         finally:
             cluster.end(self._attempt)
         cluster.decide(self._name, Outcome.COMMITTED)
+        self.reply.warnings.extend(warnings)
         for acknowledged, message_id in filter(None, acks):
             acknowledged.add(message_id)
         if (key := records.key_of(self._name)) not in cluster.written_keys[self._name]:
             # Such a record belongs to an earlier use of a forgotten id.
             cluster.versions.forget(key)
 
-    def _conflict(self, why: str, key: str) -> Refusal:
-        self._cluster.end(self._attempt)
-        return Refusal("CONFLICT", "conflict", why, key, v1.STATE_ABORTED)
+    def _check_guards(self, view: View) -> None:
+        written = view.writes.keys() | view.additions.keys()
+        guards = view.reads.guards(written, view.isolation)
+        check_amount("the commit relies on {} keys", guards, limits.GUARDS_MAX, "too_many_guards")
+        if changed := self._cluster.versions.changed_since(view.reads, written, view.isolation):
+            raise tries.conflict(self._cluster, view, changed)
 
     def _abort(self) -> None:
         cluster, view = self._cluster, self._node.running.get(self._attempt)
         cluster.end(self._attempt)
         if view is not None:
             cluster.given_up.add(self._attempt)
-        # The abort of a later function is that of all functions.
+        # The abort of a step is that of all functions.
         is_final = not cluster.has_attempt(self._name) if view is None else view.moment is not None
-        if is_final and not self._request.keep_open:
-            cluster.decide(self._name, Outcome.ABORTED)
+        if (is_final or self._request.HasField("function")) and not self._request.keep_open:
+            function = view.run.function if view else self._request.function
+            tries.end(cluster, self._name, tries.aborted_by(function))
         if self._outcome is Outcome.COMMITTED:
             self._tell_commit()
         else:
@@ -403,9 +436,10 @@ class _Served:
             return
         view = self._view()
         if view.isolation > Level.READ_ATOMIC:
-            key = self._cluster.versions.changed_since(view.reads, (), Level.SERIALIZABLE)
-            if key is not None:
-                raise self._conflict(f"another transaction has written the key {key!r}", key)
+            changed = self._cluster.versions.changed_since(view.reads, (), Level.SERIALIZABLE)
+            if changed:
+                self._cluster.end(self._attempt)
+                raise tries.conflict(self._cluster, view, changed)
         if self._request.HasField("abort"):
             self._abort()
 

@@ -6,13 +6,18 @@ import dataclasses
 import os
 from collections.abc import Sequence
 
+from aft._protocol.flow import Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import InvalidRequest
 from aft.ids import id_of_attempt
 from aft.policy import Level
 from aft.testing import _limits as limits
+from aft.testing import _overlaps as overlaps
+from aft.testing import _tries as tries
 from aft.testing._checks import Refusal
-from aft.testing._cluster import Cluster, NoFittingVersion, Stored, View, Write
+from aft.testing._cluster import Cluster, NoFittingVersion, View
+from aft.testing._runs import Run, in_order
+from aft.testing._steps import apply
 from aft.tokens import Token
 
 _SEALED_START = b"\x0a\x010\x7a\x10"
@@ -21,7 +26,7 @@ _SEALED_START = b"\x0a\x010\x7a\x10"
 
 def seal(cluster: Cluster, view: View, node: str) -> str:
     """Keep the view of an attempt that ends, and give its token."""
-    if view.moment is None:
+    if view.is_alone:
         view.moment = cluster.versions.last_number
     name = _SEALED_START + os.urandom(16)
     cluster.sealed[name] = view
@@ -32,9 +37,13 @@ def seal(cluster: Cluster, view: View, node: str) -> str:
 def opened(cluster: Cluster, texts: Sequence[str]) -> list[View]:
     """Give a copy of the view of each token."""
     views = [_copy(_view_in(cluster, text)) for text in texts]
-    if any(cluster.now_ms() - view.began_ms >= limits.TXN_LIFETIME * 1000 for view in views):
+    age_s = max((cluster.now_ms() - view.began_ms for view in views), default=0) / 1000
+    if age_s > limits.RETRY_WINDOW:
+        why = "the token is older than the store's memory of ids, so its transaction may have committed"
+        raise Refusal("INVALID", "token_expired", why).caused_by(None)
+    if age_s >= limits.TXN_LIFETIME:
         why = f"the transaction ran for more than {limits.TXN_LIFETIME}s (txn-lifetime)"
-        raise Refusal("ABORTED", "lifetime", why, state=v1.STATE_ABORTED)
+        raise Refusal("ABORTED", "lifetime", why, state=v1.STATE_ABORTED).caused_by(None)
     return views
 
 
@@ -60,40 +69,60 @@ def _copy(view: View) -> View:
     return dataclasses.replace(view, **parts)
 
 
-def begin_run(cluster: Cluster, view: View, is_alone: bool) -> str:
+def begin_run(cluster: Cluster, view: View, request: Request) -> str:
     """Make a view that of a new run. Gives the run's attempt id, which begins as that of its try."""
-    view.run, view.added = next(cluster.nonces), {}
-    # The first try of an update would always pass over the newest version of a busy key.
-    view.reads_at_moment = not is_alone and view.isolation is Level.READ_ATOMIC
-    return f"{view.first[:-8]}{view.run ^ 0xFFFFFFFF:08x}"
+    view.run = Run(request.function, tuple(dict.fromkeys((view.run, *view.joined_runs))))
+    view.joined_runs = ()
+    view.is_alone = request.resume.is_alone
+    view.session = frozenset(request.resume.session)
+    view.reads_at_moment = tries.prefers_moment(cluster, view)
+    return f"{view.first[:-8]}{next(cluster.nonces) ^ 0xFFFFFFFF:08x}"
 
 
-def joined(views: list[View], level: Level) -> View:
-    """Merge the views of parallel branches into the first one."""
+def joined(cluster: Cluster, views: list[View], level: Level, function: v1.Function) -> View:
+    """Merge the views of parallel branches into the first one, for a function."""
     view, *others = views
-    parallel = set()
-    for other in others:
-        try:
-            view.reads.merge(other.reads)
-        except NoFittingVersion:
-            why = "the branches of this transaction show a fraction of another one"
-            raise Refusal("ABORTED", "fractured", why, state=v1.STATE_ABORTED) from None
-        view.read_back |= other.read_back
-        view.lost_updates |= other.lost_updates
-        view.fences |= other.fences
-        _check_acks(view.acks, other.acks)
-        view.acks += [ack for ack in other.acks if ack not in view.acks]
-        level = max(level, other.isolation)
-        for key, write in other.writes.items():
-            view.writes[key], has_replaced = _joined_write(view.writes.get(key, write), write)
-            parallel |= {key} if has_replaced else set()
-    view.lost_updates |= {key for key in parallel if key in view.reads or key in view.read_back}
-    view.isolation = max(view.isolation, level)
-    if view.lost_updates and view.isolation > Level.READ_ATOMIC:
-        key = min(view.lost_updates)
-        why = f"parallel functions have each changed the key {key!r} from the same read"
-        raise Refusal("CONFLICT", "parallel_writes", why, key, v1.STATE_ABORTED)
+    view.isolation = max(level, *(branch.isolation for branch in views))
+    if not others:
+        return view
+    view.joined_runs = tuple(other.run for other in others)
+    view.has_branches = True
+    runs = in_order(branch.run for branch in views)
+    if any(other.first != view.first for other in others):
+        if function.name and all(other.id == view.id for other in others):
+            raise overlaps.duplicate_step(runs[0])
+        why = "these tokens are of two transactions; join only the branches of one try"
+        raise Refusal("INVALID", "token", why)
+    overlaps.check(runs, view.isolation)
+    try:
+        for other in others:
+            _merge(view, other)
+    except NoFittingVersion:
+        raise tries.disagreement(cluster, view, runs) from None
+    view.writes.clear()
+    view.additions.clear()
+    for run in runs:
+        for key, effect in run.effects.items():
+            apply(view, key, effect)
     return view
+
+
+def _merge(view: View, other: View) -> None:
+    """Take over all of another branch but its writes."""
+    view.reads.merge(other.reads)
+    view.moment = max(view.moment or 0, other.moment or 0)
+    view.passed_over |= other.passed_over
+    view.after |= other.after
+    view.fences |= other.fences
+    _check_acks(view.acks, other.acks)
+    view.acks += [ack for ack in other.acks if ack not in view.acks]
+
+
+def check_branches(view: View) -> list[v1.Warning]:
+    """Judge the overlaps for a commit, whose level may be above that of the joins."""
+    if not view.has_branches:
+        return []
+    return overlaps.check(in_order([view.run, *view.joined_runs]), view.isolation)
 
 
 def _check_acks(one: list[v1.Ack], other: list[v1.Ack]) -> None:
@@ -102,23 +131,4 @@ def _check_acks(one: list[v1.Ack], other: list[v1.Ack]) -> None:
     own = [ack for ack in one if id(ack) not in inherited]
     if any(ack in own for ack in other if id(ack) not in inherited):
         why = "parallel functions of this transaction have each acknowledged the message"
-        raise Refusal("CONFLICT", "parallel_writes", why, state=v1.STATE_ABORTED)
-
-
-def _joined_write(one: Write, other: Write) -> tuple[Write, bool]:
-    """Give the write of a key after a join, and whether it has replaced a parallel write."""
-    loser, winner = sorted((one, other), key=_rank)
-    news = tuple(writer for writer in loser.writers if writer not in winner.writers)
-    ahead = tuple(writer for writer in winner.writers if writer not in loser.writers)
-    if not news or not ahead:
-        return (loser if news else winner), False
-    writers, amounts = (*news, *winner.writers), [amount for _, amount in news if amount is not None]
-    if any(amount is None for _, amount in (*news, *ahead)):
-        return Write(winner.stored, writers), True
-    total = b"%d" % (int(winner.stored.value or 0) + sum(amounts))
-    return Write(Stored(total, winner.stored.expires_ms), writers), False
-
-
-def _rank(write: Write) -> tuple[bool, bytes]:
-    """Among parallel writes, the greater value wins, and any value wins over a delete."""
-    return write.stored.value is not None, write.stored.value or b""
+        raise Refusal("CONFLICT", "parallel_writes", why, state=v1.STATE_ABORTED).caused_by(None)
