@@ -3,15 +3,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, dags, runs
+from aft._flows import autocommit, dags, runs, steps
 from aft._flows.attempt import Attempt
-from aft._flows.hand_over import TOKEN_CHARS, checked_token_chars
+from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
+from aft._flows.last_function import Finish
 from aft._flows.nesting import Block
 from aft._flows.options import Options
 from aft._flows.outcomes import outcome_wait_s
@@ -35,10 +37,27 @@ from aft.policy import (
     RetryPolicy,
 )
 from aft.results import Outcome, Result, Serializer, Uncommitted
-from aft.tokens import Tokens, as_tuple
+from aft.tokens import Tokens, TokensOrTexts, as_tuple
 from aft.transaction import Transaction, TransactionScope
 
 T = TypeVar("T")
+
+
+@contextmanager
+def _fenced(options: Options, lock: Lock | None) -> Iterator[None]:
+    """Bind the commit of a run to a lock, and tell the lock if the run finds it lost."""
+    if lock is None:
+        yield
+        return
+    if not isinstance(lock, Lock):
+        raise WrongType(f"lock must be a lock of this kind of client, not {quoted(lock)}")
+    holder = lock._taken()
+    options.fence = holder.fence
+    try:
+        yield
+    except LockLost as error:
+        holder.note_failure(error)
+        raise
 
 
 class Runner(Generic[V]):
@@ -107,45 +126,127 @@ class Runner(Generic[V]):
 
     def step(
         self,
-        tokens: Tokens | None = None,
+        tokens: TokensOrTexts = None,
         *,
+        name: str | None = None,
         id: str | None = None,  # noqa: A002
         after: Tokens = (),
         isolation: Isolation | None = None,
         scope: str | None = None,
         fresh: bool | None = None,
         remember: float | timedelta | None = None,
-        abort_on_error: bool = True,
-        token_chars_max: int = TOKEN_CHARS,
+        fingerprint: str | bytes | None = None,
+        abort_on_error: bool | None = None,
+        token_chars_max: int | None = None,
     ) -> TransactionScope[V]:
-        """Run one function of a DAG: ``with client.step(token) as txn``.
+        """Run one function of a chain: ``with client.step(token, name="charge") as txn``.
 
-        Without a token the step begins a transaction, with the options of `transaction`. With tokens it
-        continues their transaction. Several tokens of parallel functions join the branches. The
-        transaction commits with the strongest ``isolation`` of all steps.
+        The first step takes an ``id``, the options of `transaction`, and the ``fingerprint`` of `run`.
+        A later step takes a token or its text. Several tokens of parallel functions join the branches.
+        With neither an id nor a token, ``InvalidToken`` is raised. The transaction commits with the
+        strongest ``isolation`` of all steps.
 
         The transaction does not commit at the end of the block. ``txn.token`` is then the token for the
         next functions, on any sidecar of the same store. A step sees the writes in its tokens and no
         others, so a function may run several times: only the run whose token goes on counts.
 
-        If the block raises, the transaction is aborted. With ``abort_on_error=False`` it stays open, and
-        the function can run again with the same tokens. If the exception rests on outdated reads,
-        ``Conflict`` takes its place, so that `run_dag` tries again.
+        ``name`` has at most 200 bytes. Parallel steps need different names, and a loop may repeat one.
+        A join raises ``DuplicateStep`` for two parallel runs of one name, and ``ParallelWrites`` if its
+        branches would lose an update.
 
-        The text of the token has at most ``token_chars_max`` characters, from 2,000 to 4,194,304. Writes
-        that do not fit wait in the store, which costs a commit and a read.
+        If the block raises, the transaction stays open, and the function can run again with the same
+        tokens. ``txn.abort()`` ends the transaction, and so does an exception with ``abort_on_error``.
+        If the exception rests on outdated reads, ``Conflict`` takes its place.
+
+        The text of the token has at most ``token_chars_max`` characters, from 2,000, the default, to
+        4,194,304. Writes that do not fit wait in the store, which costs a commit and a read.
+
+        A step without a name takes no text, and begins a transaction whenever it has no token. It
+        prefers the versions from the end of the first step. Its defaults are ``abort_on_error=True``
+        and 6,000 characters.
         """
+        if name is None:
+            step = tokens.step if isinstance(tokens, steps.PlannedTokens) else steps.UNNAMED
+            given = None if tokens is None else as_tuple(cast("Tokens", tokens))
+        else:
+            step = steps.Step(steps.checked_step_name(name))
+            is_first = tokens is None and id is not None
+            given = None if is_first else steps.checked_tokens(tokens, name)
+        if abort_on_error is None:
+            abort_on_error = name is None
+        if token_chars_max is None:
+            token_chars_max = TOKEN_CHARS if name is None else NAMED_TOKEN_CHARS
         options = Options(id, scope, as_tuple(after), wait=0.0, fresh=fresh, remember=remember)
+        options.fingerprint = fingerprint
         return TransactionScope(
             self._driver,
             self._settings,
             isolation,
             options,
-            None if tokens is None else as_tuple(tokens),
+            given,
             hands_on=True,
             keeps_open=not abort_on_error,
             token_chars_max=checked_token_chars(token_chars_max),
+            _step=step,
         )
+
+    def finish(
+        self,
+        tokens: TokensOrTexts,
+        function: Callable[[Transaction[V]], T],
+        *,
+        name: str | None = None,
+        retries: int | RetryPolicy | None = None,
+        deadline: float = RUN_DEADLINE_S,
+        isolation: Isolation | None = None,
+        serializer: Serializer | None = "auto",
+        keys: Iterable[str] = (),
+        fresh: bool | None = None,
+        returns: Any = None,
+        lock: Lock | None = None,
+    ) -> Result[T]:
+        """Run the last function of a chain, and commit the writes of all its steps.
+
+        ``tokens`` are those of a named `step`. The transaction stores the function's value. If the chain
+        has committed before, the result has that value, and ``replayed`` is set.
+
+        If only the function's own reads conflict, only the function runs again. If an earlier step is
+        the cause, ``Conflict`` or ``TransactionAborted`` is raised at once: run all steps again under
+        the same id. An exception of the function leaves the transaction open; ``txn.abort()`` ends it.
+
+        ``name`` names the step in errors; the default is the function's name. The other options are
+        those of `run`. The call never joins a transaction around it.
+        """
+        calls.check_function(function)
+        if name is None:
+            name = steps.label_of(getattr(calls.unwrap(function), "__name__", "finish"))
+        given = steps.checked_tokens(tokens, steps.checked_step_name(name))
+        driver = self._driver
+        options = Options(
+            isolation=isolation,
+            keys=keys,
+            retries=retries,
+            deadline=deadline,
+            serializer=serializer,
+            fresh=fresh,
+            returns=getattr(function, calls.RETURNS, None),
+            has_tasks=driver.has_tasks,
+        )
+        options.name_type(returns)
+        renewed: Callable[[Transaction[V]], T] = renewing_partial(function, function)
+        last: Attempt | None = None
+
+        def call(attempt: Attempt) -> T:
+            nonlocal last
+            last = attempt
+            return renewed(Transaction(driver, attempt, self._settings.codec))
+
+        with _fenced(options, lock):
+            run = Finish(self._settings, driver.transport, call, options, given, name)
+            result = driver.drive(_telemetry.traced("aft.finish", run.flow()))
+        if last is not None:
+            driver.call_back(last.take_callbacks())
+        return result
 
     def join(
         self, tokens: Tokens, *, isolation: Isolation | None = None, abort_on_error: bool = True
@@ -153,7 +254,8 @@ class Runner(Generic[V]):
         """Run the last function of a DAG: ``with client.join(tokens) as txn``.
 
         The transaction continues as in `step`, and commits at the end of the block. If it has committed
-        before, entering or leaving the block raises ``AlreadyCommitted``.
+        before, entering or leaving the block raises ``AlreadyCommitted``. Prefer `finish`, which
+        retries, and gives a duplicate the first result.
         """
         return TransactionScope(
             self._driver,
@@ -254,15 +356,8 @@ class Runner(Generic[V]):
             options.name_type(returns)
         if lock is None:
             return self._run(renewing_partial(function, function), options)
-        if not isinstance(lock, Lock):
-            raise WrongType(f"lock must be a lock of this kind of client, not {quoted(lock)}")
-        holder = lock._taken()
-        options.fence = holder.fence
-        try:
+        with _fenced(options, lock):
             return self._run(renewing_partial(function, function), options)
-        except LockLost as error:
-            holder.note_failure(error)
-            raise
 
     @overload
     def run_dag(
@@ -316,8 +411,8 @@ class Runner(Generic[V]):
         """Run a DAG of functions as one transaction, and retry all of them together.
 
         ``dag(id)`` runs the functions once, by any means. The first function begins with
-        ``step(id=id)``, and the others continue with tokens. ``dag`` has to raise the functions' errors,
-        as the futures of `concurrent.futures` do.
+        ``step(id=id, name=...)``, and the others continue with tokens. ``dag`` has to raise the
+        functions' errors, as the futures of `concurrent.futures` do.
 
         Either the last function commits, or ``dag`` returns ``Uncommitted(value, tokens)`` and this
         method commits. Only then, ``isolation`` is allowed, and the value is stored as `run` does.
@@ -326,8 +421,8 @@ class Runner(Generic[V]):
         An exception of ``dag`` is raised only if its reasons stand, as in `run`. For an exception
         between steps, this covers the id, and the reads of the steps that have run in this process.
 
-        The id takes effect at most once. When a retry has committed, an earlier try can no longer
-        commit.
+        The id takes effect at most once. When a retry has committed, or the exception of ``dag`` was
+        raised, an earlier try can no longer commit.
         """
         calls.check_function(dag)
         options = Options(

@@ -114,6 +114,13 @@ def report_failed_callback(callback: object) -> None:
     logger().exception("the transaction has committed, and its callback %s failed", quoted(callback))
 
 
+def report_warning(id: str, reason: str, detail: str, key: str) -> None:  # noqa: A002
+    """Log a warning of the sidecar: a request has succeeded, and its program probably has a fault."""
+    about = f" (key {key!r})" if key and key not in detail else ""
+    text = detail if detail.isprintable() else repr(detail)
+    logger().warning("%s in the transaction %r: %s%s", reason, id, text, about)
+
+
 def report_wait(error: AftError, within_s: float) -> None:
     """Report that a call begins to wait for the next sidecar."""
     if "logging" in sys.modules:

@@ -12,15 +12,20 @@ __all__ = [
     "AftError",
     "AlreadyCommitted",
     "Conflict",
+    "DuplicateStep",
     "IdReused",
     "InvalidRequest",
+    "InvalidToken",
     "LockHeld",
     "LockLost",
+    "OutOfRange",
     "OutcomeUnknown",
+    "ParallelWrites",
     "RetryableError",
     "SidecarAway",
     "SidecarUnavailable",
     "StoreUnavailable",
+    "TokenExpired",
     "TransactionAborted",
     "UnexpectedValue",
     "Unsupported",
@@ -78,11 +83,17 @@ class AftError(RuntimeError):
     key: str | None = None
     """The key that the error concerns, if the client knows one."""
 
+    step: str | None = None
+    """The name of the step that has caused a conflict or an abort, if the sidecar knows one."""
+
     attempts: int | None = None
     """Number of tries, if ``run`` or ``run_dag`` has raised the error."""
 
     is_restart: bool = False
     """Whether the sidecar is shutting down, or has ended and is expected back."""
+
+    _culprit: int | None = None
+    """Set if the tokens can never commit: the number of the plan's call that is the cause, or 0."""
 
     _advice: tuple[float, float] | None = None
     """The sidecar's pause before the next try, and that try's wait for a duplicate, in seconds."""
@@ -120,6 +131,22 @@ class Conflict(TransactionAborted):
     code = "CONFLICT"
 
 
+class ParallelWrites(Conflict):
+    """Parallel steps have used one key, and an update would be lost. Each retry would end alike.
+
+    Only named steps and ``finish`` raise this class. Other calls raise ``Conflict`` with the reason
+    ``parallel_writes``.
+    """
+
+
+class DuplicateStep(Conflict):
+    """The tokens descend from two parallel runs of one step, so that step would count twice.
+
+    These tokens never commit together. Only named steps and ``finish`` raise this class. Other calls
+    raise ``Conflict`` with the reason ``duplicate_step``.
+    """
+
+
 class StoreUnavailable(RetryableError):
     """The sidecar could not reach its store, or begins no transactions now.
 
@@ -140,6 +167,22 @@ class InvalidRequest(AftError):
 
 class WrongType(InvalidRequest, TypeError):
     """An argument has the wrong type."""
+
+
+class InvalidToken(InvalidRequest):
+    """A named step or ``finish`` has got no token, a changed one, or one of another store."""
+
+    hint = "hand on what `txn.token` gave, unchanged, to a client of the same store"
+
+
+class TokenExpired(InvalidRequest):
+    """The token is older than the store's memory of ids. Its transaction may have taken effect.
+
+    Only named steps and ``finish`` raise this class. Other calls raise ``InvalidRequest`` with the
+    reason ``token_expired``.
+    """
+
+    hint = "the transaction may have taken effect: look at its keys before you run it again"
 
 
 class Unsupported(InvalidRequest):
@@ -174,6 +217,13 @@ class UnexpectedValue(AftError):
 
     code = "PRECONDITION_FAILED"
     hint = "read the key, and decide again"
+
+
+class OutOfRange(AftError):
+    """The sum of an addition would leave its bounds, so nothing has committed. `key` names the key."""
+
+    code = "PRECONDITION_FAILED"
+    hint = "nothing took effect: a retry helps only after the key has changed"
 
 
 class OutcomeUnknown(AftError):

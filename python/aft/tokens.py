@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import base64
+import binascii
 import itertools
 import re
 import struct
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
-from typing import TypeAlias
+from dataclasses import dataclass, fields
+from typing import Any, TypeAlias
 
 from google.protobuf.message import DecodeError
 
@@ -17,7 +18,7 @@ from aft._wire import aft_pb2 as wire
 from aft.errors import InvalidRequest, WrongType, quoted
 from aft.policy import Isolation, Level
 
-__all__ = ["Token", "Tokens"]
+__all__ = ["Token", "Tokens", "TokensOrTexts"]
 
 COMMITS_MAX = 32
 """How many commits a token names. Earlier ones are left out: the nodes have learned them by gossip."""
@@ -31,11 +32,14 @@ _WITH_TRACE = b"\x04"
 """The token has an id, which may be empty, an isolation and a traceparent."""
 
 _VERSIONS = (_VERSION, _WITH_ID, _WITH_ISOLATION, _WITH_TRACE)
+_DEFAULT_TEXTS = [b"", b"", b"", b"read-atomic", b""]
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _LENGTH = struct.Struct(">H")
 
 _SEALED = b"\x0a\x010\x7a"
 """Begins each field of the sealed part. Older clients take such a field for a commit."""
+
+_FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
 
 
 @dataclass(frozen=True, repr=False)
@@ -67,7 +71,7 @@ class Token:
     sealed: tuple[bytes, ...] = ()
     """The reads and writes of the running transaction, encrypted. Opaque.
 
-    Empty while a cluster has members of release 0.5.0 or earlier. The transaction then waits on `node`.
+    Empty if a step without a name has left the transaction on `node`, for release 0.5.0 or earlier.
     """
 
     def __post_init__(self) -> None:
@@ -79,22 +83,51 @@ class Token:
         """Read a token from text or bytes; raises ``InvalidRequest`` if this is no token."""
         try:
             text = given.encode("ascii") if isinstance(given, str) else given
-            body = text if text.startswith(_VERSIONS) else _from_base64(text)
-            attempt, node, *rest = _fields(body)
-            id = "" if body.startswith(_VERSION) else rest.pop(0).decode()  # noqa: A001
-            has_isolation = body.startswith((_WITH_ISOLATION, _WITH_TRACE))
-            level = Level.parse(rest.pop(0).decode()) if has_isolation else Level(0)
-            trace = rest.pop(0).decode() if body.startswith(_WITH_TRACE) else ""
-            names = attempt.decode("ascii"), node.decode("ascii")
-            sealed = tuple(field for field in rest if field.startswith(_SEALED))
-            commits = tuple(field for field in rest if not field.startswith(_SEALED))
-            token = cls(*names, commits, id, level.isolation, trace, sealed)
+            # Base64 for URLs, as `str` writes it. A regular expression is slower.
+            is_plain_text = text.replace(b"-", b"0").replace(b"_", b"0").isalnum()
+            if is_plain_text:
+                token = cls._of_text(text)
+            else:
+                body = text if text.startswith(_VERSIONS) else _from_base64(text)
+                token = cls._of_fields(body[:1], list(_fields(body)))
             token._check()
         except (ValueError, LookupError, AttributeError, DecodeError, InvalidRequest):
             raise InvalidRequest(
                 f"{quoted(given)} is not a token: hand on what `txn.token` gave, unchanged"
             ) from None
         return token
+
+    @classmethod
+    def _of_text(cls, text: bytes) -> Token:
+        """Decode the head, and keep the text. Most tokens are only handed on."""
+        token = cls._of_fields(_decoded(text, 0, 1), _fields_without_seal(text))
+        if token.sealed:
+            del vars(token)["sealed"]
+            vars(token)["_text"] = text.decode()
+        return token
+
+    @classmethod
+    def _of_fields(cls, version: bytes, found: list[bytes]) -> Token:
+        # Each version has one text more than the version before it.
+        count = 2 + _VERSIONS.index(version)
+        if len(found) < count:
+            raise ValueError
+        attempt, node, id, isolation, trace = found[:count] + _DEFAULT_TEXTS[count:]  # noqa: A001
+        token = object.__new__(cls)
+        vars(token).update(
+            attempt=attempt.decode("ascii"),
+            node=node.decode("ascii"),
+            commits=tuple([field for field in found[count:] if field[:4] != _SEALED][-COMMITS_MAX:]),
+            id=id.decode(),
+            isolation=Level.parse(isolation.decode()).isolation,
+            traceparent=trace.decode(),
+            sealed=tuple([field for field in found[count:] if field[:4] == _SEALED]),
+        )
+        return token
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Pickle the fields and not the text, so that workers of release 0.6.0 can read the token."""
+        return {field.name: getattr(self, field.name) for field in fields(self)}
 
     @classmethod
     def merge(cls, tokens: Tokens) -> Token:
@@ -123,7 +156,7 @@ class Token:
         return version + b"".join(_LENGTH.pack(len(field)) + field for field in fields)
 
     def __str__(self) -> str:
-        return base64.urlsafe_b64encode(bytes(self)).decode().rstrip("=")
+        return vars(self).get("_text") or base64.urlsafe_b64encode(bytes(self)).decode().rstrip("=")
 
     def __repr__(self) -> str:
         names = [attempt_of_commit(commit) for commit in self.commits]
@@ -131,7 +164,7 @@ class Token:
         return f"<Token {', '.join([*running, *(f'after {name}' for name in names)]) or 'of nothing'}>"
 
     def _check(self) -> None:
-        if bool(self.attempt) != bool(self.node) or (self.sealed and not self.attempt):
+        if bool(self.attempt) != bool(self.node) or (not self.attempt and self.sealed):
             raise ValueError
         if self.attempt:
             ids.checked_attempt_id(self.attempt)
@@ -143,8 +176,34 @@ class Token:
             ids.checked_attempt_id(attempt_of_commit(commit))
 
 
+class _SealedOnDemand:
+    """Decodes `Token.sealed` from the token's text at its first use."""
+
+    def __get__(self, token: Token | None, _owner: object = None) -> tuple[bytes, ...]:
+        if token is None or "_text" not in vars(token):
+            return ()
+        sealed = vars(token)["sealed"] = Token.parse(_from_base64(str(token).encode())).sealed
+        return sealed
+
+
+# In the class's body, the descriptor would become the default of the field.
+setattr(Token, "sealed", _SealedOnDemand())  # noqa: B010
+
 Tokens: TypeAlias = Token | Iterable[Token] | None
 """One token, several, or ``None``: a `Result` can be without a token."""
+
+TokensOrTexts: TypeAlias = Token | str | bytes | Iterable[Token | str | bytes] | None
+"""What a named step takes: each token can also be its text, or its bytes."""
+
+
+def token_of_sidecar(text: str) -> Token:
+    """Read a token from the sidecar's reply, which needs no checks."""
+    return Token._of_text(text.encode())
+
+
+def is_sealed(token: Token) -> bool:
+    """Whether a token holds its transaction. This decodes nothing."""
+    return "_text" in vars(token) or bool(token.sealed)
 
 
 def as_tuple(tokens: Tokens) -> tuple[Token, ...]:
@@ -228,6 +287,30 @@ def _from_base64(text: bytes) -> bytes:
     if not body.startswith(_VERSIONS):
         raise ValueError
     return body
+
+
+def _decoded(text: bytes, at: int, count: int) -> bytes:
+    """Decode up to ``count`` bytes of a Base64 text, from the byte ``at`` on."""
+    part = text[at // 3 * 4 : (at + count + 2) // 3 * 4]
+    return binascii.a2b_base64(part.translate(_FROM_URL_SAFE) + b"==")[at % 3 : at % 3 + count]
+
+
+def _fields_without_seal(text: bytes) -> list[bytes]:
+    """List the fields in a text. Of a sealed field, only the mark is decoded."""
+    found: list[bytes] = []
+    size = len(text) * 3 // 4
+    texts = 2 + _VERSIONS.index(_decoded(text, 0, 1))
+    at = 1
+    while at < size:
+        start = _decoded(text, at, 6)
+        length = start[0] << 8 | start[1]
+        is_seal = start[2 : 2 + length] == _SEALED and len(found) >= texts
+        found.append(_SEALED if is_seal else _decoded(text, at + 2, length))
+        at += 2 + length
+    # The lengths tell a text that was cut, or that has more behind its end.
+    if at != size or len(text) % 4 == 1:
+        raise ValueError
+    return found
 
 
 def _fields(body: bytes) -> Iterator[bytes]:

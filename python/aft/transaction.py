@@ -19,6 +19,7 @@ from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_fresh
+from aft._flows.steps import UNNAMED, Step
 from aft._functions import calls
 from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
 from aft._protocol.encoding import Encoded
@@ -101,7 +102,7 @@ class Transaction(Generic[V]):
         """The token to hand on when the block has ended.
 
         After a step, the token holds the running transaction; give it to `Client.step` or
-        `Client.join` in the next function. After a commit, it names the session; give it as
+        `Client.finish` in the next function. After a commit, it names the session; give it as
         ``after`` to transactions that must read the commit.
         """
         return self._attempt.token
@@ -243,8 +244,32 @@ class Transaction(Generic[V]):
 
         A missing key counts as 0. The transaction becomes at least update-atomic, so no other update is
         lost. ``ttl`` and ``keep_ttl`` are those of `put`. The codec has no effect.
+
+        The sum is a read of the key. If you do not need the sum, `add` avoids the conflicts.
         """
         return self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
+
+    def add(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        at_least: int | None = None,
+        at_most: int | None = None,
+        ttl: float | None = None,
+        keep_ttl: bool = False,
+    ) -> None:
+        """Add to the newest value of a number at the commit. Additions never conflict with each other.
+
+        If the sum would be below ``at_least`` or above ``at_most``, the commit raises ``OutOfRange``,
+        and nothing takes effect. The call itself reserves nothing.
+
+        A transaction that also reads the key sees the sum, and can conflict as after `increment`. A
+        later put or delete replaces the addition and its bounds. The number's form, the isolation,
+        ``ttl`` and ``keep_ttl`` are those of `increment`.
+        """
+        lifetime = lifetime_of(ttl, None, keep_ttl)
+        self._in_turn(self._attempt.add(key, by, at_least, at_most, lifetime))
 
     def update(
         self,
@@ -397,7 +422,7 @@ class Transaction(Generic[V]):
         return token
 
     def abort(self) -> None:
-        """Abort the transaction: none of its writes takes effect."""
+        """Abort the transaction: none of its writes takes effect. In a chain, no step can go on."""
         self._driver.drive(self._attempt.abort())
 
     def __getitem__(self, key: str) -> V:
@@ -443,6 +468,7 @@ class TransactionScope(Generic[V]):
         hands_on: bool = False,
         keeps_open: bool = False,
         token_chars_max: int = hand_over.TOKEN_CHARS,
+        _step: Step = UNNAMED,
     ) -> None:
         self._driver = driver
         self._settings = settings
@@ -450,6 +476,7 @@ class TransactionScope(Generic[V]):
         self._options = options
         self._tokens = tokens
         self._hands_on = hands_on
+        self._step = _step if hands_on else None
         self._keeps_open = keeps_open
         self._token_chars_max = token_chars_max
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
@@ -475,7 +502,7 @@ class TransactionScope(Generic[V]):
                     self._level,
                     self._options,
                     self._tokens,
-                    self._hands_on,
+                    self._step,
                     self._keeps_open,
                 )
                 attempt = driver.drive(_telemetry.below(span, enter))
@@ -486,6 +513,9 @@ class TransactionScope(Generic[V]):
             raise
         if self._hands_on:
             attempt.hands_on, attempt.token_chars_max = True, self._token_chars_max
+            if self._tokens is None:
+                attempt.function = self._step
+                attempt.keeps_open = self._keeps_open
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
         return Transaction(driver, attempt, attempt.settings.codec)

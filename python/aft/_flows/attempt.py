@@ -14,6 +14,7 @@ from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
 from aft._flows.settings import Settings
+from aft._flows.steps import Step
 from aft._flows.turns import Turns, nested_calls
 from aft._functions.typed import Returns
 from aft._process import NOTED_PID
@@ -30,7 +31,6 @@ from aft._protocol.encoding import (
     serialized,
 )
 from aft._protocol.flow import Answer, Flow, Reply, Request
-from aft._protocol.replies import error_of
 from aft._protocol.sidecar import (
     Sidecar,
 )
@@ -42,6 +42,7 @@ from aft.errors import (
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
+    SidecarUnavailable,
     Unsupported,
     quoted,
 )
@@ -54,8 +55,10 @@ from aft.tokens import (
     as_tuple,
     attempt_of_commit,
     commits_of,
+    is_sealed,
     session_of,
     session_of_commit,
+    token_of_sidecar,
     tokens_of_one_transaction,
 )
 
@@ -187,25 +190,33 @@ class Attempt(Operations):
     def _commits_to_hand_on(self) -> tuple[bytes, ...]:
         return hand_over.session_in_token(self._session, self.token_chars_max) if self._session else ()
 
-    def join(self, tokens: tuple[Token, ...], is_alone: bool) -> Flow[None]:
-        """Go on after earlier functions. ``is_alone``: no function runs in parallel to this one."""
+    def join(self, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
+        """Go on after earlier functions."""
+        self.function = step
         first, self.earlier = tokens[0], tokens
         self.id, self.first = first.id or id_of_attempt(first.attempt) or "", first.attempt
         self.traceparent = _telemetry.traceparent_after(first.traceparent)
         self._isolation = strongest(self._isolation, tokens)
         self._session = tuple(Token(commits=token.commits) for token in tokens if token.commits)
-        reply = yield from (self._resume(tokens, is_alone) if first.sealed else self._take_over(tokens))
+        reply = yield from (self._resume(tokens, step) if is_sealed(first) else self._take_over(tokens))
         self.node = reply.node
         # An earlier function may have used another way in, whose token does not tell the level.
         self._isolation = max(self._isolation, Level(min(reply.isolation, max(Level))))
         self._note_request()
 
-    def _resume(self, tokens: tuple[Token, ...], is_alone: bool) -> Flow[Reply]:
-        resume = v1.Resume(tokens=[str(token) for token in tokens], is_alone=is_alone)
-        # With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
-        request = Request(attempt=self.first, resume=resume, isolation=self._isolation.number)
+    def _resume(self, tokens: tuple[Token, ...], step: Step) -> Flow[Reply]:
+        request = hand_over.resume_request(self.settings, self._sidecar, tokens, step)
+        request.isolation = self._isolation.number
         request.traceparent = self.traceparent
-        reply = yield from hand_over.resume(self.settings, self._sidecar, request, self.id)
+        try:
+            reply: Reply = yield request, self.settings.deadline_s
+        except SidecarUnavailable as error:
+            error.id = self.id
+            raise
+        if reply.replayed and not reply.HasField("error"):
+            self.replay = reply
+        hand_over.check_resumed(self.settings, self._sidecar, reply, self.id, step)
+        self._log_warnings(reply)
         self._note_name(reply.attempt.partition("@")[0])
         return reply
 
@@ -319,6 +330,8 @@ class Attempt(Operations):
         if not self.name:
             self._sidecar.keep_id(reply.next_id)
             self._note_reply(reply)
+        if self.function is not None:
+            self._log_warnings(reply)
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
         if self._callbacks:
@@ -361,16 +374,16 @@ class Attempt(Operations):
     def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
         end = COMMIT
         if branches or result is not None:
-            nodes = dict.fromkeys(branch.node for branch in branches if not branch.sealed)
-            tokens = [str(branch) for branch in branches if branch.sealed]
+            nodes = dict.fromkeys(branch.node for branch in branches if not is_sealed(branch))
+            tokens = [str(branch) for branch in branches if is_sealed(branch)]
             commit = v1.Commit(nodes=list(nodes), tokens=tokens, result=result)
             end = Request(commit=commit).SerializeToString()
         if not self.name:
             # The client must know the id to ask for a lost reply.
             self.tell_id()
             end += WANTS_ID
-        elif self.stores_result:
-            is_unchanged = self._once_field and self.once is not None and self.once.id == self.id
+        elif self.stores_result and self.once is not None:
+            is_unchanged = self._once_field and self.once.id == self.id
             end += (
                 self._once_field
                 if is_unchanged
@@ -382,7 +395,7 @@ class Attempt(Operations):
     def _check_is_winner(self, reply: Reply) -> None:
         """Raise for a commit that has failed or is a replay, unless this attempt has taken effect."""
         if reply.state != v1.STATE_COMMITTED or reply.error.code == "ID_REUSED":
-            raise error_of(reply, self.id, self.name or None)
+            raise self._error_of(reply, self.id)
         # Only this client knows the id of a transaction in one request. Of attempt ids, the nonces
         # count: a sidecar with tokens stores each owner's ids under other names.
         if self.name and nonce_of(attempt_of_commit(reply.token)) != nonce_of(self.name):
@@ -418,7 +431,7 @@ class Attempt(Operations):
         if self.first or (self.once is not None and not self.once.is_generated):
             request.once.CopyFrom(self._once_in_use())
         if aborts:
-            request.abort.SetInParent()
+            request.MergeFrom(Request(abort=v1.Mark(), function=self._function_field()))
             request.keep_open = self.keeps_open
             self.phase = Phase.ABORTED
         try:
@@ -449,16 +462,19 @@ class Attempt(Operations):
     def abort(self) -> Flow[None]:
         """Abort the attempt."""
         self._check_running()
-        self.keeps_open = False
-        # To give up is a decision of the function, as an exception is.
-        if self.is_retried and (yield from self.confirm()):
+        # To give up is a decision of the function, as an exception is. The abort of a chain must be
+        # final, so it has a request of its own, whose failure the caller learns.
+        is_asked = self.is_retried and (yield from self.confirm(aborts=not self.first))
+        if is_asked and (self.objection is not None or not self.first):
+            self.phase = Phase.ABORTED
             if isinstance(self.objection, AlreadyCommitted):
                 raise self.objection
             return
+        self.keeps_open = False
         self.phase = Phase.ENDING
         try:
             if self.name:
-                yield from outcomes.abort(self.settings, self.name, self.id)
+                yield from outcomes.abort(self.settings, self.name, self.id, self._function_field())
         except AftError as error:
             self.phase = Phase.COMMITTED if isinstance(error, AlreadyCommitted) else Phase.ABORTED
             raise
@@ -536,11 +552,11 @@ class Attempt(Operations):
         # Large writes go to the store, so the answer may take as long as that to a commit.
         wait_s = self.settings.outcome_s - self.settings.deadline_s
         reply = yield from self._send([b""], with_buffer=True, end=end, longer_s=wait_s)
-        self._next = Token.parse(reply.next_token) if reply.next_token else None
+        self._next = token_of_sidecar(reply.next_token) if reply.next_token else None
 
     def _leave_on_node(self) -> Flow[Reply]:
         # Without writes there is no request, unless the sidecar has to pass on more than the token.
-        remembers = self.once is not None and self.once.remember_ms
+        remembers = self.once is not None and (self.once.remember_ms or self.once.fingerprint)
         return self._send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
 
     def run(self, call: Flow[object], until: float) -> Flow[object]:

@@ -6,7 +6,9 @@ from aft import _telemetry
 from aft._flows import dag_tries
 from aft._flows.attempt import Attempt
 from aft._flows.options import Options, checked_wait
+from aft._flows.retries import require
 from aft._flows.settings import Settings
+from aft._flows.steps import JOIN, Step
 from aft._protocol.arguments import (
     distinct_keys,
 )
@@ -18,17 +20,19 @@ from aft.errors import (
 from aft.policy import (
     Level,
 )
-from aft.tokens import Tokens, tokens_of_one_transaction
+from aft.tokens import Tokens, as_tuple, tokens_of_one_transaction
 
 
 def begin(
-    settings: Settings, sidecar: Sidecar, level: Level, options: Options, hands_on: bool
+    settings: Settings, sidecar: Sidecar, level: Level, options: Options, step: Step | None
 ) -> Flow[Attempt]:
     """Begin a transaction now, so that the block does not run if its id has taken effect."""
     tries = dag_tries.with_id(options.id)
     level = max([level, *(dag.level for dag in tries)])
     attempt = Attempt(settings, sidecar, level, options.session())
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
+    attempt.function = step
+    hands_on = step is not None
     brought = options.brought()
     attempt.after = (*(brought or ()), *attempt.after)
     # The caller of `run_dag` in another process has commits that its first function must see.
@@ -50,25 +54,32 @@ def enter(
     level: Level,
     options: Options | None,
     tokens: Tokens,
-    hands_on: bool,
+    step: Step | None,
     keeps_open: bool,
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
     options = options or Options()
+    if step is not None and step.is_named:
+        yield from require(settings, sidecar, "steps", "a named step")
     if tokens is None:
-        return (yield from begin(settings, sidecar, level, options, hands_on))
+        return (yield from begin(settings, sidecar, level, options, step))
     if options.id is not None or options.scope is not None or options.after:
         raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
     # This refuses the other options that need an id.
     options.once()
     yield from options.check_features(settings, sidecar)
-    attempt = yield from join(settings, sidecar, level, tokens, not hands_on, keeps_open)
-    attempt.dag = dag_tries.of_attempt(attempt.first, attempt.id)
-    if attempt.dag is not None:
-        attempt.raise_level(attempt.dag.level)
+    attempt = yield from join(settings, sidecar, level, tokens, step or JOIN, keeps_open)
+    adopt_dag(attempt)
     if settings.is_fresh(options.fresh):
         attempt.read_fresh_from_now()
     return attempt
+
+
+def adopt_dag(attempt: Attempt) -> None:
+    """Connect a later function with its `run_dag`, if that runs in this process."""
+    attempt.dag = dag_tries.of_attempt(attempt.first, attempt.id) if dag_tries.of_dags else None
+    if attempt.dag is not None:
+        attempt.raise_level(attempt.dag.level)
 
 
 def join(
@@ -76,11 +87,13 @@ def join(
     sidecar: Sidecar,
     level: Level,
     tokens: Tokens,
-    is_alone: bool = True,
+    step: Step = JOIN,
     keeps_open: bool = False,
 ) -> Flow[Attempt]:
     """Continue a transaction, given the token of one function or the tokens of several branches."""
     attempt = Attempt(settings, sidecar, level)
     attempt.keeps_open = keeps_open
-    yield from attempt.join(tokens_of_one_transaction(tokens), is_alone)
+    # A named step has checked its tokens by its own rules.
+    checked = as_tuple(tokens) if step.is_named else tokens_of_one_transaction(tokens)
+    yield from attempt.join(checked, step)
     return attempt

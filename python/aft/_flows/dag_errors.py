@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from aft import _telemetry
 from aft._flows import outcomes
+from aft._flows.attempt import Attempt
 from aft._flows.blocks import join
 from aft._flows.confirmation import as_objection, unshielded
 from aft._flows.dag_tries import DagTry
+from aft._flows.options import Options
 from aft._flows.retries import is_fault_of_program, require
 from aft._flows.settings import Settings
+from aft._flows.steps import UNNAMED
 from aft._protocol.flow import Flow
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
@@ -48,6 +52,33 @@ def check_failure(
         # A refusal would be the same in each try.
         if isinstance(answer, AlreadyCommitted) or not isinstance(answer, InvalidRequest):
             raise as_objection(answer, dag.id) from unshielded(error)
+
+
+def abort_all_tries(
+    settings: Settings, sidecar: Sidecar, dag: DagTry, options: Options, error: BaseException
+) -> Flow[None]:
+    """Make an error final: a function that is stuck in a platform's queue must not commit later."""
+    if dag.is_over:
+        return
+    # The abort of a first step ends each try of its id, also one whose tokens are not known here.
+    attempt = Attempt(settings, sidecar, Level.READ_ATOMIC)
+    attempt.function = UNNAMED
+    attempt.once = Options(dag.id, remember=options.remember).once()
+    try:
+        yield from require(settings, sidecar, "steps")
+        yield from attempt.begin()
+        yield from attempt.abort()
+    except AlreadyCommitted:
+        # Without a known attempt, the commit under a generated id is probably this try's own.
+        if options.id is not None or dag.attempt:
+            yield from _check_has_no_duplicate(settings, dag)
+    except InvalidRequest:
+        # A refusal would be the same in each try.
+        return
+    except AftError as answer:
+        if options.id is not None:
+            raise as_objection(answer, dag.id) from unshielded(error)
+        _telemetry.logger().warning("a failed DAG could not be aborted: %s", answer)
 
 
 def _confirm(

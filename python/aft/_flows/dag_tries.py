@@ -27,6 +27,10 @@ class DagTry:
     """The tokens that no step has continued. For an attempt that waits on nodes: one for each node."""
     is_over: bool = False
     """Whether a step has ended the attempt, so that no reads are left to confirm."""
+    last_error: BaseException | None = None
+    """Why the try before this one has failed."""
+    may_take_row: bool = False
+    """Whether the next try could run the functions in a row. Only a plan can do that."""
 
     def note_beginning(self, attempt: str) -> None:
         """Take the attempt of a first step. It replaces an earlier attempt of this try."""

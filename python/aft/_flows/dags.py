@@ -18,6 +18,7 @@ from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AlreadyCommitted,
+    IdReused,
     InvalidRequest,
     OutcomeUnknown,
     TransactionAborted,
@@ -49,10 +50,14 @@ def run_dag(
     once.scope, failures, counted = "", 0, 0
     #: An earlier try may have committed.
     is_unknown = False
+    # The client's default must not overrule the level of functions that commit by themselves.
+    named = Level.READ_ATOMIC if options.isolation is None else level
+    last_error: BaseException | None = None
     while True:
         began = settings.clock()
+        dag = dag_tries.DagTry(id, settings.session, named, last_error=last_error)
         try:
-            value = yield from _try_functions(settings, sidecar, call, id, options, is_unknown)
+            value = yield from _try_functions(settings, sidecar, call, dag, options, is_unknown)
             if isinstance(value, Uncommitted):
                 _check_is_of(value, id)
                 attempt = yield from join(settings, sidecar, level, value.tokens)
@@ -70,6 +75,7 @@ def run_dag(
             raise
         except BaseException as error:
             failures += 1
+            last_error = error
             if (done := _find_already_committed(error, id)) is not None:
                 replay = yield from replay_of(settings, options, once, done, None, until)
                 return dataclasses.replace(replay, attempts=failures)
@@ -81,8 +87,11 @@ def run_dag(
             is_unknown = is_unknown or any(
                 isinstance(one, OutcomeUnknown) for one in single_errors(error)
             )
-            counted += not all(map(is_restart, single_errors(error)))
-            wait_s = pause_s(settings, policy, counted, until, settings.clock() - began, error)
+            # A row corrects the order of a plan's functions, so it needs neither a retry nor a pause.
+            takes_row = dag.may_take_row and retries.needs_row(error)
+            counted += not (takes_row or all(map(is_restart, single_errors(error))))
+            took_s = settings.clock() - began
+            wait_s = 0.0 if takes_row else pause_s(settings, policy, counted, until, took_s, error)
             if wait_s is None:
                 replay = yield from _give_up_dag(settings, options, once, error, is_unknown)
                 return dataclasses.replace(replay, attempts=failures)
@@ -100,24 +109,25 @@ def _try_functions(
     settings: Settings,
     sidecar: Sidecar,
     call: Callable[[str], Any],
-    id: str,  # noqa: A002
+    dag: dag_tries.DagTry,
     options: Options,
     is_unknown: bool,
 ) -> Flow[Any]:
     """Run the functions once. Their error passes only if its reasons stand."""
     level = settings.level(options.isolation)
-    # The client's default must not overrule the level of functions that commit by themselves.
-    named = Level.READ_ATOMIC if options.isolation is None else level
-    dag = dag_tries.DagTry(id, settings.session, named)
+    id = dag.id  # noqa: A001
     try:
         with dag_tries.running(dag):
             return (yield lambda: call(id))
     except Exception as error:
         is_news = is_retryable(error, begun=False) or _find_already_committed(error, id) is not None
+        # The commit of other work under this id is no duplicate.
+        is_news = is_news or (isinstance(error, IdReused) and _is_successor(error.id, id))
         # After a try that may have committed, the caller gets `OutcomeUnknown` in place of the error.
         if is_decision(error, id) and not (is_news or is_unknown):
             has_id = options.id is not None
             yield from dag_errors.check_failure(settings, sidecar, dag, level, has_id, error)
+            yield from dag_errors.abort_all_tries(settings, sidecar, dag, options, error)
         raise
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from aft._flows import outcomes
 from aft._flows.settings import Settings, session_for
+from aft._flows.steps import Step
 from aft._protocol.encoding import HAND_ON
 from aft._protocol.flow import Flow, Reply, Request
 from aft._protocol.replies import error_of
@@ -15,7 +16,6 @@ from aft._version import VERSION
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     InvalidRequest,
-    SidecarUnavailable,
     TransactionAborted,
     UsedAfterCommit,
     WrongType,
@@ -25,6 +25,9 @@ from aft.tokens import Token, commits_of
 
 TOKEN_CHARS = 6000
 """A token of this length fits into a URL or a header."""
+
+NAMED_TOKEN_CHARS = 2000
+"""The default of named steps. A hundred such tokens fit into one state of AWS Step Functions."""
 
 TOKEN_CHARS_RANGE = range(2000, (4 << 20) + 1)
 """The sidecar needs half of the shortest token. The rest is for the session and the trace."""
@@ -68,16 +71,29 @@ def _sealing(chars_max: int) -> bytes:
     return HAND_ON + Request(seal=v1.Seal(chars_max=chars_max)).SerializeToString()
 
 
-def resume(settings: Settings, sidecar: Sidecar, request: Request, id: str) -> Flow[Reply]:  # noqa: A002
-    """Begin the attempt of a later function."""
+def resume_request(settings: Settings, sidecar: Sidecar, tokens: Sequence[Token], step: Step) -> Request:
+    """Make the request that begins the attempt of a later function."""
+    # With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
+    request = Request(attempt=tokens[0].attempt)
+    request.resume.tokens.extend([str(token) for token in tokens])
+    request.resume.is_alone = step.is_alone
+    session = settings.session
+    # A function that is alone reads the newest versions of its node.
+    sees_own_commits = step.is_alone and sidecar.is_local and session.seen is session.news
+    if not sees_own_commits:
+        request.resume.session.extend(session.commits())
+    if step.name:
+        request.function.CopyFrom(step.message())
     # The sidecar may have been upgraded since it has told its features.
     request.wants_limits = "tokens" not in sidecar.features
-    try:
-        reply: Reply = yield request, settings.deadline_s
-    except SidecarUnavailable as error:
-        error.id = id
-        raise
+    return request
+
+
+def check_resumed(settings: Settings, sidecar: Sidecar, reply: Reply, id: str, step: Step) -> None:  # noqa: A002
+    """Raise unless the reply to `resume_request` has a running attempt."""
     if reply.state == v1.STATE_COMMITTED:
+        if step.is_named and reply.error.code == "ID_REUSED":
+            raise error_of(reply, id)
         why = "the transaction has committed already; its id has taken effect, so do not run it again"
         used = UsedAfterCommit(why, id, outcomes.note_commit(settings, reply))
         used.reason = "already_committed"
@@ -86,8 +102,7 @@ def resume(settings: Settings, sidecar: Sidecar, request: Request, id: str) -> F
         why = f"this function's sidecar is too old to go on from a token [client {VERSION}]"
         raise TransactionAborted(why, id)
     if reply.HasField("error"):
-        raise error_of(reply, id)
-    return reply
+        raise error_of(reply, id, is_named=step.is_named)
 
 
 def take_from_nodes(

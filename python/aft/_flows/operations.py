@@ -16,6 +16,7 @@ from aft._protocol.arguments import (
     bytes_of,
     checked_amount,
     checked_key,
+    decimal_of,
     distinct_keys,
     encoded_writes,
 )
@@ -42,6 +43,7 @@ from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import (
     InvalidRequest,
+    quoted,
 )
 from aft.policy import Level
 
@@ -195,6 +197,26 @@ class Operations(Sender):
             result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
             self.written[key] = False
         return int(result.total)
+
+    def add(
+        self, key: str, by: int, at_least: int | None, at_most: int | None, lifetime: Lifetime
+    ) -> Flow[None]:
+        """Add to a counter at the commit."""
+        self._check_running()
+        addition = v1.Accumulate(key=checked_key(key), amount=decimal_of(by, "by"), **lifetime)
+        addition.at_least = "" if at_least is None else decimal_of(at_least, "at_least")
+        addition.at_most = "" if at_most is None else decimal_of(at_most, "at_most")
+        if at_least is not None and at_most is not None and at_least > at_most:
+            raise InvalidRequest(f"at_least is above at_most, so no value of {quoted(key)} fits")
+        yield from require(self.settings, self._sidecar, "additions", "txn.add")
+        with self._change_of(key):
+            if self._buffer and key in self.written:
+                # In one request with the write, a value that is no number would end the attempt.
+                yield from self._send([], with_buffer=True)
+            self.note_nested((key,), Use.ADD)
+            step = _fields_of(v1.Step(accumulate=addition))
+            yield from self._write(step, 1, len(key) * 4 + WRITE_BYTES)
+            self.written[key] = False
 
     def change_queue(self, step: v1.Step) -> Flow[str]:
         """Emit, acknowledge or cancel a message with the commit. Returns the id of a new message."""

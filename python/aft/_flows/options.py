@@ -144,7 +144,7 @@ class Options:
     @property
     def needs_no_answer(self) -> bool:
         """Whether a block may run before the sidecar has heard of its transaction."""
-        return self.id is None and self.scope is None and self.remember is None and not self.keys
+        return self.id is self.scope is self.remember is self.fingerprint is None and not self.keys
 
     @property
     def is_usual(self) -> bool:

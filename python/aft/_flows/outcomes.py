@@ -84,14 +84,15 @@ def find_replay(
     until: float,
     committed: AlreadyCommitted | None = None,
     needs_result: bool = True,
+    by: Request | None = None,
 ) -> Flow[Reply | None]:
     """Find the commit and the result of an id whose work has ended. This fences its running attempts.
 
     ``committed`` is the error which has told the caller that the id has taken effect. Without
-    ``needs_result``, the reply may lack the result.
+    ``needs_result``, the reply may lack the result. ``by`` is a request that resumes the id.
     """
     failures = 0
-    request = Request(begin=v1.Begin(), once=once)
+    request = by or Request(begin=v1.Begin(), once=once)
     while True:
         try:
             reply: Reply = yield request, settings.deadline_s
@@ -112,7 +113,7 @@ def find_replay(
         else:
             if reply.state == v1.STATE_COMMITTED:
                 return reply
-            yield from abort_quietly(reply.attempt, reply.id, None)
+            yield from abort_quietly(reply.attempt, reply.id, None, keeps_open=by is not None)
             return None
         yield wait_s
 
@@ -266,9 +267,17 @@ def continue_attempt(settings: Settings, request: Request, id: str | None) -> Fl
     raise refused
 
 
-def abort(settings: Settings, attempt: str, id: str | None) -> Flow[None]:  # noqa: A002
-    """Abort an attempt. Raises ``AlreadyCommitted`` if its transaction id has committed."""
-    reply: Reply = yield Request(attempt=attempt, abort=v1.Mark()), settings.outcome_s
+def abort(
+    settings: Settings,
+    attempt: str,
+    id: str | None,  # noqa: A002
+    function: v1.Function | None = None,
+) -> Flow[None]:
+    """Abort an attempt. Raises ``AlreadyCommitted`` if its transaction id has committed.
+
+    With ``function``, the attempt is a step, and no other try of the id can commit afterwards.
+    """
+    reply: Reply = yield Request(attempt=attempt, abort=v1.Mark(), function=function), settings.outcome_s
     if reply.state == v1.STATE_COMMITTED:
         raise already_committed(settings, reply, id)
     # ABORTED means that the sidecar does not know the attempt: its writes take no effect.
@@ -281,6 +290,7 @@ def abort_quietly(
     id: str | None,  # noqa: A002
     why: BaseException | None,
     keeps_open: bool = False,
+    function: v1.Function | None = None,
 ) -> Flow[None]:
     """Free what the sidecar holds for a failed attempt. Never raises an error of its own.
 
@@ -291,4 +301,5 @@ def abort_quietly(
     # An error of another transaction tells nothing about this attempt.
     if attempt and not (isinstance(why, needs_none) and why.id is not None and why.id == id):
         with contextlib.suppress(AftError):
-            yield Request(attempt=attempt, abort=v1.Mark(), keep_open=keeps_open), QUIET_ABORT_S
+            request = Request(attempt=attempt, abort=v1.Mark(), keep_open=keeps_open, function=function)
+            yield request, QUIET_ABORT_S

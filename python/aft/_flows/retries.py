@@ -185,6 +185,11 @@ def is_retryable(error: BaseException, begun: bool) -> bool:
     return all(isinstance(one, kinds) and not is_fault_of_program(one) for one in single_errors(error))
 
 
+def needs_row(error: BaseException | None) -> bool:
+    """Whether a plan's result would be wrong, unless its functions run one after the other."""
+    return isinstance(error, Conflict) and error.reason == "needs_row"
+
+
 def is_fault_of_program(error: BaseException) -> bool:
     """Whether a conflict is between the functions of one DAG, and so would be the same in each try."""
-    return isinstance(error, Conflict) and error.reason == "parallel_writes"
+    return isinstance(error, Conflict) and error.reason in ("parallel_writes", "duplicate_step")

@@ -304,7 +304,7 @@ class Run:
         """Free what the sidecar holds for the last attempt, since no new attempt fences it."""
         if self._last is not None:
             attempt, error = self._last
-            yield from outcomes.abort_quietly(attempt.name, attempt.id, error)
+            yield from outcomes.abort_quietly(attempt.name, attempt.id, error, attempt.keeps_open)
 
 
 def _advice_for(attempt: Attempt, error: BaseException, has_run: bool) -> tuple[float, float] | None:

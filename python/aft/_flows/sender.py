@@ -16,9 +16,11 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from aft import _telemetry
 from aft._flows import outcomes, retries
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
+from aft._flows.steps import Step
 from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
 from aft._protocol.arguments import DELETION, UNLIMITED, Lifetime, checked_key
@@ -102,6 +104,8 @@ class Sender:
     """In a later function of a DAG: the attempt id of the first function."""
     branch = 0
     """Tells parallel functions apart, if they share one attempt on the nodes of an older release."""
+    function: Step | None = None
+    """The function of a chain that the attempt runs. ``None`` in a plain transaction."""
     keeps_open = False
     """Whether a failure ends only this run of a function, so that its tokens serve another run."""
     phase = Phase.RUNNING
@@ -444,6 +448,7 @@ class Sender:
                     self._doubtful_writes[object()] = error
                 pause_s = self._pause_for_restart(error)
             yield pause_s
+        self._log_warnings(reply)
         begins, told_id = not self.name, "" if self.name else self.id
         self._note_reply(reply, writes)
         if (told_id and told_id != self.id) or (begins and self.phase is Phase.ABORTED):
@@ -476,11 +481,20 @@ class Sender:
 
     def _failure_in(self, reply: Reply) -> AftError:
         if not reply.replayed or reply.error.code == "ID_REUSED":
-            return error_of(
-                reply, reply.id or self.id or (self.once.id if self.once else None), self.name or None
-            )
+            return self._error_of(reply, reply.id or self.id or (self.once.id if self.once else None))
         self.id, self.replay = reply.id or self.id, None if reply.HasField("error") else reply
         return outcomes.already_committed(self.settings, reply, self.id)
+
+    def _error_of(self, reply: Reply, id: str | None) -> AftError:  # noqa: A002
+        is_named = self.function is not None and self.function.is_named
+        return error_of(reply, id, self.name or None, is_named)
+
+    def _log_warnings(self, reply: Reply) -> None:
+        for warning in reply.warnings:
+            _telemetry.report_warning(self.id or reply.id, warning.reason, warning.detail, warning.key)
+
+    def _function_field(self) -> v1.Function | None:
+        return None if self.function is None else self.function.message()
 
     def _wait_for_sender(self) -> Flow[None]:
         until = time.monotonic() + self.settings.outcome_s
@@ -511,6 +525,8 @@ class Sender:
             fields += self._once_field
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
+        if self.function is not None and self.function.name:
+            fields += Request(function=self.function.message()).SerializeToString()
         if self.after:
             after = session_for(self.settings, self.after)
             return fields + Request(after=after).SerializeToString()
@@ -541,7 +557,9 @@ class Sender:
         if self.is_of_this_process:
             if self.phase in (RUNNING, Phase.RETURNED):
                 self.phase = Phase.ABORTED
-            yield from outcomes.abort_quietly(self.name, self.id, error, self.keeps_open)
+            yield from outcomes.abort_quietly(
+                self.name, self.id, error, self.keeps_open, self._function_field()
+            )
 
     def _check_running(self) -> None:
         if self.phase is not RUNNING:

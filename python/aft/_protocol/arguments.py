@@ -30,6 +30,11 @@ EXPIRES_MAX_MS = ((1 << 63) - 1) // 1_000_000
 
 OPERATION_BYTES_MAX = 1024
 
+DIGITS_MAX = 1000
+"""The most digits of an addition's amount, and of its bounds."""
+
+_TOO_LONG = 10**DIGITS_MAX
+
 TRANSACTION_ID = "TRANSACTION_ID"
 """The key of the tuple that carries the attempt id. Users cannot use this key."""
 
@@ -98,6 +103,15 @@ def checked_amount(by: int) -> int:
     if isinstance(by, bool) or not isinstance(by, int):
         raise WrongType(f"by must be an int, not {type(by).__name__}")
     return by
+
+
+def decimal_of(number: int, name: str) -> str:
+    """Give the amount or a bound of an addition as text, or raise."""
+    if isinstance(number, bool) or not isinstance(number, int):
+        raise WrongType(f"{name} must be an int, not {type(number).__name__}")
+    if abs(number) >= _TOO_LONG:
+        raise InvalidRequest(f"{name} has more than {DIGITS_MAX} digits")
+    return f"{number:d}"
 
 
 def distinct_keys(keys: Iterable[str]) -> list[str]:

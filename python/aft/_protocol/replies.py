@@ -14,14 +14,19 @@ from aft.errors import (
     AccessDenied,
     AftError,
     Conflict,
+    DuplicateStep,
     IdReused,
     InvalidRequest,
+    InvalidToken,
     LockHeld,
     LockLost,
     OutcomeUnknown,
+    OutOfRange,
+    ParallelWrites,
     SidecarAway,
     SidecarUnavailable,
     StoreUnavailable,
+    TokenExpired,
     TransactionAborted,
     UnexpectedValue,
     Unsupported,
@@ -56,6 +61,22 @@ _EXCEPTIONS: dict[str, type[AftError]] = {
     "INTERNAL": AftError,
 }
 
+_OF_NAMED_STEPS: dict[tuple[str, str], type[AftError]] = {
+    ("CONFLICT", "parallel_writes"): ParallelWrites,
+    ("CONFLICT", "duplicate_step"): DuplicateStep,
+    ("INVALID", "token_expired"): TokenExpired,
+    ("INVALID", "token"): InvalidToken,
+    ("INVALID", "foreign_token"): InvalidToken,
+}
+"""Classes by code and reason. Other calls keep the base classes, whose names state machines match."""
+
+_HINTS = {
+    "duplicate_step": "give parallel steps different names; if one step ran twice, run all steps again",
+    "message_lost": "go on with the next message",
+    "token_expired": TokenExpired.hint,
+}
+"""Hints by reason."""
+
 
 class HasEntries(Protocol):
     """The result of a step, or a state of a watch."""
@@ -64,8 +85,13 @@ class HasEntries(Protocol):
     def entries(self) -> Iterable[v1.Entry]: ...
 
 
-def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftError:  # noqa: A002
-    """Make the exception for the failure in a reply."""
+def error_of(
+    reply: Reply,
+    id: str | None,  # noqa: A002
+    attempt: str | None = None,
+    is_named: bool = False,
+) -> AftError:
+    """Make the exception for the failure in a reply. ``is_named``: a named step has got the reply."""
     failure = reply.error
     why = failure.detail
     if failure.key and quoted(failure.key)[1:-1] not in why:
@@ -75,15 +101,24 @@ def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftErr
         error = OutcomeUnknown(why, id, attempt)
     elif failure.code == "ALREADY_COMMITTED":
         error = UsedAfterCommit(why, id, session_of_commit(reply.token))
+    elif (failure.code, failure.reason) == ("PRECONDITION_FAILED", "out_of_range"):
+        error = OutOfRange(why, id)
+    elif is_named and (failure.code, failure.reason) in _OF_NAMED_STEPS:
+        error = _OF_NAMED_STEPS[failure.code, failure.reason](why, id)
     else:
         error = _plain_error(failure.code, why, id)
     error.reason, error.key = failure.reason, failure.key or None
     error.is_restart = failure.code == "SIDECAR_UNAVAILABLE"
     if failure.reason == "parallel_writes":
-        cure = "let one function change the key, or only increment it"
+        cure = "let one function change the key, or use txn.add and do not read the key"
         error.hint = f"nothing took effect: {cure if failure.key else 'correct the functions'}"
-    elif failure.reason == "message_lost":
-        error.hint = "go on with the next message"
+    elif failure.reason in _HINTS:
+        error.hint = _HINTS[failure.reason]
+    elif failure.HasField("culprit") and isinstance(error, TransactionAborted):
+        error.hint = "nothing took effect: run all functions again under the same id, as run_dag does"
+    if failure.HasField("culprit"):
+        error.step = failure.culprit.name or None
+        error._culprit = failure.culprit.call
     if failure.HasField("retry"):
         error._advice = failure.retry.pause_ms / 1000, failure.retry.wait_ms / 1000
     return error
