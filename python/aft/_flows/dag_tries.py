@@ -66,6 +66,11 @@ def running(dag: DagTry) -> Iterator[None]:
         of_dags.pop(dag, None)
 
 
+def current() -> DagTry | None:
+    """Give the try whose function runs in this context."""
+    return _current.get()
+
+
 def with_id(id: str | None) -> list[DagTry]:  # noqa: A002
     """List the tries for which a function may begin an id. Only a thread of a pool can find several."""
     found = [dag for dag in of_dags.copy() if dag.id == id]

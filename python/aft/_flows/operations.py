@@ -193,7 +193,7 @@ class Operations(Sender):
                 # In one request with the write, a value that is no number would end the attempt.
                 yield from self._send([], with_buffer=True)
             # Additions give the same value in any order. Only a serializable call may rely on its sum.
-            self.note_nested((key,), Use.WRITE if self._isolation is Level.SERIALIZABLE else Use.ADD)
+            self.note_nested((key,), Use.ADD, relies_on_sum=self._isolation is Level.SERIALIZABLE)
             result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
             self.written[key] = False
         return int(result.total)

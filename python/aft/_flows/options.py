@@ -144,7 +144,8 @@ class Options:
     @property
     def needs_no_answer(self) -> bool:
         """Whether a block may run before the sidecar has heard of its transaction."""
-        return self.id is self.scope is self.remember is self.fingerprint is None and not self.keys
+        about_id = (self.id, self.scope, self.remember, self.fingerprint)
+        return about_id == (None,) * 4 and not self.keys
 
     @property
     def is_usual(self) -> bool:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 from typing import TYPE_CHECKING, Any
 
 from aft._flows import autocommit, retries
 from aft._flows.attempt import Attempt
+from aft._flows.key_uses import is_in_range
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, checked_fresh
 from aft._protocol.arguments import checked_key, checked_prefix
@@ -89,10 +91,9 @@ class Scanner:
         if attempt.turns is None:
             return
         prefix, after, before = self._scan.prefix, self._scan.start_after, self._scan.end_before
-
-        def has_key(key: str) -> bool:
-            return key.startswith(prefix) and key > after and (not before or key < before)
-
+        if attempt.uses is not None:
+            attempt.uses.scanned.add((prefix, after, before))
+        has_key = functools.partial(is_in_range, prefix, after, before)
         attempt.note_nested(attempt.turns.note_listing(has_key), Use.READ)
 
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from aft import _telemetry
 from aft._flows import outcomes, retries
+from aft._flows.key_uses import KeyUses
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
 from aft._flows.steps import Step
@@ -140,6 +141,8 @@ class Sender:
     """The key of the read-modify-write in progress, its thread, and whether the key is a prefix."""
     turns: Turns | None = None
     """The nested calls. Most attempts have none."""
+    uses: KeyUses | None = None
+    """The keys that the function has used since `record_uses`."""
     interleaving: TransactionAborted | None = None
     """Why the attempt cannot commit, if nested calls have overlapped."""
 
@@ -356,11 +359,19 @@ class Sender:
                 self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
                 return
 
-    def note_nested(self, keys: Collection[str], kind: Use) -> None:
+    def record_uses(self) -> None:
+        """Keep each further use of a key in `uses`."""
+        self.uses = KeyUses()
+        # With turns, no call takes a short cut past `note_nested`.
+        self.turns = self.turns or Turns()
+
+    def note_nested(self, keys: Collection[str], kind: Use, relies_on_sum: bool = False) -> None:
         """Keep the attempt from committing if no order of its nested calls explains this use of keys."""
+        if self.uses is not None:
+            self.uses.note(keys, kind)
         if self.turns is None or self.interleaving is not None:
             return
-        if (key := self.turns.note_uses(keys, kind)) is not None:
+        if (key := self.turns.note_uses(keys, Use.WRITE if relies_on_sum else kind)) is not None:
             why = (
                 "two nested calls of one transaction have overlapped, and each depends on the other "
                 f"(at the key {quoted(key)})"

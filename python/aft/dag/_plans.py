@@ -12,36 +12,42 @@ import operator
 import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Executor, Future
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 from queue import Empty, SimpleQueue
 from typing import Any, Concatenate, Generic, NoReturn, TypeVar
 
 from aft import _telemetry
+from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
+from aft._flows.retries import needs_row
 from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client
 from aft.dag import _on_nodes
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
+from aft.dag._rows import Row
 from aft.dag._tasks import (
     TOKEN_CHARS,
     AnyFunction,
     FunctionLost,
+    Reads,
     RemoteTraceback,
     Reply,
     Task,
     UnjoinedBranch,
     check_is_function,
+    in_trace,
     is_in_function,
     name_of,
 )
+from aft.dag._tries import digest_of, reads_after
 from aft.decorator import default_client
-from aft.errors import InvalidRequest, RetryableError, WrongType
-from aft.policy import Isolation, RetryPolicy
+from aft.errors import Conflict, InvalidRequest, RetryableError, WrongType, quoted
+from aft.policy import Isolation, Level, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
-from aft.tokens import Token, Tokens, as_tuple
+from aft.tokens import Token, Tokens, as_tuple, is_sealed
 from aft.transaction import Transaction
 
 T = TypeVar("T")
@@ -107,7 +113,7 @@ def gather(*branches: Branch[Any] | list[Branch[Any]]) -> list[Any]:
             raise WrongType(
                 f"gather takes branches, not {type(one).__name__!r}: write gather(*branches)"
             )
-    values: list[Any] = _schedule().join(list(branches))
+    values: list[Any] = _schedule().gather(list(branches))
     return values
 
 
@@ -132,12 +138,16 @@ class _Call:
     parents: list[_Call] = field(default_factory=list)
     #: The calls that wait for this call.
     children: list[_Call] = field(default_factory=list)
-    #: Bit n is set if the call with the number n comes before this call.
+    #: Bit n is set if the plan has put the call with the number n before this call. A row adds no bits.
     ancestors: int = 0
     #: The number of the first call in this call's chain. 0 if no later call may continue the chain.
     chain: int = 0
     #: How often the function was started.
     runs: int = 0
+    #: The digest of the arguments before the first run, if this call may be the only last one.
+    digest: bytes | None = None
+    #: Whether the plan has got the value, and so may have acted on it.
+    is_gathered: bool = False
     value: Any = None
     #: The token of the branch; ``None`` until the function has ended.
     token: Token | None = None
@@ -154,9 +164,21 @@ class Schedule:
         on: Platform,
         timeout_s: float,
         reruns: Reruns,
+        reads: Reads,
     ) -> None:
         self._client = client
-        self._is_sealed = bool(token.sealed)
+        self._is_sealed = is_sealed(token)
+        self._reads: Reads = reads
+        self._is_row = reads == "row"
+        self._row = Row()
+        #: The attempt id, which is the same in all functions.
+        self.attempt = token.attempt
+        #: The bits of the calls that come before or after each other call so far.
+        self._without_siblings = 0
+        #: The bits of the calls that come before each call that the plan can still make.
+        self._awaited = 0
+        #: The plan's value with its branches, in a list. Empty until all calls have ended.
+        self._returned: list[Any] = []
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -175,14 +197,41 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            value = self.join(calls.call_function(plan))
+            returned = calls.call_function(plan)
+            value = self._join(returned)
             self._check_all_joined()
+            self._returned = [returned]
             return Uncommitted(value, self._few_tokens_of(self._joined))
         finally:
             _current.reset(outer[0])
             is_in_function.reset(outer[1])
             for future, _ in self._running.values():
                 future.cancel()
+
+    def repeat_last_call(self, error: BaseException | None) -> Uncommitted[Any] | None:
+        """Cure a failed commit by another run of the last call. ``None`` if the plan must run again."""
+        last = self._calls[-1]
+        if not self._may_repeat(last, error):
+            return None
+        returned = self._returned.pop()
+        last.token = None
+        last.runs = 0
+        self._advance(lambda: self._start_if_ready(last))
+        self._advance(lambda: self._wait_for([last]))
+        if last.is_gathered and last.value is not None:
+            return None
+        self._returned = [returned]
+        return Uncommitted(_with_values(returned), _tokens_of([last]))
+
+    def _may_repeat(self, last: _Call, error: BaseException | None) -> bool:
+        is_culprit = isinstance(error, Conflict) and error._culprit == last.number
+        if not (self._returned and is_culprit):
+            return False
+        # The plan may have acted on a value that another run would not give.
+        if last.is_gathered and last.value is not None:
+            return False
+        # In this process, the first run may have changed an argument, or used an iterator up.
+        return last.digest is not None and last.digest == digest_of(_with_values(last.arguments))
 
     def reasons_of(self, error: BaseException) -> tuple[Token, ...]:
         """Give the guarded branches on which an error of the plan itself rests."""
@@ -200,16 +249,28 @@ class Schedule:
         arguments = _replaced((args, kwargs), lambda branch: branch)
         parents = _latest([*self._joined, *self._calls_in(arguments)])
         added = _Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
-        added.chain = _chain_after(parents) or added.number
+        if self._is_row:
+            added.parents = [self._calls[-1]]
+        added.chain = _chain_after(added.parents) or added.number
+        self._without_siblings &= added.ancestors
+        if self._is_row or added.ancestors.bit_count() == added.number:
+            self._without_siblings |= 1 << added.number
         self._calls.append(added)
-        for parent in parents:
+        for parent in added.parents:
             parent.children.append(added)
         self._advance(lambda: self._start_if_ready(added))
         return Branch(self, added)
 
-    def join(self, given: Any) -> Any:
+    def gather(self, given: Any) -> Any:
+        """Give the plan the values of branches."""
+        for gathered in self._calls_in(given):
+            gathered.is_gathered = True
+        return self._join(given)
+
+    def _join(self, given: Any) -> Any:
         """Wait for the branches in a value, and replace them by their values."""
         calls = self._calls_in(given)
+        self._awaited |= _history(calls)
         self._advance(lambda: self._wait_for(calls))
         self._joined = _one_for_each_token(_latest([*self._joined, *calls]))
         return _with_values(given)
@@ -240,14 +301,23 @@ class Schedule:
             return
         args, kwargs = _with_values(waiting.arguments)
         tokens, number = self._few_tokens_of(waiting.parents), waiting.number
-        task = Task(waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain)
+        has_no_siblings_yet = self._without_siblings >> number & 1
+        if has_no_siblings_yet and not waiting.children and not waiting.runs:
+            waiting.digest = digest_of((args, kwargs))
+        # Until the plan waits for a call, its next line may start a sibling.
+        is_alone = has_no_siblings_yet and self._awaited >> number & 1
+        reads: Reads = "alone" if is_alone and not self._is_row else self._reads
+        task = Task(
+            waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain, reads
+        )
         waiting.runs += 1
         future = self._platform.start(task)
         self._running[waiting] = future, time.monotonic() + self._timeout_s
         future.add_done_callback(lambda _: self._ended.put((waiting, future)))
 
     def _few_tokens_of(self, calls: list[_Call]) -> tuple[Token, ...]:
-        given = _tokens_of(calls)
+        # In a row, the latest call contains all earlier ones.
+        given = _tokens_of([max(calls, key=operator.attrgetter("number"))] if self._is_row else calls)
         if len(given) > JOINED_MAX and given != self._merged[0] and self._is_sealed:
             self._merged = given, _merged(self._client, given)
         return self._merged[1] if given == self._merged[0] else given
@@ -279,9 +349,25 @@ class Schedule:
         except Exception as error:
             self._run_again(ended, error)
             return
+        self._check_row(ended, reply)
         ended.value, ended.token = reply.value, reply.token
         for child in ended.children:
             self._start_if_ready(child)
+
+    def _check_row(self, ended: _Call, reply: Reply) -> None:
+        """Refuse an update that is lost although the calls run in a row."""
+        lost = reply._uses and self._row.add(ended.number, ended.ancestors, reply._uses)
+        if not lost:
+            return
+        key, writer = lost
+        first = f"{name_of(self._calls[writer].function)} (call {writer})"
+        second = f"{name_of(ended.function)} (call {ended.number})"
+        why = f"the parallel functions {first} and {second} change the key {quoted(key)}"
+        error = Conflict(f"{why}, and an earlier function has read it for the second", self._id)
+        error.reason = "parallel_writes"
+        error.key = key
+        error.hint = "nothing took effect: read and write the key in one function, or use txn.add"
+        raise error
 
     def _run_again(self, failed: _Call, error: Exception) -> None:
         """Start a call again with the same tokens, or raise its error."""
@@ -325,7 +411,7 @@ def _merged(client: Client[Any], tokens: tuple[Token, ...]) -> tuple[Token, ...]
 def _joined_alone(client: Client[Any], tokens: tuple[Token, ...]) -> Token:
     with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
         pass
-    return replace(txn.token, traceparent=tokens[0].traceparent)
+    return in_trace(txn.token, tokens[0].traceparent)
 
 
 def _chain_after(parents: list[_Call]) -> int:
@@ -409,9 +495,11 @@ def run(
 
     The plan uses `call` and `gather`. In its value, branches are replaced by their values. If a worker
     or its sidecar is lost, only that function runs again. After a conflict, the whole plan runs again
-    under the same id. Both count against ``retries``. After an exception of a function or of the plan,
-    nothing takes effect. It is raised if its reasons stand, as in `aft.Client.run`. A branch that the
-    plan has not used raises `UnjoinedBranch`.
+    under the same id, or only its last function if that is the cause. Both count against ``retries``.
+    If parallel functions would lose an update, the plan runs again with its functions in a row, which
+    needs no retry. After an exception of a function or of the plan, nothing takes effect. It is raised
+    if its reasons stand, as in `aft.Client.run`. A branch that the plan has not used raises
+    `UnjoinedBranch`.
 
     ``on`` runs the functions: a platform, or an executor of `concurrent.futures`. By default they run in
     this thread. ``client`` begins and commits the transaction; by default the default client does.
@@ -429,20 +517,39 @@ def run(
     )
     first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
+    reads: Reads = "moment"
+    schedule: Schedule | None = None
+    has_needed_row = False
 
     def try_once(id: str) -> Uncommitted[Any]:  # noqa: A002
-        reruns.tries += 1
+        nonlocal reads, has_needed_row
+        dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, Level.READ_ATOMIC)
+        failure = dag.last_error
+        reruns.tries += not needs_row(failure)
+        # A try that needs a row uses no retry up. So only one such try may end without taking the row.
+        if schedule is not None and not (has_needed_row and needs_row(failure)):
+            has_needed_row = has_needed_row or needs_row(failure)
+            dag.note_beginning(schedule.attempt)
+            dag.may_take_row = reads != "row"
+            if (cured := schedule.repeat_last_call(failure)) is not None:
+                return cured
+        reads = reads_after(reads, failure, reruns.tries - 1)
+        dag.may_take_row = reads != "row"
+        return run_all_calls(id)
+
+    def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002
+        nonlocal schedule
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass
-        token = replace(txn.token, traceparent=_telemetry.traceparent())
-        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns)
+        token = in_trace(txn.token, _telemetry.traceparent())
+        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns, reads)
         try:
             return run_plan(schedule)
         except BaseException as error:
             if reasons := schedule.reasons_of(error):
                 _confirm(chosen, reasons, error)
-            if not token.sealed:
+            if not is_sealed(token):
                 _on_nodes.abort(chosen, token, error)
             raise
 

@@ -23,12 +23,13 @@ from concurrent.futures import (
     ProcessPoolExecutor,
     ThreadPoolExecutor,
 )
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar, get_args
 
 from aft import errors
+from aft._flows.key_uses import KeyUses
 from aft._process import PerProcess
 from aft.client import Client
-from aft.dag._tasks import FunctionFailed, FunctionLost, Reply, Source, Task, by_name
+from aft.dag._tasks import FunctionFailed, FunctionLost, Reads, Reply, Source, Task, by_name
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, quoted
 from aft.tokens import Token, tokens_of_one_transaction
 
@@ -218,7 +219,7 @@ class Handler:
             reply = task.run(self._client)
             if reply.error is None:
                 value = _packed(reply.value, f"the value of {task.name}")
-                return {"aft": FORMAT, "value": value, "token": str(reply.token)}
+                return {"aft": FORMAT, "value": value, "token": str(reply.token), **_listed(reply._uses)}
         except InvalidRequest as error:
             return failed_with(error)
         return {"aft": FORMAT, "error": _described(reply)}
@@ -234,10 +235,13 @@ class Handler:
                 **more,
             } if version == FORMAT and all(isinstance(text, str) for text in texts):
                 branch = more.get("branch", 0)
+                reads: Any = more.get("reads")
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
         if not isinstance(branch, int) or not 0 <= branch <= max(number, 0) < 1 << 63:
             raise InvalidRequest("the branch of the event is not the number of a call")
+        if reads is not None and not (reads in get_args(Reads) and 0 < number < 1 << 32):
+            raise InvalidRequest("the reads or the number of the event are not those of a call")
         if name not in self._functions:
             raise InvalidRequest(
                 f"this worker does not serve the function {quoted(name)}: give the worker its module, "
@@ -246,7 +250,15 @@ class Handler:
         tokens = tokens_of_one_transaction(map(Token.parse, texts))
         match _unpacked(arguments):
             case [list(args), dict(kwargs)]:
-                return Task(self._functions[name], tuple(args), kwargs, tokens, number, branch=branch)
+                return Task(
+                    self._functions[name],
+                    tuple(args),
+                    kwargs,
+                    tokens,
+                    number,
+                    branch=branch,
+                    reads=reads,
+                )
         raise InvalidRequest("the arguments of the event are not a list and an object")
 
 
@@ -267,6 +279,7 @@ class ThreadedPlatform:
             "tokens": [str(token) for token in task.tokens],
             "number": task.number,
             "branch": task.branch,
+            "reads": task.reads,
             # Tells a rerun from a recorded request.
             "run": os.urandom(8).hex(),
         }
@@ -317,10 +330,10 @@ class Invoker(ThreadedPlatform):
 def reply_in(response: object, task: Task) -> Reply:
     """Read the response of a handler."""
     match response:
-        case {"aft": 1, "value": str(value), "token": str(text)}:
+        case {"aft": 1, "value": str(value), "token": str(text), **rest}:
             token = Token.parse(text)
             tokens_of_one_transaction((task.tokens[0], token))
-            return Reply(_unpacked(value), token)
+            return Reply(_unpacked(value), token, _uses=_uses_in(rest.get("uses")))
         case {"aft": 1, "error": {"kind": str(kind), "message": str(message), **rest}}:
             error: AftError = FunctionFailed(f"{task.name} raised {kind}: {message}", task.id, kind)
             if restored := _RESTORED.get(str(rest.get("aft_kind"))):
@@ -328,11 +341,29 @@ def reply_in(response: object, task: Task) -> Reply:
                 error = restored(message, of if isinstance(of, str) else None)
                 error.reason = str(rest.get("reason", ""))
                 error.key = key if isinstance(key := rest.get("key"), str) else None
+                error.step = step if isinstance(step := rest.get("step"), str) else None
             if isinstance(error, AlreadyCommitted) and isinstance(session := rest.get("token"), str):
                 # Without the token, the plan's node may not see the value that the commit has stored.
                 error = AlreadyCommitted(message, error.id, Token.parse(session))
             return Reply(error=error, traceback=str(rest.get("traceback", "")))
     raise InvalidRequest(f"{task.name} got no response of aft.dag, but {quoted(str(response))}", task.id)
+
+
+def _listed(uses: KeyUses | None) -> Json:
+    if uses is None:
+        return {}
+    return {"uses": [[*uses.read], [*uses.put], [*uses.added], [list(scan) for scan in uses.scanned]]}
+
+
+def _uses_in(listed: Any) -> KeyUses | None:
+    if listed is None:
+        return None
+    try:
+        read, put, added, scans = listed
+        scanned = {(prefix, after, before) for prefix, after, before in scans}
+        return KeyUses(set(read), set(put), set(added), scanned)
+    except (TypeError, ValueError):
+        raise InvalidRequest(f"a response has no lists of keys, but {quoted(listed)}") from None
 
 
 def failed_with(error: Exception) -> Json:
@@ -349,6 +380,7 @@ def _described(reply: Reply) -> Json:
         "message": message[:MESSAGE_LENGTH_MAX],
         "reason": error.reason if isinstance(error, AftError) else "",
         "key": error.key if isinstance(error, AftError) else None,
+        "step": error.step if isinstance(error, AftError) else None,
         "id": error.id if isinstance(error, AftError) else None,
         "token": str(error.token) if isinstance(error, AlreadyCommitted) and error.token else None,
         "traceback": reply.traceback,

@@ -9,16 +9,18 @@ import traceback
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from types import FunctionType, ModuleType
-from typing import Any, NoReturn, TypeAlias, TypeVar
+from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 
 from aft import _telemetry
+from aft._flows.key_uses import KeyUses
+from aft._flows.steps import PlannedTokens, Step, label_of
 from aft._functions import calls
 from aft.client import Client
 from aft.dag import _on_nodes
 from aft.decorator import default_client
 from aft.errors import AftError, InvalidRequest, TransactionAborted, WrongType
 from aft.ids import id_of_attempt
-from aft.tokens import Token
+from aft.tokens import Token, is_sealed
 from aft.transaction import Transaction
 
 
@@ -57,6 +59,13 @@ AnyFunction: TypeAlias = Callable[..., Any]
 
 Source: TypeAlias = ModuleType | str | AnyFunction
 """Functions to serve: one function, a module, or the name of a module."""
+
+Reads: TypeAlias = Literal["moment", "newest", "alone", "row"]
+"""The versions that a call prefers: those on which its siblings agree, or the newest ones.
+
+``"alone"`` takes the newest ones, too, and says that no call runs in parallel. With ``"row"``, the reply
+also lists the keys that the call has used.
+"""
 
 _CLIENT = "_aft_dag_client"
 """The attribute that marks a function. Its value is the function's client, or ``None``."""
@@ -146,6 +155,8 @@ class Reply:
     traceback: str = ""
     """The traceback of ``error`` as text, since pickle and JSON lose the frames."""
 
+    _uses: KeyUses | None = None
+
     @classmethod
     def failed(cls, error: Exception) -> Reply:
         """Make the reply for an error."""
@@ -154,7 +165,9 @@ class Reply:
 
     def __reduce__(self) -> tuple[Any, ...]:
         error = None if self.error is None else _picklable(self.error)
-        return Reply, (self.value, self.token, error, self.traceback)
+        # A plan of 0.6.0 knows four fields, and never asks for the fifth.
+        uses = () if self._uses is None else (self._uses,)
+        return Reply, (self.value, self.token, error, self.traceback, *uses)
 
 
 @dataclass(frozen=True)
@@ -178,6 +191,9 @@ class Task:
     It counts only while the transaction waits on nodes of 0.5.0, which take a chain for one branch.
     """
 
+    reads: Reads | None = None
+    """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run in a row."""
+
     @property
     def name(self) -> str:
         """The name of the function, with its module."""
@@ -200,21 +216,28 @@ class Task:
         first, outer = self.tokens[0], is_in_function.set(True)
         try:
             with _telemetry.dag_span(self.name, first.traceparent):
-                value, token = self._step(client_for(self.function, client), may_repeat)
+                value, token, uses = self._step(client_for(self.function, client), may_repeat)
         except Exception as error:
             return Reply.failed(error)
         finally:
             is_in_function.reset(outer)
-        return Reply(value, replace(token, traceparent=first.traceparent))
+        return Reply(value, in_trace(token, first.traceparent), _uses=uses)
 
-    def _step(self, client: Client[Any], may_repeat: bool) -> tuple[Any, Token]:
-        if not self.tokens[0].sealed:
+    def _step(self, client: Client[Any], may_repeat: bool) -> tuple[Any, Token, KeyUses | None]:
+        if not is_sealed(self.tokens[0]):
             if may_repeat:
                 _on_nodes.record_delivery(self, client)
-            return _on_nodes.step(self, client, self._call)
-        with client.step(self.tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+            return *_on_nodes.step(self, client, self._call), None
+        tokens = PlannedTokens(self.tokens)
+        if self.reads is not None:
+            tokens.step = Step(
+                label_of(self.name), self.number, self.reads == "moment", self.reads in ("alone", "row")
+            )
+        with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+            if self.reads == "row":
+                txn._attempt.record_uses()
             value = self._call(txn)
-        return value, txn.token
+        return value, txn.token, txn._attempt.uses
 
     def _call(self, txn: Transaction[Any]) -> Any:
         def refuse(*_: object, **__: object) -> NoReturn:
@@ -222,6 +245,11 @@ class Task:
 
         txn.commit = refuse  # type: ignore[method-assign]
         return calls.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
+
+
+def in_trace(token: Token, traceparent: str) -> Token:
+    """Give a token with this trace. A copy decodes the token, so one is made only if needed."""
+    return token if token.traceparent == traceparent else replace(token, traceparent=traceparent)
 
 
 def _picklable(error: Exception) -> Exception:
