@@ -951,8 +951,8 @@ class TransactResponse(_message.Message):
     timestamp_ns: int
     token: bytes
     view: View
-    warnings: _containers.RepeatedCompositeFieldContainer[Warning]
-    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ..., next_token: _Optional[str] = ..., warnings: _Optional[_Iterable[_Union[Warning, _Mapping]]] = ...) -> None: ...
+    warnings: _containers.RepeatedCompositeFieldContainer[_Warning]
+    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ..., next_token: _Optional[str] = ..., warnings: _Optional[_Iterable[_Union[_Warning, _Mapping]]] = ...) -> None: ...
 
 class Versions(_message.Message):
     __slots__ = ["any", "versions"]
@@ -1027,3 +1027,4 @@ class ResultFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 
 class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
+_Warning = Warning
