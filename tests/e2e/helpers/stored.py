@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import gzip
 import json
+import random
 import tarfile
 from collections.abc import Mapping
 from pathlib import Path
@@ -109,6 +110,24 @@ def check_pools(client: aft.Client) -> None:
     """Check the contents that `release_programs/fill_0_5_0.py` writes."""
     assert {one.payload for one in client.peek("mails", "senders")} == {b"failed", b"waiting"}
     assert [status.backlog for status in client.groups("mails")] == [2]
+
+
+def check_chains_and_jobs(client: aft.Client) -> None:
+    """Check the contents that `release_programs/fill_0_6_0.py` writes."""
+    staged = random.Random(6).randbytes(2000)
+    assert dict(client.items("chain/")) == {"chain/committed": staged}
+    assert client.run(lambda _: pytest.fail("ran again"), id="fixture-chain-committed").replayed
+    # A new token needs the secret that the release has stored.
+    with client.step(token_chars_max=2000) as first:
+        first.put("staged again", staged)
+    with client.join(first.token) as last:
+        assert last.get("staged again") == staged
+    (message,) = client.peek("bills", "printers")
+    # Only a store with isolation levels keeps histories.
+    errors = [] if client.info().isolation == "read-atomic" else ["out of paper"]
+    assert [delivery.error for delivery in message.history] == errors
+    (group,) = client.groups("bills")
+    assert (group.is_paused, group.limit) == (True, 3 if group.shared else None)
 
 
 def pack(directory: Path, target: Path) -> None:
