@@ -8,8 +8,8 @@ import pytest
 
 import surface
 from daemon import BINARY
-from releases import RELEASES, ROOT, git
-from surface import signatures
+from releases import RELEASES, ROOT, extract, git
+from surface import crates, signatures
 
 LISTED = surface.parse(surface.LIST.read_text())
 #: These releases are older than the list. Each value is a hash of the lines that the release has added.
@@ -56,6 +56,25 @@ def test_the_list_keeps_each_line_of_a_release(version):
     else:
         released = git("show", f"{RELEASES[version]}:tests/public-surface.txt").decode()
         assert not surface.parse(released).items() - listed.items(), advice
+
+
+def crates_of(version, place):
+    return extract(version, place / version, "crates/client", "crates/storage", "crates/messages")
+
+
+def grown_types(old_root, new_root):
+    old, new = crates.closed_types(old_root), crates.closed_types(new_root)
+    return {name for name in old if name not in new or new[name] - old[name]}
+
+
+def test_no_rust_type_gets_a_member_that_programs_must_name(place):
+    assert not grown_types(crates_of(list(RELEASES)[-1], place), ROOT)
+
+
+def test_the_types_that_have_grown_in_release_0_6_0_are_noticed(place):
+    grown = grown_types(crates_of("0.5.0", place), crates_of("0.6.0", place))
+    in_notes = {"PlainValue", "SnapshotItem", "StorageError", "GroupStatus"}
+    assert {name.split()[1] for name in grown} == in_notes
 
 
 @pytest.mark.parametrize(
