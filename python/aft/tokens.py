@@ -33,11 +33,18 @@ _WITH_TRACE = b"\x04"
 
 _VERSIONS = (_VERSION, _WITH_ID, _WITH_ISOLATION, _WITH_TRACE)
 _DEFAULT_TEXTS = [b"", b"", b"", b"read-atomic", b""]
+_ISOLATIONS = {level.isolation.encode(): level.isolation for level in Level}
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _LENGTH = struct.Struct(">H")
 
 _SEALED = b"\x0a\x010\x7a"
 """Begins each field of the sealed part. Older clients take such a field for a commit."""
+
+_HEAD_BYTES = 120
+"""The texts of most tokens fit into this many bytes, which are decoded at once."""
+
+_IS_URL_SAFE = bytes(bytes([byte]).isalnum() or byte in b"-_" for byte in range(256))
+"""Translates each byte to whether `str` of a token can have it. A regular expression is slower."""
 
 _FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
 
@@ -83,9 +90,7 @@ class Token:
         """Read a token from text or bytes; raises ``InvalidRequest`` if this is no token."""
         try:
             text = given.encode("ascii") if isinstance(given, str) else given
-            # Base64 for URLs, as `str` writes it. A regular expression is slower.
-            is_plain_text = text.replace(b"-", b"0").replace(b"_", b"0").isalnum()
-            if is_plain_text:
+            if 0 not in bytearray(text).translate(_IS_URL_SAFE):
                 token = cls._of_text(text)
             else:
                 body = text if text.startswith(_VERSIONS) else _from_base64(text)
@@ -100,10 +105,10 @@ class Token:
     @classmethod
     def _of_text(cls, text: bytes) -> Token:
         """Decode the head, and keep the text. Most tokens are only handed on."""
-        token = cls._of_fields(_decoded(text, 0, 1), _fields_without_seal(text))
+        token = cls._of_fields(*_fields_without_seal(text))
         if token.sealed:
-            del vars(token)["sealed"]
-            vars(token)["_text"] = text.decode()
+            del token.__dict__["sealed"]
+            token.__dict__["_text"] = text.decode()
         return token
 
     @classmethod
@@ -113,15 +118,19 @@ class Token:
         if len(found) < count:
             raise ValueError
         attempt, node, id, isolation, trace = found[:count] + _DEFAULT_TEXTS[count:]  # noqa: A001
+        sealed: list[bytes] = []
+        commits: list[bytes] = []
+        for field in found[count:]:
+            (sealed if field[:4] == _SEALED else commits).append(field)
         token = object.__new__(cls)
-        vars(token).update(
+        token.__dict__.update(
             attempt=attempt.decode("ascii"),
             node=node.decode("ascii"),
-            commits=tuple([field for field in found[count:] if field[:4] != _SEALED][-COMMITS_MAX:]),
+            commits=tuple(commits[-COMMITS_MAX:]),
             id=id.decode(),
-            isolation=Level.parse(isolation.decode()).isolation,
+            isolation=_ISOLATIONS[isolation],
             traceparent=trace.decode(),
-            sealed=tuple([field for field in found[count:] if field[:4] == _SEALED]),
+            sealed=tuple(sealed),
         )
         return token
 
@@ -156,7 +165,7 @@ class Token:
         return version + b"".join(_LENGTH.pack(len(field)) + field for field in fields)
 
     def __str__(self) -> str:
-        return vars(self).get("_text") or base64.urlsafe_b64encode(bytes(self)).decode().rstrip("=")
+        return self.__dict__.get("_text") or base64.urlsafe_b64encode(bytes(self)).decode().rstrip("=")
 
     def __repr__(self) -> str:
         names = [attempt_of_commit(commit) for commit in self.commits]
@@ -176,18 +185,25 @@ class Token:
             ids.checked_attempt_id(attempt_of_commit(commit))
 
 
-class _SealedOnDemand:
-    """Decodes `Token.sealed` from the token's text at its first use."""
+class _OnDemand:
+    """Decodes a field from the token's text at its first use. The token then has the value itself."""
 
-    def __get__(self, token: Token | None, _owner: object = None) -> tuple[bytes, ...]:
-        if token is None or "_text" not in vars(token):
-            return ()
-        sealed = vars(token)["sealed"] = Token.parse(_from_base64(str(token).encode())).sealed
-        return sealed
+    def __init__(self, name: str, default: object) -> None:
+        self._name = name
+        self._default = default
+
+    def __get__(self, token: Token | None, _owner: object = None) -> object:
+        if token is None or "_text" not in token.__dict__:
+            return self._default
+        text = str(token).encode()
+        decoded = Token.parse(_from_base64(text)) if self._name == "sealed" else Token._of_text(text)
+        token.__dict__.update(decoded.__dict__)
+        return token.__dict__[self._name]
 
 
-# In the class's body, the descriptor would become the default of the field.
-setattr(Token, "sealed", _SealedOnDemand())  # noqa: B010
+# In the class's body, a descriptor would become the default of its field.
+for _field in fields(Token):
+    setattr(Token, _field.name, _OnDemand(_field.name, _field.default))
 
 Tokens: TypeAlias = Token | Iterable[Token] | None
 """One token, several, or ``None``: a `Result` can be without a token."""
@@ -197,13 +213,15 @@ TokensOrTexts: TypeAlias = Token | str | bytes | Iterable[Token | str | bytes] |
 
 
 def token_of_sidecar(text: str) -> Token:
-    """Read a token from the sidecar's reply, which needs no checks."""
-    return Token._of_text(text.encode())
+    """Keep the sealed token of a sidecar's reply, which needs no checks."""
+    token = object.__new__(Token)
+    token.__dict__["_text"] = text
+    return token
 
 
 def is_sealed(token: Token) -> bool:
     """Whether a token holds its transaction. This decodes nothing."""
-    return "_text" in vars(token) or bool(token.sealed)
+    return "_text" in token.__dict__ or bool(token.sealed)
 
 
 def as_tuple(tokens: Tokens) -> tuple[Token, ...]:
@@ -295,22 +313,28 @@ def _decoded(text: bytes, at: int, count: int) -> bytes:
     return binascii.a2b_base64(part.translate(_FROM_URL_SAFE) + b"==")[at % 3 : at % 3 + count]
 
 
-def _fields_without_seal(text: bytes) -> list[bytes]:
-    """List the fields in a text. Of a sealed field, only the mark is decoded."""
+def _fields_without_seal(text: bytes) -> tuple[bytes, list[bytes]]:
+    """Give the version and the fields in a text. Of a sealed field, only the mark is decoded."""
     found: list[bytes] = []
     size = len(text) * 3 // 4
-    texts = 2 + _VERSIONS.index(_decoded(text, 0, 1))
+    head = _decoded(text, 0, _HEAD_BYTES)
+    texts = 2 + _VERSIONS.index(head[:1])
     at = 1
     while at < size:
-        start = _decoded(text, at, 6)
+        # Two bytes of length, and four that may be the mark.
+        start = head[at : at + 6] if at + 6 <= _HEAD_BYTES else _decoded(text, at, 6)
         length = start[0] << 8 | start[1]
-        is_seal = start[2 : 2 + length] == _SEALED and len(found) >= texts
-        found.append(_SEALED if is_seal else _decoded(text, at + 2, length))
         at += 2 + length
+        if start[2 : 2 + length] == _SEALED and len(found) >= texts:
+            found.append(_SEALED)
+        else:
+            found.append(
+                head[at - length : at] if at <= _HEAD_BYTES else _decoded(text, at - length, length)
+            )
     # The lengths tell a text that was cut, or that has more behind its end.
     if at != size or len(text) % 4 == 1:
         raise ValueError
-    return found
+    return head[:1], found
 
 
 def _fields(body: bytes) -> Iterator[bytes]:

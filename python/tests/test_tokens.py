@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import pickle
 import urllib.parse
@@ -52,6 +53,20 @@ def test_it_comes_back_from_every_form(token: aft.Token) -> None:
 def test_what_is_no_token_is_refused(bad: str | bytes) -> None:
     with pytest.raises(aft.InvalidRequest, match=r"hand on what `txn\.token` gave"):
         aft.Token.parse(bad)
+
+
+@pytest.mark.parametrize("size", [200, 201, 202])
+def test_the_sealed_part_is_decoded_on_demand(size: int) -> None:
+    token = dataclasses.replace(TOKENS[4], sealed=(b"\x0a\x010\x7a" + bytes(range(size)),) * 2)
+    text = str(token)
+    handed_on = aft.Token.parse(text)
+    assert (str(handed_on), handed_on.commits) == (text, token.commits)
+    assert "sealed" not in vars(handed_on)
+    for use in (hash, bytes, dataclasses.asdict, lambda given: vars(pickle.loads(pickle.dumps(given)))):
+        assert use(aft.Token.parse(text)) == use(token)
+    for bad in (*(text[:-cut] for cut in range(1, 200)), text + "A", f"{text[:-50]}!{text[-49:]}"):
+        with pytest.raises(aft.InvalidRequest):
+            aft.Token.parse(bad)
 
 
 def test_it_cannot_be_changed() -> None:

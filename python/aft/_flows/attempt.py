@@ -70,7 +70,10 @@ _warned_of: set[str] = set()
 
 def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
     """Give the strongest isolation that the caller or one of the functions before has asked for."""
-    return max([isolation, *(Level.parse(token.isolation) for token in tokens)])
+    for token in tokens:
+        if token.isolation != "read-atomic":
+            isolation = max(isolation, Level.parse(token.isolation))
+    return isolation
 
 
 class Attempt(Operations):
@@ -201,13 +204,16 @@ class Attempt(Operations):
         reply = yield from (self._resume(tokens, step) if is_sealed(first) else self._take_over(tokens))
         self.node = reply.node
         # An earlier function may have used another way in, whose token does not tell the level.
-        self._isolation = max(self._isolation, Level(min(reply.isolation, max(Level))))
+        if reply.isolation > self._isolation:
+            self._isolation = Level(min(reply.isolation, max(Level)))
         self._note_request()
 
     def _resume(self, tokens: tuple[Token, ...], step: Step) -> Flow[Reply]:
         request = hand_over.resume_request(self.settings, self._sidecar, tokens, step)
-        request.isolation = self._isolation.number
-        request.traceparent = self.traceparent
+        if self._isolation:
+            request.isolation = self._isolation.number
+        if self.traceparent:
+            request.traceparent = self.traceparent
         try:
             reply: Reply = yield request, self.settings.deadline_s
         except SidecarUnavailable as error:

@@ -22,6 +22,8 @@ from aft.policy import (
 )
 from aft.tokens import Tokens, as_tuple, tokens_of_one_transaction
 
+_DEFAULTS = Options()
+
 
 def begin(
     settings: Settings, sidecar: Sidecar, level: Level, options: Options, step: Step | None
@@ -58,7 +60,7 @@ def enter(
     keeps_open: bool,
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
-    options = options or Options()
+    options = options or _DEFAULTS
     if step is not None and step.is_named:
         yield from require(settings, sidecar, "steps", "a named step")
     if tokens is None:

@@ -63,7 +63,8 @@ def _chars_of(commits: Sequence[bytes]) -> int:
 
 def sealing(chars_max: int, commits: Sequence[bytes], traceparent: str) -> bytes:
     """Give the end of a request that seals, with room for what the client adds to the token."""
-    return _sealing(chars_max - _chars_of(commits) - (_TRACE_CHARS if traceparent else 0))
+    session_chars = _chars_of(commits) if commits else 0
+    return _sealing(chars_max - session_chars - (_TRACE_CHARS if traceparent else 0))
 
 
 @functools.lru_cache(16)
@@ -75,17 +76,19 @@ def resume_request(settings: Settings, sidecar: Sidecar, tokens: Sequence[Token]
     """Make the request that begins the attempt of a later function."""
     # With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
     request = Request(attempt=tokens[0].attempt)
-    request.resume.tokens.extend([str(token) for token in tokens])
-    request.resume.is_alone = step.is_alone
+    resume = request.resume
+    resume.tokens.extend([str(token) for token in tokens])
+    resume.is_alone = step.is_alone
     session = settings.session
     # A function that is alone reads the newest versions of its node.
     sees_own_commits = step.is_alone and sidecar.is_local and session.seen is session.news
     if not sees_own_commits:
-        request.resume.session.extend(session.commits())
+        resume.session.extend(session.commits())
     if step.name:
         request.function.CopyFrom(step.message())
     # The sidecar may have been upgraded since it has told its features.
-    request.wants_limits = "tokens" not in sidecar.features
+    if "tokens" not in sidecar.features:
+        request.wants_limits = True
     return request
 
 
