@@ -139,6 +139,10 @@ need_version() {
 # Checks Rust and Python before anything is installed, then installs a C++ compiler: libzmq is compiled from source.
 need_tools() {
     local rust python
+    if [ "$(uname -s)" != Linux ]; then
+        echo "The program aft needs Linux, and this system is $(uname -s). Run aft in a container: see \"Other systems\" in docs/install.md." >&2
+        exit 1
+    fi
     rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml")
     python=$(sed -n 's/^requires-python = ">=\(.*\)"/\1/p' "$root/python/pyproject.toml")
     need_version Rust "$rust" "$(rustc --version 2>/dev/null | awk '{print $2}')" "see https://rustup.rs, or run rustup update"

@@ -4,6 +4,7 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["v[0-9]*", "[0-9]*"]
   pull_request:
   schedule:
     - cron: "23 2 * * *"
@@ -41,6 +42,23 @@ jobs:
           fetch-depth: 0
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: scripts/test-upgrade
+
+  semver:
+    name: Rust programs of the previous release
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          fetch-depth: 0
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      # No fixed version: the tool must know the format of the newest rustdoc.
+      - run: cargo install --locked cargo-semver-checks
+      # Without --release-type, each new 0.x would be allowed to break programs.
+      - run: |
+          previous=$(awk '!/^#/ { commit = $2 } END { print commit }' tests/releases.txt)
+          cargo semver-checks --package aft-client --package aft-storage --release-type minor --baseline-rev "$previous"
 
   # The job `ci` tests the client with the real sidecar, on one version of Python.
   pythons:
@@ -105,17 +123,69 @@ jobs:
         run: docker compose logs
 
   packages:
-    name: Packages, built twice
-    if: github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    name: Packages for ${{ matrix.arch }}, built twice
+    if: github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    strategy:
+      matrix:
+        include:
+          - {arch: x86_64, runner: ubuntu-24.04, systems: xenial jammy trixie}
+          # The default mirror of Ubuntu has no arm64.
+          - {arch: aarch64, runner: ubuntu-24.04-arm, systems: bookworm trixie}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v7.0.1
+      - name: The tag names the version of Cargo.toml
+        if: github.ref_type == 'tag'
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: scripts/release
       - run: git clone . "$RUNNER_TEMP/again" && AFT_PROFILES=$PWD/target/profiles "$RUNNER_TEMP/again/scripts/release"
       - run: diff target/dist/SHA256SUMS "$RUNNER_TEMP/again/target/dist/SHA256SUMS"
-      - run: sudo scripts/packaging/check-release
+      - run: sudo scripts/packaging/check-release ${{ matrix.systems }}
+      - name: Give each file a name that no other architecture has
+        working-directory: target/dist
+        env:
+          ARCH: ${{ matrix.arch }}
+        run: |
+          stem=$(basename ./*.cdx.json .cdx.json)
+          mv "$stem.cdx.json" "$stem-$ARCH.cdx.json"
+          tar -czf "$stem-$ARCH-debug.tgz" aft.debug -C .. profiles
+          rm aft.debug SHA256SUMS
+          if [ "$ARCH" != x86_64 ]; then rm ./*-any.whl; fi
+      - name: Pack the TypeScript client
+        if: matrix.arch == 'x86_64'
+        working-directory: clients/typescript
+        run: npm ci && npm pack --pack-destination ../../target/dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ matrix.arch }}
+          path: target/dist
+          if-no-files-found: error
+
+  release:
+    name: Attach the packages to the release
+    if: github.ref_type == 'tag'
+    needs: [ci, upgrade, semver, packages]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v7.0.1
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: packages-*
+          merge-multiple: true
+          path: dist
+      - run: (cd dist && sha256sum -- *) > SHA256SUMS
+      # The release may exist: from an earlier run, or because it has made the tag.
+      - run: |
+          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { is_wanted = $2 == version; next } is_wanted' CHANGELOG.md > notes.md
+          gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md
+          gh release upload "$GITHUB_REF_NAME" --clobber dist/* SHA256SUMS
 
   # Also at night: a new advisory can concern a dependency that did not change.
   advisories:
@@ -127,6 +197,24 @@ jobs:
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: cargo install --locked cargo-deny@0.19.0
       - run: cargo deny --workspace --all-features check advisories
+
+  long:
+    name: Long checks
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          fetch-depth: 0
+      - run: rustup toolchain install stable --profile default && rustup default stable
+      # The runner's conda installs MinIO.
+      - run: PATH=$PATH:$CONDA/bin scripts/test-long
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-of-long-checks
+          path: target/logs
 
   simulation:
     name: Simulation
