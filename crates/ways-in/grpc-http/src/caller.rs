@@ -153,8 +153,11 @@ impl Caller {
             matches!(step.step, Some(Step::Receive(_) | Step::Declare(_)))
         };
         let has_steps = request.steps.first().is_some_and(|step| !is_of_queue(step));
+        // In `after`, the session of one function's process would bind all later functions.
+        if let Some(resume) = &mut request.resume {
+            resume.session.extend(self.after.iter().cloned());
+        }
         if has_steps || request.begin.is_some() {
-            // A function sees what its tokens say, and not the session of the process that runs it.
             if request.resume.is_none() {
                 request.after.extend(self.after.iter().cloned());
             }

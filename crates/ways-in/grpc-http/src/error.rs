@@ -48,6 +48,7 @@ impl Error {
             *text = shortened(&text);
         }
         (reply.results, reply.result) = (Vec::new(), None);
+        reply.warnings.clear();
         Self(Box::new((failure, reply)))
     }
 

@@ -35,16 +35,20 @@ pub(super) fn with_reply(error: Error) -> Status {
 
 /// `pause` is the time before the next try, if that may succeed.
 fn status(error: &Error, pause: Option<Duration>) -> Status {
-    let (code, Failure { reason, detail, node, .. }) = (error.code(), error.failure());
+    let code = error.code();
+    let Failure { reason, detail, key, node, culprit, .. } = error.failure();
     let metadata = [
         ("advice", code.advice().to_owned()),
         ("reason", reason.clone()),
+        ("key", key.clone()),
         ("node", node.clone()),
         ("id", error.reply().id.clone()),
         ("session_token", token::text(&error.reply().token).unwrap_or_default()),
     ];
     let metadata = metadata.into_iter().filter(|(_, text)| !text.is_empty());
-    let metadata: HashMap<_, _> = metadata.map(|(name, text)| (name.into(), text)).collect();
+    let mut metadata: HashMap<_, _> = metadata.map(|(name, text)| (name.into(), text)).collect();
+    // Also without a name, a culprit says that the tokens cannot commit.
+    metadata.extend(culprit.as_ref().map(|culprit| ("culprit".to_owned(), culprit.name.clone())));
     let mut details = ErrorDetails::with_error_info(code.name(), DOMAIN, metadata);
     if pause.is_some() {
         details.set_retry_info(pause);

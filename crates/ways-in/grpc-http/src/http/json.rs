@@ -23,6 +23,8 @@ const OTHER_ITEMS_MAX: usize = 2_048;
 const ENTRY_BYTES: usize = 128;
 /// The longest string that is no value, in bytes: more than the longest key, with each of its bytes escaped.
 const STRING_BYTES_MAX: usize = 256 << 10;
+/// The longest token that a sidecar makes, in bytes.
+const TOKEN_BYTES_MAX: usize = 4 << 20;
 /// The members that hold values.
 const VALUE_NAMES: [&[u8]; 4] = [b"value", b"text", b"json", b"payload"];
 
@@ -34,8 +36,9 @@ thread_local! {
 /// Decodes a document. The door checks the exact limits; this one bounds the memory on the way there.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8], keys_max: usize) -> Result<T, Error> {
     if body.len() > STRING_BYTES_MAX && has_long_string(body) {
-        let why =
-            format!("the body has a string of more than {STRING_BYTES_MAX} bytes that is no value");
+        let why = format!(
+            "the body has a string of more than {STRING_BYTES_MAX} bytes that is no value and no token"
+        );
         return Err(Error::invalid("bad_body", why));
     }
     // Each key may be in a step of its own.
@@ -52,30 +55,39 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8], keys_max: usize) -> Result
 /// Whether a string outside of the values is too long. The JSON library quotes a string of the wrong type in its error, with up
 /// to six bytes for each byte.
 fn has_long_string(mut rest: &[u8]) -> bool {
-    let (mut depth, mut depth_of_value) = (0_usize, None);
+    let mut depth = 0_usize;
+    // Inside of a member whose strings may be longer: the depth of that member, and its limit.
+    let mut exception: Option<(usize, usize)> = None;
     while let Some((byte, after)) = rest.split_first() {
         rest = after;
         match byte {
             b'{' | b'[' => depth += 1,
             b'}' | b']' | b',' => {
-                depth_of_value.take_if(|of_value| *of_value == depth);
+                exception.take_if(|(of_member, _)| *of_member == depth);
                 depth = depth.saturating_sub(usize::from(*byte != b','));
             }
             b'"' => {
                 let (string, after) = split_string(rest);
                 rest = after;
-                if depth_of_value.is_none() {
-                    if string.len() > STRING_BYTES_MAX {
-                        return true;
-                    }
-                    let is_name = rest.trim_ascii_start().starts_with(b":");
-                    depth_of_value = (is_name && VALUE_NAMES.contains(&string)).then_some(depth);
+                if string.len() > exception.map_or(STRING_BYTES_MAX, |(_, limit)| limit) {
+                    return true;
+                }
+                if exception.is_none() && rest.trim_ascii_start().starts_with(b":") {
+                    exception = longer_limit_in(string).map(|limit| (depth, limit));
                 }
             }
             _ => {}
         }
     }
     false
+}
+
+/// The most bytes of the strings in a member that holds a value or tokens.
+fn longer_limit_in(member: &[u8]) -> Option<usize> {
+    match member {
+        b"tokens" => Some(TOKEN_BYTES_MAX),
+        _ => VALUE_NAMES.contains(&member).then_some(usize::MAX),
+    }
 }
 
 /// What comes before and after the quote that ends a string.
@@ -152,7 +164,8 @@ pub(super) fn bytes_of(reply: &TransactResponse, may_be_text: bool) -> usize {
         ENTRY_BYTES + of_text(&result.next) + result.total.len() + result.message_id.len()
     });
     let messages = reply.results.iter().flat_map(|result| &result.messages).map(|it| {
-        let texts = [&it.id, &it.key, &it.receipt, &it.consumer].map(|text| of_text(text));
+        let texts = [&it.id, &it.key, &it.receipt, &it.consumer, &it.idempotency_key]
+            .map(|text| of_text(text));
         let history = it.history.iter().map(|past| of_text(&past.host) + of_text(&past.error));
         let objects = (1 + it.history.len()) * ENTRY_BYTES;
         objects + texts.into_iter().chain(history).sum::<usize>() + of_value(&it.payload)
@@ -161,7 +174,12 @@ pub(super) fn bytes_of(reply: &TransactResponse, may_be_text: bool) -> usize {
         4 * ENTRY_BYTES + of_text(&it.topic) + of_text(&it.group) + of_text(&it.dead_letter_topic)
     });
     let stored = reply.result.as_ref().map_or(0, |result| of_value(&result.value));
-    entries.chain(results).chain(messages).chain(groups).sum::<usize>() + stored + 8 * ENTRY_BYTES
+    let warnings = reply
+        .warnings
+        .iter()
+        .map(|warning| ENTRY_BYTES + of_text(&warning.detail) + of_text(&warning.key));
+    let lists: usize = entries.chain(results).chain(messages).chain(groups).chain(warnings).sum();
+    lists + stored + reply.next_token.len() + 8 * ENTRY_BYTES
 }
 
 fn needs_escape(byte: &u8) -> bool {
@@ -184,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_values_may_be_long() {
+    fn only_values_and_tokens_may_be_long() {
         let long = "\\\"".repeat(STRING_BYTES_MAX);
         for (document, is_refused) in [
             (r#"{"changes": [{"key": "a", "value" : "LONG"}, {"text": "LONG"}]}"#, false),
@@ -192,6 +210,8 @@ mod tests {
             (r#"{"json": {"a": 1}, "key": "LONG"}"#, true),
             (r#"{"steps": [{"value": ""}, "LONG"]}"#, true),
             (r#"{"keys": ["value", "LONG"]}"#, true),
+            (r#"{"resume": {"tokens": ["LONG", "LONG"]}}"#, false),
+            (r#"{"resume": {"tokens": [], "session": ["LONG"]}}"#, true),
             (r#"{"reserved": "LONG"#, true),
         ] {
             let body = document.replace("LONG", &long);

@@ -65,6 +65,30 @@ pub(super) struct Details {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     retry: Option<Retry>,
+    /// The key that is the cause, if there is one. A long key is cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    key: Option<String>,
+    /// Only if no further run with the request's tokens can commit. A retry must then begin with the first function.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    culprit: Option<Culprit>,
+}
+
+/// The function that has made the tokens of a try useless.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Culprit {
+    /// The name of the step. Empty if the step has no name, or if no single step is the cause.
+    name: String,
+    /// The number of the call in a plan, or 0.
+    call: u32,
+}
+
+impl Culprit {
+    pub(super) fn of(failure: &v1::Failure) -> Option<Self> {
+        let culprit = failure.culprit.as_ref()?;
+        Some(Self { name: culprit.name.clone(), call: culprit.call })
+    }
 }
 
 /// How to try the work again.
@@ -140,6 +164,8 @@ impl IntoResponse for Problem {
             session_token: token::text(&reply.token),
             id: Some(reply.id.clone()).filter(|id| !id.is_empty()),
             retry: failure.retry.map(Retry::from),
+            key: Some(failure.key.clone()).filter(|key| !key.is_empty()),
+            culprit: Culprit::of(failure),
         };
         let mut response = (status, Json(Extended { details, members })).into_response();
         mark_replay(&mut response, reply.replayed && code != ErrorCode::IdReused);

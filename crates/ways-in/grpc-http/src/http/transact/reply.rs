@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use super::request::{Encoding, Format};
 use crate::http::json::{Base64, is_default};
 use crate::http::limits::Limits;
-use crate::http::problem::Retry;
+use crate::http::problem::{Culprit, Retry};
 use crate::http::transactions::Level;
 use crate::token;
 
@@ -45,6 +45,17 @@ pub(super) struct Reply<'a> {
     /// After `seal`: the transaction, for `resume` in the next functions
     #[serde(skip_serializing_if = "is_default")]
     next_token: &'a str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<Warning<'a>>,
+}
+
+/// What the client should log: the request has succeeded, and its program probably has a fault.
+#[derive(Serialize, ToSchema)]
+struct Warning<'a> {
+    reason: &'a str,
+    detail: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    key: &'a str,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -68,6 +79,8 @@ struct Failure<'a> {
     node: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     retry: Option<Retry>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    culprit: Option<Culprit>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -217,17 +230,8 @@ enum Content<'a> {
 
 impl<'a> Reply<'a> {
     pub(super) fn new(reply: &'a TransactResponse, encoding: Encoding) -> Self {
-        let failure =
-            |v1::Failure { code, reason, detail, key, node, retry, .. }: &'a v1::Failure| Failure {
-                code,
-                reason,
-                detail,
-                key,
-                node,
-                retry: retry.map(Retry::from),
-            };
         Self {
-            error: reply.error.as_ref().map(failure),
+            error: reply.error.as_ref().map(Failure::new),
             state: match reply.state() {
                 v1::State::None => State::None,
                 v1::State::Running => State::Running,
@@ -247,6 +251,7 @@ impl<'a> Reply<'a> {
             limits: reply.limits.clone().map(Limits::from),
             next_id: &reply.next_id,
             next_token: &reply.next_token,
+            warnings: reply.warnings.iter().map(Warning::new).collect(),
         }
     }
 
@@ -256,6 +261,20 @@ impl<'a> Reply<'a> {
             Ok(Value::Object(members)) => members,
             _ => Map::new(),
         }
+    }
+}
+
+impl<'a> Failure<'a> {
+    fn new(failure: &'a v1::Failure) -> Self {
+        let v1::Failure { code, reason, detail, key, node, retry, .. } = failure;
+        let retry = retry.map(Retry::from);
+        Self { code, reason, detail, key, node, retry, culprit: Culprit::of(failure) }
+    }
+}
+
+impl<'a> Warning<'a> {
+    fn new(v1::Warning { reason, detail, key }: &'a v1::Warning) -> Self {
+        Self { reason, detail, key }
     }
 }
 

@@ -63,6 +63,7 @@ pub(super) struct Transact {
     seal: Option<Seal>,
     #[serde(default)]
     keep_open: bool,
+    function: Option<Function>,
     #[serde(default)]
     pub(super) encoding: Encoding,
 }
@@ -75,6 +76,21 @@ struct Resume {
     tokens: Vec<String>,
     #[serde(default)]
     is_alone: bool,
+    /// The session tokens of the client's own commits. The header `Aft-Session-Token` adds to them
+    #[serde(default, deserialize_with = "counted")]
+    session: Vec<String>,
+}
+
+/// With `begin`, `resume` or `abort`: the attempt is a step of a chain.
+#[derive(Deserialize, ToSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+struct Function {
+    /// A named step needs `resume` or `once.id`
+    name: String,
+    /// The number of the call, from 1, if a plan owns the order of the functions
+    call: u32,
+    /// Other functions may run in parallel to this one
+    has_siblings: bool,
 }
 
 /// With `hand_on`: the response has the transaction in `next_token`.
@@ -191,6 +207,7 @@ enum Step {
     Put(Put),
     Check(Check),
     Add(Add),
+    Accumulate(Accumulate),
     Emit(Emit),
     Receive(Receive),
     Declare(Declare),
@@ -277,6 +294,22 @@ struct Add {
     keep_ttl: bool,
 }
 
+/// Adds to a number at the commit. The bounds apply to the value that the commit stores.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Accumulate {
+    key: String,
+    amount: Number,
+    at_least: Option<Number>,
+    at_most: Option<Number>,
+    #[serde(default)]
+    ttl_ms: u64,
+    #[serde(default)]
+    expires_ms: u64,
+    #[serde(default)]
+    keep_ttl: bool,
+}
+
 /// Deserializes `null` as a value, too.
 pub(super) fn present<'de, D: Deserializer<'de>>(
     deserializer: D,
@@ -345,15 +378,39 @@ impl TryFrom<Transact> for TransactRequest {
             // Only executors of Cloudburst use these.
             view: None,
             is_future: false,
-            resume: asked.resume.map(|Resume { tokens, is_alone }| v1::Resume {
-                tokens,
-                is_alone,
-                session: Vec::new(),
-            }),
-            function: None,
+            resume: asked.resume.map(Resume::into_message).transpose()?,
+            function: asked.function.map(v1::Function::from),
             seal: asked.seal.map(|Seal { chars_max, insists }| v1::Seal { chars_max, insists }),
             keep_open: asked.keep_open,
         })
+    }
+}
+
+impl Resume {
+    fn into_message(self) -> Result<v1::Resume, Error> {
+        let session = token::parse_all(&self.session)?;
+        Ok(v1::Resume { tokens: self.tokens, is_alone: self.is_alone, session })
+    }
+}
+
+impl From<Function> for v1::Function {
+    fn from(Function { name, call, has_siblings }: Function) -> Self {
+        Self { name, call, has_siblings }
+    }
+}
+
+impl From<Accumulate> for v1::Accumulate {
+    fn from(addition: Accumulate) -> Self {
+        let text = |bound: Option<Number>| bound.map(|Number(digits)| digits).unwrap_or_default();
+        Self {
+            key: addition.key,
+            amount: addition.amount.0,
+            at_least: text(addition.at_least),
+            at_most: text(addition.at_most),
+            ttl_ms: addition.ttl_ms,
+            expires_ms: addition.expires_ms,
+            keep_ttl: addition.keep_ttl,
+        }
     }
 }
 
@@ -409,6 +466,7 @@ impl Step {
             Self::Add(Add { key, amount: Number(amount), ttl_ms, expires_ms, keep_ttl }) => {
                 step::Step::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })
             }
+            Self::Accumulate(addition) => step::Step::Accumulate(addition.into()),
             Self::Emit(it) => step::Step::Emit(it.into_message()?),
             Self::Receive(it) => step::Step::Receive(it.into()),
             Self::Declare(it) => step::Step::Declare(it.into()),
