@@ -22,7 +22,17 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// The fields of a request that some releases ignore.
 const FEATURES: &[&str] = &[
-    "confirm", "fresh", "jobs", "locks", "queue", "ranges", "remember", "tokens", "watch",
+    "additions",
+    "confirm",
+    "fresh",
+    "jobs",
+    "locks",
+    "queue",
+    "ranges",
+    "remember",
+    "steps",
+    "tokens",
+    "watch",
     "workers",
 ];
 

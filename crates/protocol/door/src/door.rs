@@ -22,7 +22,7 @@ use crate::queue::{self, Queues};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
-use crate::{Caller, Config, content_types, watch};
+use crate::{Caller, Config, content_types, dag, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;
@@ -139,7 +139,8 @@ impl Door {
             watches: Default::default(),
             log_scans: LogScans::default(),
             hints: Default::default(),
-            secrets: Default::default(),
+            chains: Default::default(),
+            additions: Default::default(),
         };
         Self {
             tasks: Map::with_hasher(hasher.clone()),
@@ -298,7 +299,7 @@ impl Door {
             Event::StoreFailedOver => {
                 let mut state = state();
                 let now = state.now.elapsed;
-                state.secrets.note_failover(now);
+                state.chains.note_failover(now);
             }
             Event::Drain => {
                 let mut state = state();
@@ -306,7 +307,11 @@ impl Door {
                 state.watches.wake_all();
                 state.wake_consumers();
             }
-            _ => {}
+            _ => {
+                let mut state = state();
+                let now = state.now.elapsed;
+                state.chains.older_clients.notice(now, event);
+            }
         }
     }
 
@@ -315,6 +320,8 @@ impl Door {
         let Effect::Ended { attempt, end } = effect else { return };
         let mut state = self.shared.state.lock();
         state.attempt_ended(attempt);
+        state.additions.take(attempt);
+        state.chains.own_commits.note_end(end);
         state.note_end_for_locks(end);
         state.watches.tail.note_end(end);
         drop(state);
@@ -383,6 +390,13 @@ impl Door {
                 let task = self.new_task(now.elapsed);
                 self.spawn(task.id, None, async move {
                     watch::follow_tail(task).await;
+                    Done::default()
+                });
+            } else if let Some(id) = state.chains.older_clients.take_untold() {
+                drop(state);
+                let task = self.new_task(now.elapsed);
+                self.spawn(task.id, None, async move {
+                    dag::send_retry_to_nodes(&task, id).await;
                     Done::default()
                 });
             } else {
@@ -512,6 +526,7 @@ impl Door {
             && self.attempts.is_empty()
             && self.usage.is_empty()
             && self.single_steps.is_empty()
+            && state.additions.is_empty()
             && state.turns.is_empty()
             && state.lock_waiters.is_empty()
             && state.answers.is_empty()

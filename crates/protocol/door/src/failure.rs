@@ -116,5 +116,5 @@ pub(crate) fn mismatch() -> Failure {
 
 /// Whether a conflict would be the same in each try.
 pub(crate) fn is_fault_of_program(failure: &Failure) -> bool {
-    failure.reason == Refusal::ParallelWrites(Key::unknown()).label()
+    crate::dag::FAULTS_OF_PROGRAM.contains(&failure.reason.as_str())
 }

@@ -19,6 +19,7 @@
 //! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
+//! - `additions` are applied at the commit.
 //! - `dag` seals a transaction in a token, and resumes it.
 //! - `views` has the reads that executors of Cloudburst before 0.6.0 carry. `futures` writes the future of a call without writes.
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
@@ -27,6 +28,7 @@
 //! - `queue` has topics and groups. `watch` reports the changes of keys.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod additions;
 mod advice;
 mod attempt;
 mod caller;

@@ -149,6 +149,13 @@ pub(crate) fn digest(steps: &[v1::Step]) -> Digests {
                 let bare = v1::Step { step: Some(v1::step::Step::Add(bare)) };
                 without_lifetimes.update(bare.encode_length_delimited_to_vec());
             }
+            Some(v1::step::Step::Accumulate(add)) => {
+                exact.update(step.encode_length_delimited_to_vec());
+                let bare =
+                    v1::Accumulate { ttl_ms: 0, expires_ms: 0, keep_ttl: false, ..add.clone() };
+                let bare = v1::Step { step: Some(v1::step::Step::Accumulate(bare)) };
+                without_lifetimes.update(bare.encode_length_delimited_to_vec());
+            }
             _ => {
                 let encoded = step.encode_length_delimited_to_vec();
                 exact.update(&encoded);
@@ -397,7 +404,7 @@ async fn compare_by_effect(
     if has_value(result) && !explains_value {
         return Err(reused("operation", "as a function that returned a value"));
     }
-    let Some(key) = plan.steps.iter().find_map(Step::written_key) else { return Ok(()) };
+    let Some(key) = plan.steps.iter().flat_map(Step::written_keys).next() else { return Ok(()) };
     if has_not_written(task, name, token, key).await? {
         let key = abbreviated(key.as_str());
         return Err(reused("operation", &format!("as work that did not write {key:?}")));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::attempt::{Attempt, READER, SUCCESSORS_MAX};
 use crate::caller::read_only;
 use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
-use crate::dag::{Function, Seal, Tokens};
+use crate::dag::{Function, Seal, Tokens, check_role};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
@@ -47,6 +47,8 @@ pub(crate) struct Plan {
     pub(crate) age: Duration,
     pub(crate) view: Option<Box<View>>,
     pub(crate) resume: Option<Resume>,
+    /// The request's `function`.
+    pub(crate) role: Option<Arc<v1::Function>>,
     pub(crate) past: Past,
 }
 
@@ -55,6 +57,8 @@ pub(crate) struct Resume {
     pub(crate) tokens: Tokens,
     /// No function runs in parallel to this one.
     pub(crate) is_alone: bool,
+    /// The client's own commits.
+    pub(crate) session: Vec<SessionToken>,
 }
 
 /// What the earlier requests of a running attempt have left for its token.
@@ -66,6 +70,8 @@ pub(crate) struct Past {
     pub(crate) after: Vec<SessionToken>,
     /// `None` unless the attempt has begun with tokens.
     pub(crate) function: Option<Arc<Function>>,
+    /// The `function` of the request that began.
+    pub(crate) role: Option<Arc<v1::Function>>,
 }
 
 /// What a request is about.
@@ -264,7 +270,7 @@ impl Plan {
         let needs_latest =
             isolation == Isolation::ReadAtomic && steps.iter().any(Step::keeps_lifetime);
         let is_fenced = steps.iter().any(|step| matches!(step, Step::Fence(_)));
-        Ok(Self {
+        let plan = Self {
             isolation,
             after: session(&request.after)?,
             target,
@@ -279,8 +285,16 @@ impl Plan {
             age: Duration::from_millis(request.age_ms.into()),
             view,
             resume,
+            role: request.function.map(Arc::new),
             past: Past::default(),
-        })
+        };
+        check_role(&plan)?;
+        Ok(plan)
+    }
+
+    /// The function of a chain that the attempt is.
+    pub(crate) fn role(&self) -> Option<&v1::Function> {
+        self.past.role.as_deref().or(self.role.as_deref())
     }
 
     /// Whether the request brings the reads of earlier functions or requests.
@@ -301,7 +315,8 @@ impl Plan {
     /// The key of a request that only adds to it, if the store lets such requests follow each other without waiting.
     pub(crate) fn chained_key(&self, task: &Task) -> Option<Key> {
         let [add @ Step::Add { .. }] = &self.steps[..] else { return None };
-        add.guarded_key().filter(|_| self.is_whole() && task.shared.node.chains_commits)
+        let is_all_work = self.is_whole() && self.resume.is_none();
+        add.guarded_key().filter(|_| is_all_work && task.shared.node.chains_commits)
     }
 
     pub(crate) fn is_repeated(&self) -> bool {
@@ -319,6 +334,7 @@ impl Past {
     pub(crate) fn add(&mut self, later: Self) {
         self.once = self.once.take().or(later.once);
         self.function = self.function.take().or(later.function);
+        self.role = self.role.take().or(later.role);
         if self.after.is_empty() {
             self.after = later.after;
             return;
@@ -334,7 +350,9 @@ impl Past {
     pub(crate) fn for_request(&self, end: &End) -> Self {
         match end {
             End::HandOn(Some(_)) => self.clone(),
-            _ => Self { function: self.function.clone(), ..Self::default() },
+            _ => {
+                Self { function: self.function.clone(), role: self.role.clone(), ..Self::default() }
+            }
         }
     }
 }
@@ -371,7 +389,11 @@ impl Resume {
         if matches!(target, Target::New(_)) && (caller.is_remote || caller.rights.is_some()) {
             return Err(invalid("request", "resume with begin is only for the socket `call`"));
         }
-        Ok(Self { tokens: Tokens::parse(&resume.tokens)?, is_alone: resume.is_alone })
+        Ok(Self {
+            tokens: Tokens::parse(&resume.tokens)?,
+            is_alone: resume.is_alone,
+            session: session(&resume.session)?,
+        })
     }
 }
 

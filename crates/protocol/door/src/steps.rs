@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::additions::{Addition, Overlay};
 use crate::checks::Check;
 use crate::codec::SHARED_BYTES_MIN;
 use crate::config::{PAGE_BYTES, REPLY_BYTES_MAX};
@@ -42,6 +43,10 @@ pub(crate) enum Step {
         amount: Amount,
         change: Change,
     },
+    Accumulate {
+        key: Key,
+        addition: Box<Addition>,
+    },
     Queue(queue::Step),
 }
 
@@ -77,7 +82,7 @@ impl Step {
     }
 
     pub(crate) fn writes(&self) -> bool {
-        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Queue(_))
+        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Accumulate { .. } | Self::Queue(_))
     }
 
     /// Whether this step shows stored values to the client.
@@ -115,9 +120,10 @@ impl Step {
         }
     }
 
-    /// The first key that this step puts, deletes or adds to.
-    pub(crate) fn written_key(&self) -> Option<&Key> {
-        self.changes().first().map(|change| &change.key)
+    /// The keys that this step puts, deletes or adds to.
+    pub(crate) fn written_keys(&self) -> impl Iterator<Item = &Key> {
+        let added = if let Self::Accumulate { key, .. } = self { Some(key) } else { None };
+        self.changes().iter().map(|change| &change.key).chain(added)
     }
 
     /// The key and the value of a put that writes nothing else.
@@ -142,12 +148,15 @@ impl Step {
     /// The lowest level at which the commit guards all keys that the steps rely on.
     pub(crate) fn isolation_of(steps: &[Self]) -> Isolation {
         let mut guarded: BTreeSet<_> = steps.iter().filter_map(Self::guarded_key).collect();
-        let acknowledges = |step: &Self| matches!(step, Self::Queue(step) if !step.is_blind());
-        if guarded.is_empty() && !steps.iter().any(acknowledges) {
+        let needs_guards = |step: &Self| match step {
+            Self::Queue(step) => !step.is_blind(),
+            _ => matches!(step, Self::Accumulate { .. }),
+        };
+        if guarded.is_empty() && !steps.iter().any(needs_guards) {
             return Isolation::ReadAtomic;
         }
-        for change in steps.iter().flat_map(Self::changes) {
-            guarded.remove(&change.key);
+        for key in steps.iter().flat_map(Self::written_keys) {
+            guarded.remove(key);
         }
         if guarded.is_empty() { Isolation::UpdateAtomic } else { Isolation::Serializable }
     }
@@ -161,6 +170,7 @@ impl Step {
             Self::Fence(fence) => ("work under the lock", Some(fence.name())),
             Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
             Self::Add { change, .. } => ("an increment of", Some(change.key.as_str())),
+            Self::Accumulate { key, .. } => ("an addition to", Some(key.as_str())),
             Self::Queue(step) => {
                 let (what, about) = step.summary();
                 return format!("{what} {:?}", abbreviated(&about));
@@ -238,6 +248,13 @@ impl<'a> Steps<'a> {
             Some(Sent::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })) => {
                 let change = v1::Change { key, ttl_ms, expires_ms, keep_ttl, ..Default::default() };
                 Step::Add { amount: Amount::parse(&amount)?, change: self.change(change)? }
+            }
+            Some(Sent::Accumulate(step)) => {
+                self.caller.may_write(&step.key)?;
+                Step::Accumulate {
+                    key: self.readable(&step.key)?,
+                    addition: Box::new(Addition::of_step(&step)?),
+                }
             }
             Some(Sent::Emit(emit)) => {
                 let emit = v1::Emit { payload: self.detached(emit.payload), ..emit };
@@ -340,6 +357,8 @@ pub(crate) struct Work<'a> {
     written: BTreeSet<Key>,
     indexed: usize,
     reply_bytes: usize,
+    /// `None` while the attempt has no additions.
+    additions: Option<Overlay<'a>>,
     /// Whether the attempt has writes of this request, because a later step has read them.
     pub(crate) has_written: bool,
     /// The position of the check or the add that has failed on a stored version.
@@ -352,9 +371,12 @@ impl<'a> Work<'a> {
     pub(crate) fn new(task: &'a Task, txn: Option<&'a AttemptId>) -> Self {
         let (writes, written) = Default::default();
         let (indexed, reply_bytes, has_written, failed_step, followed) = Default::default();
+        let additions =
+            txn.filter(|txn| task.state().additions.has(txn)).map(|txn| Overlay::new(task, txn));
         Self {
             task,
             txn,
+            additions,
             writes,
             written,
             indexed,
@@ -375,13 +397,19 @@ impl<'a> Work<'a> {
 
     /// Hands the waiting writes to the attempt, together with `more`. After a failure they still wait.
     pub(crate) async fn flush(&mut self, more: Vec<(Key, NewValue)>) -> Result<(), Failure> {
-        if self.writes.is_empty() && more.is_empty() {
+        let added = self.additions.as_mut().filter(|additions| additions.has_changes());
+        if self.writes.is_empty() && more.is_empty() && added.is_none() {
             return Ok(());
         }
+        added.iter().try_for_each(|added| added.check_room())?;
+        // Also without writes, the node tells whether the attempt still takes steps.
         self.task.put(self.txn, self.writes.iter().cloned().chain(more).collect()).await?;
         (self.writes, self.written, self.indexed) = Default::default();
         self.has_written = true;
-        Ok(())
+        match added {
+            Some(added) => Box::pin(added.keep()).await,
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn take(&mut self, steps: &[Step]) -> Result<Vec<StepResult>, Failure> {
@@ -416,11 +444,20 @@ impl<'a> Work<'a> {
                     let is_stored = read.source != ValueSource::OwnWrite;
                     self.failed_step = (total.is_err() && is_stored).then_some(at);
                     result.total = total?;
+                    self.additions
+                        .iter_mut()
+                        .for_each(|additions| additions.note_write(&change.key, true));
                     self.write(
                         change,
                         Bytes::copy_from_slice(result.total.as_bytes()),
                         Some(&read),
                     );
+                }
+                Step::Accumulate { key, addition } => {
+                    let txn = self.txn.ok_or_else(crate::failure::mismatch)?;
+                    self.additions
+                        .get_or_insert_with(|| Overlay::new(self.task, txn))
+                        .add(key, addition);
                 }
                 Step::Queue(step) => {
                     result = Box::pin(step.take(self.task, self.txn, &mut self.writes)).await?;
@@ -455,7 +492,10 @@ impl<'a> Work<'a> {
         if keys.iter().any(|key| self.written.contains(key)) {
             self.flush(Vec::new()).await?;
         }
-        self.task.get(self.txn, keys).await
+        let Some(additions) = &self.additions else { return self.task.get(self.txn, keys).await };
+        let mut reads = self.task.get(self.txn, keys.clone()).await?;
+        keys.iter().zip(&mut reads).try_for_each(|(key, read)| additions.show(key, read, true))?;
+        Ok(reads)
     }
 
     async fn read_one(&mut self, key: &Key) -> Result<ReadValue, Failure> {
@@ -494,6 +534,9 @@ impl<'a> Work<'a> {
             if kept.is_empty() { Vec::new() } else { self.read(kept).await? }.into_iter();
         for change in changes {
             let before = if change.keep_ttl { before.next() } else { None };
+            self.additions
+                .iter_mut()
+                .for_each(|additions| additions.note_write(&change.key, false));
             self.write(change, change.new.value.clone(), before.as_ref());
         }
         Ok(())
@@ -511,6 +554,26 @@ impl<'a> Work<'a> {
         }
     }
 
+    /// The node's page with the attempt's additions, and the key after which the next page begins.
+    async fn list(
+        &self,
+        mut range: ScanRange,
+        scan: &Scan,
+    ) -> Result<(Vec<(Key, ReadValue)>, Option<Key>), Failure> {
+        let Some(additions) = &self.additions else {
+            return self.task.scan(self.txn, range, scan.keys_max, scan.values).await;
+        };
+        let (keys, mut next) =
+            self.task.scan(self.txn, range.clone(), scan.keys_max, scan.values).await?;
+        next.iter().for_each(|last| range.end_at(last.clone()));
+        let mut keys = additions.show_page(&range, keys, scan.values)?;
+        if keys.len() > scan.keys_max {
+            keys.truncate(scan.keys_max);
+            next = keys.last().map(|(key, _)| key.clone());
+        }
+        Ok((keys, next))
+    }
+
     async fn scan(&mut self, scan: &Scan) -> Result<StepResult, Failure> {
         let mut range = scan.range.clone();
         if self.writes.iter().any(|(key, _)| range.contains(key)) {
@@ -519,8 +582,7 @@ impl<'a> Work<'a> {
         let has_owner = self.task.caller.owner().is_some();
         let hidden_by = |key: &Key| hiding_prefix(key.as_str(), scan.shows_reserved, has_owner);
         loop {
-            let (keys, next) =
-                self.task.scan(self.txn, range.clone(), scan.keys_max, scan.values).await?;
+            let (keys, next) = self.list(range.clone(), scan).await?;
             // The rest of a hidden prefix is of no interest.
             let end = next.as_ref().and_then(|next| far_end(&range, hidden_by(next)?, next));
             let page = page(keys.into_iter().filter(|(key, _)| hidden_by(key).is_none()), scan);

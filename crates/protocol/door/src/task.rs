@@ -9,7 +9,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::dag::Secrets;
+use crate::additions::Additions;
+use crate::dag::Chains;
 use crate::failure::{mismatch, refused};
 use crate::hints::Hints;
 use crate::locks::Waiters;
@@ -78,7 +79,8 @@ pub(crate) struct State {
     pub(crate) watches: Watches,
     pub(crate) log_scans: LogScans,
     pub(crate) hints: Hints,
-    pub(crate) secrets: Secrets,
+    pub(crate) chains: Chains,
+    pub(crate) additions: Additions,
 }
 
 /// A function that a task runs on the node between two events.
@@ -126,6 +128,21 @@ impl Task {
 
     pub(crate) fn restart_deadline(&mut self) {
         self.asked_at = self.now().elapsed;
+    }
+
+    /// The same task for reads whose deadlines count from now. A commit has more time than one read.
+    pub(crate) fn with_new_deadline(&self) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            caller: self.caller.clone(),
+            asked_at: self.now().elapsed,
+            ..*self
+        }
+    }
+
+    /// The id of the events that this task [asks](Self::ask) for.
+    pub(crate) fn request_id(&self) -> RequestId {
+        RequestId(DOOR_BIT | self.id.0)
     }
 
     /// Waits until a condition holds, at most until `deadline`. Returns whether it holds. The code that changes the

@@ -1,21 +1,24 @@
 //! Leads a request from its beginning to its end.
 
+mod failed_step;
 mod lost_lock;
 mod resumed;
+mod taking_steps;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::taking_steps::take_steps;
 use crate::attempt::{Attempt, Found, Verdict};
 use crate::caller::with_nonce;
 use crate::contest::Contest;
 use crate::dag::{Function, Opened};
-use crate::failure::{invalid, mismatch, name_acknowledged_message, refused};
+use crate::failure::{mismatch, name_acknowledged_message, refused};
 use crate::plan::{Commit, End, Once, Past, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{checks, futures, locks, once, queue, remembered, tokens, watch};
+use crate::{additions, checks, futures, locks, once, queue, remembered, tokens, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State, TransactResponse};
 use aft_core::{AttemptId, Key, TransactionId};
@@ -79,13 +82,14 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         Some(failure) => Err(failure),
         None => request.serve().await,
     };
-    if let Err(failure) = &result
-        && request.may_be_late_duplicate(failure)
-    {
-        result = Box::pin(request.replay_if_committed(failure.clone())).await;
-    }
-    if let (Err(failure), Some(function)) = (&result, &request.function) {
-        Box::pin(function.prepare_retry(&request.task, failure)).await;
+    let is_in_tokens = request.function.is_some() || plan.resume.is_some();
+    match &result {
+        Err(failure) if is_in_tokens => result = Box::pin(request.fail_step(failure.clone())).await,
+        // A duplicate may be what has taken the last item.
+        Err(failure) if failure.reason == additions::OUT_OF_RANGE => {
+            result = Box::pin(request.lose_lock(failure.clone())).await
+        }
+        _ => {}
     }
     if let Some(lost) = result.as_ref().err().and_then(locks::as_lost) {
         result = Box::pin(request.lose_lock(lost)).await;
@@ -102,7 +106,12 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         Some(left) => {
             left.contest = contest;
             let once = left.is_new.then(|| plan.once.clone());
-            left.past = Past { once, after: std::mem::take(&mut plan.after), function };
+            left.past = Past {
+                once,
+                after: std::mem::take(&mut plan.after),
+                function,
+                role: plan.role.take(),
+            };
         }
         None => {
             let conflict =
@@ -129,6 +138,7 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         if failure.error_code() == ErrorCode::OutcomeUnknown {
             reply.set_state(State::Unknown);
         }
+        reply.warnings.clear();
         (reply.error, reply.results) = (Some(failure), Vec::new());
     }
     let mut next_id = None;
@@ -425,8 +435,9 @@ impl Request<'_> {
     /// Waits until earlier requests of the attempt have taken their steps. The turn must be left.
     async fn wait_for_earlier_steps(&self, attempt: &Attempt) -> Result<Option<Turn>, Failure> {
         let plan = self.plan;
-        // A single read is one event of the node. It can wait for the store beside other requests.
-        let is_one_read = matches!(&plan.steps[..], [step] if step.reads());
+        // A single read is one event of the node. It can wait for the store beside other requests, unless the door adds to it.
+        let is_one_read =
+            matches!(&plan.steps[..], [step] if step.reads()) && !self.has_additions(attempt);
         let has_steps = !plan.steps.is_empty() && !is_one_read;
         if !has_steps && !matches!(plan.end, End::Commit(_) | End::HandOn(_)) {
             return Ok(None);
@@ -447,18 +458,27 @@ impl Request<'_> {
         Err(Failure::new(ErrorCode::Overloaded, "late", why))
     }
 
+    fn has_additions(&self, attempt: &Attempt) -> bool {
+        self.task.state().additions.has(&attempt.stored)
+    }
+
     async fn step_and_end(&mut self, attempt: &Attempt) -> Result<(), Failure> {
         let plan = self.plan;
         let turn = self.wait_for_earlier_steps(attempt).await;
-        let turn = turn.inspect_err(|_| self.reply.set_state(State::Running))?;
+        let mut turn = turn.inspect_err(|_| self.reply.set_state(State::Running))?;
         self.contest.enter(&self.task, plan, attempt, false).await;
         let mut work = Work::new(&self.task, Some(&attempt.stored));
         let function = self.function.as_deref();
         let taken =
             take_steps(&self.task, plan, attempt, function, &mut work, &mut self.reply).await;
-        // The end goes to the node before the next request runs.
+        // The end goes to the node before the next request runs. With additions it reads first, and so keeps the turn.
+        let kept = turn.take_if(|_| taken.is_ok() && self.has_additions(attempt));
         turn.into_iter().for_each(|turn| self.task.state().leave(turn));
-        let Err(failure) = taken else { return self.end(attempt, false).await };
+        let Err(failure) = taken else {
+            let ended = self.end(attempt, false).await;
+            kept.into_iter().for_each(|turn| self.task.state().leave(turn));
+            return ended;
+        };
         let has_written = work.has_written;
         let failed_step = work.failed_step.and_then(|at| plan.steps.get(at));
         let failure = self.confirmed(attempt, failed_step, failure).await;
@@ -520,6 +540,13 @@ impl Request<'_> {
             End::Abort { keeps_open } => self.abort(attempt, *keeps_open).await,
             End::HandOn(Some(seal)) if Box::pin(self.seal(attempt, seal)).await? => Ok(()),
             End::None | End::HandOn(_) => {
+                if matches!(plan.end, End::HandOn(_))
+                    && let Err(failure) =
+                        Box::pin(additions::apply_now(&self.task, &attempt.stored)).await
+                {
+                    self.give_up(attempt).await;
+                    return Err(failure);
+                }
                 if let Some(view) = &plan.view {
                     let view = Box::pin(view.after(&self.task, attempt, &plan.steps)).await;
                     if self.reply.view.insert(view).ends {
@@ -564,7 +591,14 @@ impl Request<'_> {
 
     async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
         self.before_commit(attempt).await;
-        let verdict = self.task.commit(attempt, commit, self.plan.isolation).await?;
+        let level = self.plan.isolation;
+        let added = self.task.state().additions.take(&attempt.stored);
+        let verdict = match added {
+            Some(added) => {
+                Box::pin(additions::commit(&self.task, attempt, commit, level, added)).await?
+            }
+            None => self.task.commit(attempt, commit, level).await?,
+        };
         if let Verdict::Aborted(failure) = &verdict {
             self.contest.note_failure(&self.task, attempt, failure);
         }
@@ -623,45 +657,4 @@ impl Request<'_> {
 
 fn running(found: Found) -> Result<Attempt, Failure> {
     if let Found::Running(attempt) = found { Ok(attempt) } else { Err(mismatch()) }
-}
-
-/// Takes the steps of a request in an attempt, and writes what its end must store.
-async fn take_steps(
-    task: &Task,
-    plan: &Plan,
-    attempt: &Attempt,
-    function: Option<&Function>,
-    work: &mut Work<'_>,
-    reply: &mut TransactResponse,
-) -> Result<(), Failure> {
-    // A request without anything to do keeps the attempt alive, and tells whether it still runs.
-    if plan.steps.is_empty()
-        && matches!((&plan.target, &plan.end), (Target::Running { .. }, End::None))
-    {
-        if let Some(function) = function {
-            Box::pin(function.prepare(task, plan, &attempt.stored)).await?;
-        }
-        return task.get(Some(&attempt.stored), Vec::new()).await.map(drop);
-    }
-    let also = if let End::Commit(commit) = &plan.end { commit.tokens.as_ref() } else { None };
-    match function {
-        Some(function) => Box::pin(function.prepare(task, plan, &attempt.stored)).await?,
-        None if also.is_some() => {
-            // If the attempt has ended, the refusal of a read says so.
-            task.get(Some(&attempt.stored), Vec::new()).await?;
-            return Err(invalid(
-                "request",
-                "a commit with tokens needs an attempt that began with resume",
-            ));
-        }
-        None => {}
-    }
-    reply.results = work.take(&plan.steps).await?;
-    reply.result = once::write_with(task, plan, attempt, work, &reply.results).await?;
-    let Some(function) = function else { return Ok(()) };
-    function.note(&plan.steps);
-    match also {
-        Some(tokens) => Box::pin(function.join(task, &attempt.stored, tokens)).await,
-        None => Ok(()),
-    }
 }

@@ -10,7 +10,7 @@ use crate::event::{OpId, RequestId, StoreResult};
 use crate::replication::{EARLY_FOR, EarlyLookUp, Replication, Sent};
 use crate::store_ops::StoreOps;
 use crate::{ClientReply, Refusal, StoreRequest, Turn, named_commits};
-use aft_core::{Commit, Key, Version};
+use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::horizon::{self, Horizon};
 use aft_storage::ready::{Pick, Picked};
 use aft_storage::{
@@ -26,6 +26,8 @@ pub enum Errand {
     LookUp(Vec<Key>, usize),
     /// Find the commits that wrote these versions, with all their keys.
     Commits(Vec<(Key, Version)>),
+    /// Find out whether a restore or a failover has undone one of these versions. The store has the outcomes from this time on.
+    Undone(Vec<(Key, Version)>, Timestamp),
     /// Find the end of the log.
     LogEnd,
     /// Read the commits behind a position in the log.
@@ -43,6 +45,8 @@ pub enum Report {
     Latest(Vec<(Key, Option<LatestVersion>)>),
     /// The answer to [`Errand::Commits`]. `None` for a commit that the store does not have any more.
     Commits(Vec<Option<Arc<Commit>>>),
+    /// The answer to [`Errand::Undone`].
+    Undone(bool),
     /// The answer to [`Errand::LogEnd`]. `None` if the store cannot tell yet.
     LogEnd(Option<LogPosition>),
     /// The answer to [`Errand::Log`].
@@ -79,6 +83,9 @@ impl Errand {
             }
             Self::Commits(versions) => {
                 Report::Commits(named_commits::find(store, &versions).await?)
+            }
+            Self::Undone(versions, outcomes_from) => {
+                Report::Undone(named_commits::any_undone(store, &versions, outcomes_from).await?)
             }
             Self::LogEnd => Report::LogEnd(store.log_end().await?.map(|end| end.position)),
             Self::Log(position) => {

@@ -85,7 +85,7 @@ impl NewValue {
 
     /// The same write with the time at which the key loses the value. `wall_ns` is the time of the write, in nanoseconds
     /// since the Unix epoch.
-    pub(super) fn written_at(self, wall_ns: u64) -> Write {
+    pub fn written_at(self, wall_ns: u64) -> Write {
         let expires = match self.lifetime {
             Lifetime::Unlimited => Timestamp::NEVER,
             Lifetime::For(time) => Timestamp(wall_ns.saturating_add(nanos(time))),

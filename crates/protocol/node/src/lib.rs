@@ -70,7 +70,9 @@ use timers::Timer;
 use transactions::Transactions;
 use turn::Turn;
 
-pub use attempts::{Branch, JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TXN_KEYS_MAX};
+pub use attempts::{
+    Branch, JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, Shown, SumBase, TXN_KEYS_MAX,
+};
 pub use config::NodeConfig;
 pub use details::{KnownVersion, RunningTransaction};
 pub use effect::{

@@ -1,5 +1,6 @@
-//! Finds commits that a token only names, because their write sets do not fit into it.
+//! Finds commits that a token only names, because their write sets do not fit into it, and commits that the store has lost.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use aft_core::{Commit, Key, Outcome, Timestamp, Version};
@@ -24,6 +25,29 @@ pub(crate) async fn find(
         }
     }
     Ok(found)
+}
+
+/// Whether the store has lost one of these versions with its commit. It has forgotten no outcome since `outcomes_from`.
+pub(crate) async fn any_undone(
+    store: &dyn Storage,
+    versions: &[(Key, Version)],
+    outcomes_from: Timestamp,
+) -> Result<bool, StorageError> {
+    let keys: Vec<_> = versions.iter().map(|(key, _)| key.clone()).collect();
+    for (latest, (_, version)) in store.latest_versions(&keys).await?.iter().zip(versions) {
+        let is_explained = match latest.as_ref().map(|latest| &latest.version).cmp(&Some(version)) {
+            Ordering::Equal => true,
+            // The key may have been written after the loss. Only the outcome tells, and an old one may be forgotten.
+            Ordering::Greater => version.timestamp < outcomes_from,
+            // Some stores raise a latest version only after the commit.
+            Ordering::Less => false,
+        };
+        let id = version.writer.transaction_id();
+        if !is_explained && !matches!(store.outcome(&id).await?, Some(Outcome::Committed(_))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// For each version, the commit that is most likely to have written it.

@@ -77,7 +77,7 @@ pub struct GossipBatch {
     pub commits: Vec<Arc<Commit>>,
     /// Small values of these commits, for a receiver whose clients wait for them.
     pub values: Vec<AnnouncedValue>,
-    /// Whether the origin and its clients can resume a transaction from a token. Releases before 0.6.0 do not say so.
+    /// Whether the origin can resume a transaction from a token. Releases before 0.6.0 do not say so.
     pub takes_tokens: bool,
 }
 

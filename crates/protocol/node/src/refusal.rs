@@ -98,9 +98,17 @@ pub enum Refusal {
     ParallelWrites(Key),
     /// The attempt has ended, and its transaction goes on in a token.
     #[error(
-        "the transaction has gone on in a token, which clients and sidecars before 0.6.0 cannot read; start it again"
+        "the transaction has gone on in a token, so its attempt takes no more requests; go on from the token, or start it again under the same id, and it stays on its node"
     )]
     Sealed,
+    /// The attempt has additions, which this way of committing or of going on would lose.
+    #[error(
+        "the transaction has additions that wait for its commit; let the client that has added commit it, or hand it on"
+    )]
+    HasAdditions,
+    /// A key has changed since the door has added to it. Only the door gets this answer, and must commit again or abort.
+    #[error("the commit is under way")]
+    OutdatedSum,
     /// This node has restarted since the transaction was there, or may have forgotten that the transaction ended there.
     #[error(
         "node {0} has restarted since this transaction began, or has forgotten which transactions ended there; writes of this transaction may be lost, start it again"
@@ -381,6 +389,8 @@ impl Refusal {
             | Self::ClockSkew(_)
             | Self::AheadOfTime(_)
             | Self::SettledAborted => Advice::Retry,
+            Self::HasAdditions => Advice::Correct,
+            Self::OutdatedSum => Advice::AskAgain,
             Self::Conflict(_) | Self::LostUpdate(_) | Self::ParallelWrites(_) => {
                 Advice::RetryAfterConflict
             }
@@ -445,6 +455,8 @@ impl Refusal {
             Self::NothingKnown => "nothing_known",
             Self::Fenced => "fenced",
             Self::Sealed => "sealed",
+            Self::HasAdditions => "has_additions",
+            Self::OutdatedSum => "outdated_sum",
             Self::ParallelWrites(_) => "parallel_writes",
             Self::AbortedByClient => "client",
             Self::Idle(_) => "idle",

@@ -82,6 +82,7 @@ fn writes(request: &StoreRequest) -> bool {
                     | Errand::Commits(_)
                     | Errand::LogEnd
                     | Errand::Log(_)
+                    | Errand::Undone(..)
                     | Errand::Horizon
             )
     )

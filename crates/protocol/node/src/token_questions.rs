@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::attempts::Phase;
-use crate::{Beginning, Node, Now, Refusal};
+use crate::{Beginning, Node, Now, Packed, Refusal, SessionToken};
 use aft_core::{AttemptId, Commit, Key, Version, Write};
 
 /// After a transaction has lacked a version, old versions stay for this multiple of its age, and for [`KEPT_MIN`] more.
@@ -56,10 +56,14 @@ impl Node {
         }
     }
 
-    /// What an attempt has written itself. `None` if it takes no more writes.
-    pub fn own_writes(&self, txn: &AttemptId) -> Option<Vec<(Key, Write)>> {
-        let attempt = self.parts.transactions.attempts.get(txn)?;
-        matches!(attempt.phase, Phase::Running { .. }).then(|| attempt.own_writes())
+    /// What an attempt has done so far. `None` if it takes no more steps.
+    pub fn packed(&mut self, now: Now, txn: &AttemptId) -> Option<Packed> {
+        self.parts.transactions.packed(now, txn)
+    }
+
+    /// Notes that a log scan has begun and ended since these cumulative tokens arrived, so that their commits are known.
+    pub fn note_scanned(&mut self, tokens: &[SessionToken]) {
+        tokens.iter().for_each(|token| self.parts.transactions.replication.note_superseded(token));
     }
 
     /// Lets an attempt read the newest versions of some keys, in spite of its moment. `None` stands for all keys.
@@ -84,7 +88,9 @@ impl Node {
     /// Whether an attempt has passed over a newer version because of its moment.
     pub fn has_passed_over(&self, txn: &AttemptId) -> bool {
         let attempt = self.parts.transactions.attempts.get(txn);
-        attempt.and_then(|attempt| attempt.inherited.as_ref()).is_some_and(|it| it.has_passed_over)
+        attempt
+            .and_then(|attempt| attempt.inherited.as_ref())
+            .is_some_and(|inherited| !inherited.passed_over.is_empty())
     }
 
     /// Keeps old versions in the cluster for the retry of a transaction that has lacked one at this age.

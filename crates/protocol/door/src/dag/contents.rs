@@ -1,15 +1,22 @@
-//! Turns the reads and the session of a transaction into the messages of a token, and back.
+//! Turns the reads and the session of a run into the messages of its record, and back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::foreign;
 use crate::records::{AttemptName, Contents, ForeignRead, ListedRange, ReadCommit, SessionCommit};
+use aft_api::v1::Failure;
 use aft_core::{
     AttemptId, Commit, ForeignPin, Key, KeyRange, Pinned, Timestamp, TransactionId, Version,
     WrittenKey,
 };
 use aft_node::{Origin, PackedReads, SessionToken};
+use prost::Message;
 use uuid::Uuid;
+
+/// About the memory of a decoded key beside its text, and that of a decoded message.
+const KEY_BYTES: usize = 64;
+const MESSAGE_BYTES: usize = 256;
 
 /// The commits in some tokens: whole records, or excerpts with all keys that were read.
 pub(super) type Commits = BTreeMap<Version, Arc<Commit>>;
@@ -108,6 +115,11 @@ impl ReadCommit {
         Some(Version { timestamp: Timestamp(self.timestamp_ns), writer })
     }
 
+    /// The first key that was read, with the version.
+    pub(super) fn first_read(&self) -> Option<(Key, Version)> {
+        Some((Key::parse(self.read.first()?).ok()?, self.version()?))
+    }
+
     pub(super) fn is_named(&self) -> bool {
         self.record_bytes > 0
     }
@@ -171,37 +183,81 @@ impl Contents {
             foreign: foreign.collect(),
             listed: listed.collect(),
             appeared: texts(&reads.appeared),
-            own_reads: texts(&reads.own_reads),
             forgotten: forgotten.collect(),
             ..Self::default()
         }
     }
 
-    /// The reads, given the records of all their commits.
-    pub(super) fn reads(&self, commits: &Commits) -> Option<PackedReads> {
-        let mut pins = Vec::new();
-        for message in &self.commits {
-            let commit = commits.get(&message.version()?)?;
-            let pinned = |key: Key| (key, Pinned::Committed(commit.clone()));
-            pins.extend(keys(&message.read)?.into_iter().map(pinned));
-        }
-        for ForeignRead { key, timestamp, hash } in self.foreign.iter().cloned() {
-            pins.push((Key::parse(&key).ok()?, Pinned::Foreign(ForeignPin { timestamp, hash })));
-        }
-        let listed = self.listed.iter().map(|range| KeyRange {
-            prefix: range.prefix.clone(),
-            after: Key::parse(&range.after).ok(),
-            up_to: Key::parse(&range.up_to).ok(),
-        });
-        let forgotten = |one: &ReadCommit| Some((keys(&one.read)?.pop()?, one.version()?));
-        Some(PackedReads {
-            pins,
-            missing: keys(&self.missing)?,
-            appeared: keys(&self.appeared)?,
-            listed: listed.collect(),
-            forgotten: self.forgotten.iter().map(forgotten).collect::<Option<_>>()?,
-            own_reads: keys(&self.own_reads)?,
-        })
+    /// The keys whose stored value this run has read first in its branch.
+    pub(super) fn pinned_keys(&self) -> impl Iterator<Item = &str> {
+        let committed = self.commits.iter().flat_map(|commit| &commit.read);
+        committed.chain(self.foreign.iter().map(|read| &read.key)).map(String::as_str)
+    }
+
+    /// The keys that this run has read, beside the absent keys of its ranges.
+    pub(super) fn read_keys(&self) -> impl Iterator<Item = &str> {
+        let others = self.missing.iter().chain(&self.read_again).chain(&self.own_reads);
+        self.pinned_keys().chain(others.map(String::as_str))
+    }
+
+    /// Whether this run has added a key to the read set. A failure has only the beginning of a long key.
+    pub(super) fn has_read_stored(&self, key: &str) -> bool {
+        let is_key =
+            |read: &str| read.starts_with(key) && Failure::default().about(read).key == key;
+        let mut read = self.pinned_keys().chain(self.missing.iter().map(String::as_str));
+        read.any(is_key) || self.listed.iter().any(|range| range.contains(key))
+    }
+
+    /// Whether this run has read a key of a commit at an older state.
+    pub(super) fn has_read_before(&self, commit: &Commit) -> bool {
+        let is_written = |text: &String| key(text).is_ok_and(|key| commit.written(&key).is_some());
+        let older =
+            self.commits.iter().filter(|read| read.timestamp_ns < commit.version.timestamp.0);
+        let pinned: BTreeSet<_> = self.pinned_keys().collect();
+        let is_unlisted = |key: &str| {
+            !pinned.contains(key) && self.listed.iter().any(|range| range.contains(key))
+        };
+        let mut of_users = commit.keys.iter().filter(|written| !written.key.is_result());
+        older.flat_map(|read| &read.read).chain(&self.missing).any(is_written)
+            || of_users.any(|written| is_unlisted(written.key.as_str()))
+    }
+
+    /// About the memory that a function needs for this record.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let others: usize = self.commits.iter().map(|commit| commit.others.len()).sum();
+        let writers: usize = self.writes.iter().map(|written| written.writers.len()).sum();
+        let keys = self.read_keys().count() + others + writers + self.parents.len();
+        let messages = self.writes.len()
+            + self.additions.len()
+            + self.commits.len()
+            + self.listed.len()
+            + self.session.len();
+        2 * size_of::<Self>() + self.encoded_len() + keys * KEY_BYTES + messages * MESSAGE_BYTES
+    }
+}
+
+impl ListedRange {
+    pub(super) fn range(&self) -> KeyRange {
+        let after = Key::parse(&self.after).ok();
+        KeyRange { prefix: self.prefix.clone(), after, up_to: Key::parse(&self.up_to).ok() }
+    }
+
+    pub(super) fn contains(&self, key: &str) -> bool {
+        key > self.after.as_str() && self.reaches(key)
+    }
+
+    fn reaches(&self, key: &str) -> bool {
+        key.starts_with(&self.prefix) && (self.up_to.is_empty() || key <= self.up_to.as_str())
+    }
+
+    /// The entries of a map whose keys lie in this range.
+    pub(super) fn entries_of<'k, 'm, T>(
+        &'k self,
+        map: &'m BTreeMap<&'k str, T>,
+    ) -> impl Iterator<Item = (&'k str, &'m T)> {
+        let from_start =
+            map.range(self.prefix.as_str().max(&self.after)..).map(|(key, value)| (*key, value));
+        from_start.take_while(|(key, _)| self.reaches(key)).filter(|(key, _)| self.contains(key))
     }
 }
 
@@ -209,8 +265,12 @@ pub(super) fn texts<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Vec<String> 
     keys.into_iter().map(Key::to_string).collect()
 }
 
-pub(super) fn keys(texts: &[String]) -> Option<Vec<Key>> {
-    texts.iter().map(|text| Key::parse(text).ok()).collect()
+pub(super) fn key(text: &str) -> Result<Key, Failure> {
+    Key::parse(text).map_err(|_| foreign())
+}
+
+pub(super) fn keys<'a>(texts: impl Iterator<Item = &'a String>) -> Result<Vec<Key>, Failure> {
+    texts.map(|text| key(text)).collect()
 }
 
 #[cfg(test)]

@@ -1,59 +1,87 @@
 //! What the door remembers of an attempt that has begun with tokens: one run of a later function.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use dashu_int::IBig;
 use parking_lot::Mutex;
 
+use super::ancestry::Ancestry;
+use super::contents::key;
+use super::lineage::Lineage;
+use super::loading::Loader;
 use super::opening::{Header, Opened, Tokens, of_two_transactions};
-use super::read_commits;
-use super::secrets::random;
-use super::staging;
-use super::writes::{self, Writes};
-use crate::attempt::{Attempt, Verdict, verdict};
+use super::overlaps::{self, Tolerated};
+use super::record::{Ended, Increments, Record};
+use super::role::Kind;
+use super::{flat, logged, own_commits, read_commits, reads, staging, writes};
+use crate::additions::{self, Addition};
+use crate::attempt::Attempt;
 use crate::failure::refused;
 use crate::plan::{End, Plan, Target};
-use crate::records::{Writer, Written};
+use crate::records::{Bundle, Staged, Way};
 use crate::steps::Step;
 use crate::task::{Task, failure_in};
-use aft_api::reserved::TOKENS;
-use aft_api::v1::Failure;
+use aft_api::v1::{self, Failure, Warning};
 use aft_core::{AttemptId, Key, Timestamp, Write};
 use aft_node::{
-    ClientReply, Event, Isolation, Lifetime, NewValue, Refusal, ScanRange, SessionToken,
+    ClientReply, Event, Isolation, Packed, PackedReads, Refusal, ScanRange, SessionToken,
     TokenRequest, Unpacking,
 };
 
-/// Branches of a younger transaction have not lost a version. They have disagreed about a commit that was under way.
-const LOSES_VERSIONS_FROM: Duration = Duration::from_secs(1);
-
 pub(crate) struct Function {
-    pub(super) header: Header,
+    pub(crate) header: Header,
+    pub(super) role: Option<Arc<v1::Function>>,
     /// The commits that the tokens name. Those of the function's own requests are not among them.
     pub(super) session: Vec<SessionToken>,
     /// Whether the contents of the tokens have gone into a transaction of another id.
     pub(super) is_renamed: bool,
+    /// Whether no function runs in parallel to this one.
+    pub(super) is_alone: bool,
     /// The level with which the function has begun.
-    isolation: Isolation,
-    /// Whether the reads prefer the versions at the moment.
-    has_moment: bool,
-    state: Mutex<State>,
+    pub(super) isolation: Isolation,
+    progress: Mutex<Progress>,
 }
 
 #[derive(Default)]
-struct State {
-    /// The writes of the earlier functions.
-    writes: Writes,
-    /// The keys among them whose staged values the node does not have yet.
-    unfetched: BTreeSet<Key>,
-    /// What this run has added to each key. `None` for a key that it has put, or has read before it added.
-    added: BTreeMap<Key, Option<IBig>>,
+struct Progress {
+    lineage: Arc<Lineage>,
+    /// The level at which the lineage was last judged, and what that has found.
+    judged: Option<(Isolation, Option<Tolerated>)>,
+    /// The staged values that the node does not have yet, each with its end.
+    unfetched: BTreeMap<Key, (Staged, Timestamp)>,
+    increments: Increments,
     listed: Vec<ScanRange>,
-    /// Whether this run or an earlier function has passed over a newer version because of the moment.
+    /// Whether this run has passed over a newer version because of the moment.
     has_passed_over: bool,
+}
+
+/// What the earlier functions have written.
+#[derive(Default)]
+struct Inheritance {
+    writes: Vec<(Key, Write)>,
+    staged: Vec<(Key, (Staged, Timestamp))>,
+    additions: Vec<(Key, Addition)>,
+}
+
+impl Inheritance {
+    fn of(lineage: &Lineage, as_of: Timestamp) -> Result<Self, Failure> {
+        let mut all = Self::default();
+        for (text, changed) in writes::apply(lineage, as_of)? {
+            let key = key(text)?;
+            if let Some(written) = changed.written {
+                let expires = written.expires();
+                match &written.staged {
+                    Some(staged) => all.staged.push((key.clone(), (staged.clone(), expires))),
+                    None => {
+                        all.writes.push((key.clone(), Write { value: changed.value(), expires }))
+                    }
+                }
+            }
+            all.additions.extend(changed.addition.map(|addition| (key, addition)));
+        }
+        Ok(all)
+    }
 }
 
 impl Function {
@@ -64,26 +92,49 @@ impl Function {
         if is_renamed {
             header.first = attempt.clone();
         }
-        // A guard passes only the newest version. At update-atomic, the tries take turns: see `needs_other_way`.
-        let wants_moment = match plan.isolation {
-            Isolation::ReadAtomic => true,
-            Isolation::UpdateAtomic => !header.prefers_newest,
-            Isolation::Serializable => false,
-        };
         Arc::new(Self {
-            state: Mutex::new(State {
-                has_passed_over: header.has_passed_over,
-                ..State::default()
-            }),
             header,
+            role: plan.role.clone(),
             session: opened.session.clone(),
             is_renamed,
+            is_alone: plan.resume.as_ref().is_some_and(|resume| resume.is_alone),
             isolation: plan.isolation,
-            has_moment: wants_moment && plan.resume.as_ref().is_some_and(|resume| !resume.is_alone),
+            progress: Mutex::new(Progress {
+                lineage: opened.lineage.clone(),
+                ..Progress::default()
+            }),
         })
     }
 
-    /// Hands the contents of the tokens to the attempt. After a failure, the attempt has ended.
+    pub(super) fn lineage(&self) -> Arc<Lineage> {
+        self.progress.lock().lineage.clone()
+    }
+
+    pub(super) fn has_passed_over(&self) -> bool {
+        self.progress.lock().has_passed_over
+    }
+
+    /// Whether the abort of this function's attempt concerns other functions, too.
+    pub(crate) fn has_relatives(&self) -> bool {
+        !self.is_renamed
+    }
+
+    /// Whether the reads prefer the versions at the moment.
+    fn has_moment(&self) -> bool {
+        // At serializable, only the newest version could pass its guard.
+        if self.is_alone || self.isolation == Isolation::Serializable {
+            return false;
+        }
+        let has_siblings = self.role.as_ref().is_some_and(|role| role.has_siblings);
+        match Kind::of(self.role.as_deref()) {
+            // Released programs rely on the moment for their branches.
+            Kind::Unnamed => self.header.way != Way::Newest,
+            // A step cannot know of its siblings. So it reads as one block does, until branches have disagreed.
+            Kind::Planned | Kind::Named => has_siblings || self.header.way == Way::AtMoment,
+        }
+    }
+
+    /// Hands the contents of the tokens to the attempt. After a failure, the caller must end the attempt.
     pub(crate) async fn inherit(
         &self,
         task: &Task,
@@ -91,45 +142,94 @@ impl Function {
         txn: &AttemptId,
         opened: Opened,
     ) -> Result<(), Failure> {
-        // The function's own session tokens may name commits after the moment.
-        let has_own_session = plan.after.len() > self.session.len();
-        let moment = Some(self.header.moment).filter(|_| self.has_moment && !has_own_session);
-        self.unpack(task, txn, opened, moment).await
+        // The function's own `after` may name commits after the moment.
+        let has_moment = self.has_moment() && plan.after.len() == self.session.len();
+        let moment = self.header.moment;
+        let (mut unpacking, mut inheritance) = self.unite(task, opened, false).await?;
+        unpacking.moment = has_moment.then_some(moment);
+        self.progress.lock().unfetched = inheritance.staged.drain(..).collect();
+        unpack(task, txn, unpacking, inheritance).await?;
+        if let Some(resume) =
+            plan.resume.as_ref().filter(|resume| has_moment && !resume.session.is_empty())
+        {
+            let keys =
+                own_commits::written_after(task, moment, &resume.session, &self.session).await;
+            let txn = txn.clone();
+            task.consult(move |_, node| node.read_newest(&txn, keys)).await;
+        }
+        Ok(())
     }
 
-    async fn unpack(
+    /// Makes one state of all runs, if their branches may be joined. `meets_reads`: the attempt has reads already.
+    async fn unite(
         &self,
         task: &Task,
-        txn: &AttemptId,
         opened: Opened,
-        moment: Option<Timestamp>,
-    ) -> Result<(), Failure> {
-        let (joined, parallel) = writes::join(opened.writes);
-        let (staged, here): (Vec<_>, Vec<_>) =
-            joined.iter().partition(|(_, written)| written.staged.is_some());
-        let write_of =
-            |(key, one): (&Key, &Written)| (key.clone(), one.with_value(one.value.clone()));
+        meets_reads: bool,
+    ) -> Result<(Unpacking, Inheritance), Failure> {
+        let Opened { header, demands, session, mut lineage, .. } = opened;
+        let is_join = lineage.heads().len() > 1;
+        let reads = self.reads_of(task, &lineage, is_join, meets_reads).await?;
+        if let Some(flat) = flat::join_roots(&lineage)? {
+            lineage = Arc::new(flat);
+        }
+        let inheritance = Inheritance::of(&lineage, header.beginning.as_of)?;
+        *self.progress.lock() = Progress { lineage, ..Progress::default() };
+        if is_join {
+            self.judge(self.isolation.max(demands.isolation))?;
+        }
+        let hides_later_keys = Kind::of(self.role.as_deref()) == Kind::Named;
+        let beginning = header.beginning;
         let unpacking = Unpacking {
-            beginning: opened.header.beginning,
-            branches: opened.reads,
-            writes: here.into_iter().map(write_of).collect(),
-            parallel,
-            lost: opened.lost,
-            demands: opened.demands,
-            moment,
-            session: opened.session,
+            beginning,
+            reads,
+            is_join,
+            demands,
+            hides_later_keys,
+            session,
+            ..Unpacking::default()
         };
-        let unfetched = staged.into_iter().map(|(key, _)| key.clone()).collect();
-        {
-            let mut state = self.state.lock();
-            let has_passed_over = state.has_passed_over || opened.header.has_passed_over;
-            *state = State { writes: joined, unfetched, has_passed_over, ..State::default() };
+        Ok((unpacking, inheritance))
+    }
+
+    async fn reads_of(
+        &self,
+        task: &Task,
+        lineage: &Lineage,
+        is_join: bool,
+        meets_reads: bool,
+    ) -> Result<PackedReads, Failure> {
+        let ancestry = is_join.then(|| Ancestry::of(lineage)).transpose()?;
+        if let Some(ancestry) = &ancestry {
+            overlaps::check_names(lineage, ancestry)?;
         }
-        let asked = TokenRequest::Unpack { txn: txn.clone(), unpacking: Box::new(unpacking) };
-        match task.ask(|request_id| Event::Token { request_id, asked }).await? {
-            ClientReply::Continued => Ok(()),
-            other => Err(failure_in(other)),
+        let commits =
+            read_commits::commits_in(task, lineage, ancestry.as_ref(), meets_reads).await?;
+        reads::unite(lineage, &commits, ancestry.as_ref(), self.header.beginning.as_of)
+    }
+
+    fn judge(&self, level: Isolation) -> Result<Option<Tolerated>, Failure> {
+        let progress = &mut *self.progress.lock();
+        if let Some((_, found)) = progress.judged.as_ref().filter(|(judged, _)| *judged >= level) {
+            return Ok(found.clone());
         }
+        let found = overlaps::judge(&progress.lineage, level)?;
+        progress.judged = Some((level, found.clone()));
+        Ok(found)
+    }
+
+    /// Makes the last checks before a commit. A function after a join may have raised the level.
+    pub(crate) async fn check_commit(
+        &self,
+        task: &Task,
+        level: Isolation,
+    ) -> Result<Option<Warning>, Failure> {
+        let tolerated = self.judge(level)?;
+        if self.has_relatives() {
+            read_commits::check_not_undone(task, &self.lineage(), self.header.beginning).await?;
+        }
+        let warning = tolerated.map(|tolerated| logged(task, tolerated.warning));
+        Ok(warning.filter(|warning| task.caller.may_read(&warning.key).is_ok()))
     }
 
     /// Joins the tokens of parallel functions to the running attempt, just before its commit.
@@ -139,48 +239,46 @@ impl Function {
         txn: &AttemptId,
         tokens: &Tokens,
     ) -> Result<(), Failure> {
-        let mut opened = tokens.open(task, true).await?;
+        let asked = txn.clone();
+        let excerpts = task.consult(move |_, node| node.excerpts_of(&asked)).await;
+        let whole = read_commits::whole(task, excerpts).await?;
+        let asked = txn.clone();
+        let packed = task.consult(move |now, node| {
+            node.complete_excerpts(&asked, &whole);
+            node.packed(now, &asked)
+        });
+        // The commit of an earlier copy of the request is under way.
+        let Some(packed) = packed.await else { return Ok(()) };
+        let additions = task.state().additions.own(txn);
+        let own = self.record(task, packed, additions)?;
+        let contents = self.lineage().contents().cloned().chain([own.contents]).collect();
+        let mut loader = Loader::new(task);
+        loader.add_token(own.format, Bundle { contents, ..Bundle::default() })?;
+        let opened = tokens.open_with(task, loader).await?;
         if opened.header.first.stored != self.header.first.stored {
             return Err(of_two_transactions());
         }
-        let asked = txn.clone();
-        let excerpts = task.consult(move |_, node| node.excerpts_of(&asked)).await;
-        let (asked, whole) = (txn.clone(), read_commits::from_store(task, excerpts).await?);
-        task.consult(move |_, node| node.complete_excerpts(&asked, &whole)).await;
+        let (unpacking, mut inheritance) = self.unite(task, opened, true).await?;
         // All values must be here, since any of them may replace one that the attempt has.
-        for writes in &mut opened.writes {
-            let staged = writes.values_mut().filter(|written| written.staged.is_some());
-            let mut staged: Vec<_> = staged.collect();
-            let wanted: Vec<_> = staged.iter_mut().filter_map(|one| one.staged.take()).collect();
-            for (written, value) in staged.into_iter().zip(staging::fetch(task, &wanted).await?) {
-                written.value = value;
-            }
-        }
-        let asked = txn.clone();
-        // The commit of an earlier copy of the request is under way.
-        let Some(own) = task.consult(move |_, node| node.own_writes(&asked)).await else {
-            return Ok(());
-        };
-        opened.writes.push(self.writes_with(task, own)?);
-        self.unpack(task, txn, opened, None).await
+        inheritance.writes.extend(fetch(task, &inheritance.staged).await?);
+        unpack(task, txn, unpacking, inheritance).await
     }
 
-    /// The writes of the earlier functions, and then those of this run.
-    pub(super) fn writes_with(
+    /// The record of this run.
+    pub(super) fn record(
         &self,
         task: &Task,
-        own: Vec<(Key, Write)>,
-    ) -> Result<Writes, Failure> {
-        let run = u64::from_be_bytes(random(task)?);
-        let state = self.state.lock();
-        let mut writes = state.writes.clone();
-        for (key, write) in own {
-            let added = state.added.get(&key).and_then(Option::as_ref).map(IBig::to_string);
-            let writer = Writer { run, added: added.unwrap_or_default() };
-            let written = Written::after(writes.remove(&key), Some(writer), &key, write);
-            writes.insert(key, written);
+        packed: Packed,
+        additions: Vec<v1::Accumulate>,
+    ) -> Result<Record, Failure> {
+        let progress = self.progress.lock();
+        let run = Ended { role: self.role.as_deref(), increments: &progress.increments, additions };
+        let mut record = Record::new(task, &progress.lineage, run, packed)?;
+        // A sidecar of release 0.6.0 judges no earlier join again.
+        if let Some((_, Some(Tolerated { lost: Some(lost), .. }))) = &progress.judged {
+            record.contents.lost.clone_from(lost);
         }
-        Ok(writes)
+        Ok(record)
     }
 
     /// Gives the node what it needs for the steps and the end of a request.
@@ -191,7 +289,7 @@ impl Function {
         txn: &AttemptId,
     ) -> Result<(), Failure> {
         self.fetch_staged(task, plan, txn).await?;
-        if !self.has_moment {
+        if !self.has_moment() {
             return Ok(());
         }
         let lists = plan.steps.iter().any(|step| matches!(step, Step::Scan(_)));
@@ -199,13 +297,14 @@ impl Function {
         let mut newest: Vec<_> = plan.steps.iter().flat_map(Step::updated_keys).cloned().collect();
         newest.extend(read.iter().filter(|_| plan.is_fresh).cloned());
         let ends_moment = (plan.is_fresh && lists) || plan.has_late_session();
-        let (txn, read) = (txn.clone(), (!lists).then_some(read));
+        let txn = txn.clone();
+        let read = (!lists).then_some(read);
         let known = task.consult(move |_, node| {
             node.read_newest(&txn, (!ends_moment).then_some(newest));
             (node.lags_behind_moment(&txn, read.as_deref()), node.has_passed_over(&txn))
         });
         let (lags, has_passed_over) = known.await;
-        self.state.lock().has_passed_over |= has_passed_over;
+        self.progress.lock().has_passed_over |= has_passed_over;
         if lags {
             // Without the log scan, the reads are right all the same. They may only not fit those of a sibling.
             let _ = task.refresh().await;
@@ -215,129 +314,77 @@ impl Function {
 
     /// Fetches the staged values that the request reads or commits.
     async fn fetch_staged(&self, task: &Task, plan: &Plan, txn: &AttemptId) -> Result<(), Failure> {
+        let commits = matches!(plan.end, End::Commit(_));
+        let is_wanted = |key: &Key| commits || plan.steps.iter().any(|step| step.may_read(key));
         let wanted: Vec<_> = {
-            let state = self.state.lock();
-            let commits = matches!(plan.end, End::Commit(_));
-            let is_wanted =
-                |key: &&Key| commits || plan.steps.iter().any(|step| step.may_read(key));
-            let keys = state.unfetched.iter().filter(is_wanted);
-            keys.filter_map(|key| Some((key.clone(), state.writes.get(key)?.clone()))).collect()
+            let progress = self.progress.lock();
+            let wanted = progress.unfetched.iter().filter(|(key, _)| is_wanted(key));
+            wanted.map(|(key, staged)| (key.clone(), staged.clone())).collect()
         };
         if wanted.is_empty() {
             return Ok(());
         }
-        let staged: Vec<_> = wanted.iter().filter_map(|(_, one)| one.staged.clone()).collect();
-        let bytes = staged.iter().map(|one| one.length as usize).sum();
-        let max = task.shared.node.txn_bytes_max;
-        if bytes > max {
-            return Err(refused(&Refusal::TransactionTooLarge { bytes, max }));
-        }
-        let values = staging::fetch(task, &staged).await?;
-        let writes = wanted
-            .iter()
-            .zip(values)
-            .map(|((key, one), value)| (key.clone(), one.with_value(value)));
-        let (txn, writes) = (txn.clone(), writes.collect());
+        let writes = fetch(task, &wanted).await?;
+        let txn = txn.clone();
         task.consult(move |_, node| node.inherit(&txn, writes))
             .await
             .map_err(|why| refused(&why))?;
-        let mut state = self.state.lock();
-        wanted.iter().for_each(|(key, _)| _ = state.unfetched.remove(key));
+        let mut progress = self.progress.lock();
+        wanted.iter().for_each(|(key, _)| _ = progress.unfetched.remove(key));
         Ok(())
     }
 
-    /// Notes the steps that a request has taken. Additions of parallel functions all count, unless one rests on a read.
+    /// Notes the steps that a request has taken. A join can add the amount of a run that has only incremented a key.
     pub(crate) fn note(&self, steps: &[Step]) {
-        let state = &mut *self.state.lock();
+        let Progress { increments, listed, .. } = &mut *self.progress.lock();
         for step in steps {
             match step {
                 Step::Add { amount, change } => {
-                    let is_listed = state.listed.iter().any(|range| range.contains(&change.key));
+                    let is_listed = listed.iter().any(|range| range.contains(&change.key));
                     let before = (!is_listed).then_some(IBig::ZERO);
-                    let added = state.added.entry(change.key.clone()).or_insert(before);
+                    let added = increments.entry(change.key.clone()).or_insert(before);
                     added.iter_mut().for_each(|sum| *sum += &amount.0);
                 }
-                Step::Put(changes) => {
-                    state.added.extend(changes.iter().map(|change| (change.key.clone(), None)));
+                Step::Put(_) | Step::Accumulate { .. } => {
+                    increments.extend(step.written_keys().map(|key| (key.clone(), None)));
                 }
-                Step::Scan(scan) => state.listed.push(scan.range.clone()),
+                Step::Scan(scan) => listed.push(scan.range.clone()),
                 _ => {
                     for key in step.read_keys().chain(step.updated_keys()) {
-                        state.added.entry(key.clone()).or_default();
+                        increments.entry(key.clone()).or_default();
                     }
                 }
             }
         }
     }
+}
 
-    /// Makes ABORTED the outcome of the id, so that no function commits with the tokens of this try.
-    pub(crate) async fn abort_all(&self, task: &Task) -> Result<Verdict, Failure> {
-        let asked = TokenRequest::Abort(self.header.first.stored.transaction_id());
-        verdict(task.ask(|request_id| Event::Token { request_id, asked }).await?)
-    }
-
-    /// The first attempt of the try.
-    pub(crate) fn first_attempt(&self) -> &Attempt {
-        &self.header.first
-    }
-
-    /// Whether the abort of this function's attempt concerns other functions, too.
-    pub(crate) fn has_relatives(&self) -> bool {
-        !self.is_renamed
-    }
-
-    /// Does what lets the next try of the transaction succeed, after a request has failed.
-    pub(crate) async fn prepare_retry(&self, task: &Task, failure: &Failure) {
-        let beginning = self.header.beginning;
-        if let Ok(age) = task.consult(move |now, node| node.age_of(now, beginning)).await {
-            keep_versions_for_retry(task, age, failure).await;
-        }
-        if self.has_relatives() && self.needs_other_way(failure) {
-            // Without the outcome, the next try only fails as this one did.
-            let _ = self.abort_all(task).await;
-        }
-    }
-
-    /// Whether the next try must choose its versions in the other way.
-    ///
-    /// At update-atomic, versions at the moment let branches agree, but an update of a busy key then always meets a conflict. So
-    /// each successor of the id changes the way, and a try that has failed because of its way uses its id up.
-    fn needs_other_way(&self, failure: &Failure) -> bool {
-        let is_outdated =
-            has_reason(failure, Refusal::Conflict) && self.state.lock().has_passed_over;
-        let has_disagreed = has_reason(failure, Refusal::Fractured)
-            && self.header.prefers_newest
-            && self.isolation == Isolation::UpdateAtomic;
-        is_outdated || has_disagreed
+async fn unpack(
+    task: &Task,
+    txn: &AttemptId,
+    unpacking: Unpacking,
+    inheritance: Inheritance,
+) -> Result<(), Failure> {
+    let unpacking = Box::new(Unpacking { writes: inheritance.writes, ..unpacking });
+    let asked = TokenRequest::Unpack { txn: txn.clone(), unpacking };
+    match task.ask(|request_id| Event::Token { request_id, asked }).await? {
+        ClientReply::Continued => additions::inherit(task, txn, inheritance.additions).await,
+        other => Err(failure_in(other)),
     }
 }
 
-fn has_reason(failure: &Failure, why: fn(Key) -> Refusal) -> bool {
-    failure.reason == why(Key::unknown()).label()
-}
-
-/// After a transaction in tokens has lacked an old version, makes the sidecars keep such versions for its next try.
-pub(super) async fn keep_versions_for_retry(task: &Task, age: Duration, failure: &Failure) {
-    let has_lacked = has_reason(failure, Refusal::Collected)
-        || has_reason(failure, Refusal::NoConsistentVersion)
-        || (has_reason(failure, Refusal::Fractured) && age >= LOSES_VERSIONS_FROM);
-    if !has_lacked {
-        return;
+async fn fetch(
+    task: &Task,
+    wanted: &[(Key, (Staged, Timestamp))],
+) -> Result<Vec<(Key, Write)>, Failure> {
+    let staged: Vec<_> = wanted.iter().map(|(_, (staged, _))| staged.clone()).collect();
+    let bytes = staged.iter().map(|staged| staged.length as usize).sum();
+    let max = task.shared.node.txn_bytes_max;
+    if bytes > max {
+        return Err(refused(&Refusal::TransactionTooLarge { bytes, max }));
     }
-    task.consult(move |now, node| node.keep_versions_for_retry(now, age)).await;
-    // No node asks this one before it deletes versions. But after a commit of a stranger, all wait for a transaction's lifetime.
-    let node = &task.shared.node;
-    if node.shares_store
-        && !node.has_peers
-        && let Ok(key) = Key::parse(&[TOKENS, "stranger"].concat())
-    {
-        let value = NewValue { value: Bytes::new(), lifetime: Lifetime::For(node.lifetime_max) };
-        if let Err(failure) = task.put(None, vec![(key, value)]).await {
-            let why = failure.detail;
-            tracing::warn!(
-                event = "token.versions_not_kept",
-                "cannot ask the other sidecars to keep old versions for a retry: {why}"
-            );
-        }
-    }
+    let values = wanted.iter().zip(staging::fetch_values(task, &staged).await?);
+    Ok(values
+        .map(|((key, (_, expires)), value)| (key.clone(), Write { value, expires: *expires }))
+        .collect())
 }

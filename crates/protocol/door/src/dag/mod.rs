@@ -1,31 +1,95 @@
 //! One transaction over several functions. Between two functions, the transaction is a value: the *token*.
 //!
-//! A function's attempt begins with what its tokens say, and with nothing else. So any sidecar of the store can run it, and
-//! can run it again. ALGORITHM.md has the argument in "Transactions in tokens".
+//! A token has the *lineage* of its function: one record for each run of a function that has led to it. A function's attempt
+//! begins with what its tokens say, and with nothing else. So any sidecar of the store can run it, and can run it again.
+//! ALGORITHM.md has the argument in "Transactions in tokens".
 //!
-//! - `envelope` is the text of a token, and `secrets` encrypts its contents.
-//! - `contents` turns the reads into messages and back. `read_commits` finds the commits that they name. `writes` joins the writes of branches.
-//! - `opening` reads the tokens of a request, and `sealing` makes the next one. `staging` keeps in the store what does not fit.
-//! - `function` is what the door remembers of an attempt that has begun with tokens.
+//! - **The text.** `envelope` frames it, and `secrets` encrypts it. `staging` keeps in the store what does not fit.
+//! - **In.** `opening` reads the tokens of a request, and `loading` fetches their runs. `lineage` orders the runs, and `ancestry`
+//!   tells which are parallel. `reads`, with `read_commits`, and `writes` make one state of them.
+//! - **The rules of a join.** `overlaps` finds lost updates and duplicates, and `cycles` finds answers that no order explains.
+//! - **The attempt.** `function` is what the door remembers of it, and `role` is its name. `own_commits` keeps the promise of
+//!   sessions. `failures` prepares the next try, which reads the `notes`.
+//! - **Out.** `record` makes the record of the run, with `contents`. `sealing` makes the token, and `layout` makes it fit.
+//! - **Older releases.** `flat` serves sidecars of 0.6.0, and `older_clients` serves programs that know no tokens.
 
+mod ancestry;
 mod contents;
+mod cycles;
 mod envelope;
+mod failures;
+mod flat;
 mod function;
+mod layout;
+mod lineage;
+mod loading;
+mod notes;
+mod older_clients;
 mod opening;
+mod overlaps;
+mod own_commits;
 mod read_commits;
+mod reads;
+mod record;
+mod role;
 mod sealing;
 mod secrets;
 mod staging;
 mod writes;
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 pub(crate) use function::Function;
-pub(crate) use opening::{Opened, Tokens};
-pub(crate) use sealing::{Seal, seal};
+pub(crate) use notes::{abort_by_step, why_aborted};
+pub(crate) use older_clients::send_retry_to_nodes;
+pub(crate) use opening::{Header, Opened, Tokens};
+pub(crate) use overlaps::FAULTS_OF_PROGRAM;
+pub(crate) use role::check_role;
+pub(crate) use sealing::{Seal, no_token, seal};
+pub(crate) use secrets::has_sealed;
 pub use secrets::system_entropy;
-pub(crate) use secrets::{Secrets, has_sealed};
 
 use crate::failure::invalid;
-use aft_api::v1::Failure;
+use crate::task::Task;
+use aft_api::v1::{Failure, Warning};
+
+/// The log gets one warning of each reason in this time. Clients get all of them.
+const LOGGED_EACH: Duration = Duration::from_secs(60);
+
+/// What the door remembers for all chains.
+#[derive(Default)]
+pub(crate) struct Chains {
+    secrets: secrets::Secrets,
+    stages: staging::Stages,
+    open_lineages: loading::Pool,
+    pub(crate) own_commits: own_commits::OwnCommits,
+    pub(crate) older_clients: older_clients::OlderClients,
+    /// For each reason of a warning, when the log may get the next one.
+    logs_from: BTreeMap<String, Duration>,
+}
+
+impl Chains {
+    /// The new server may lack the secrets and the stages.
+    pub(crate) fn note_failover(&mut self, now: Duration) {
+        self.secrets.note_failover(now);
+        self.stages.forget_parts();
+    }
+}
+
+/// Logs a warning, since older clients ignore it.
+fn logged(task: &Task, warning: Warning) -> Warning {
+    let mut state = task.state();
+    let now = state.now.elapsed;
+    let logs_from = state.chains.logs_from.entry(warning.reason.clone()).or_default();
+    // The program of a child would show the warning twice.
+    if now >= *logs_from && !task.shared.node.is_ephemeral {
+        *logs_from = now + LOGGED_EACH;
+        let detail = &warning.detail;
+        tracing::warn!(event = "token.warning", "a chain probably has a fault: {detail}");
+    }
+    warning
+}
 
 /// The failure for a token that no sidecar of this store has made.
 fn foreign() -> Failure {

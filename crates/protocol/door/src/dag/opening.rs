@@ -1,55 +1,56 @@
 //! Opens the tokens of a request, and finds all that their contents only name.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use prost::Message;
 
-use super::contents::{Commits, keys};
+use super::contents::keys;
 use super::envelope::Envelope;
-use super::function::keep_versions_for_retry;
-use super::read_commits::commits_in;
-use super::secrets::unseal;
-use super::writes::Writes;
-use super::{foreign, staging};
+use super::lineage::Lineage;
+use super::loading::Loader;
+use super::role::Kind;
+use super::secrets::{Format, unseal};
+use super::{foreign, overlaps};
 use crate::Caller;
 use crate::attempt::Attempt;
 use crate::config::NAMES_MAX;
 use crate::failure::{invalid, mismatch, refused, too_large};
-use crate::records::{Contents, Sealed};
+use crate::records::{Bundle, Sealed, Way};
 use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_core::{AttemptId, Key, Timestamp};
-use aft_node::{Beginning, Demands, PackedReads, Refusal, SessionToken};
+use aft_core::{AttemptId, Timestamp, TransactionId};
+use aft_node::{Beginning, Demands, Refusal, SessionToken};
 
 /// The most tokens that one function joins.
 const TOKENS_MAX: usize = 16_384;
 
-/// The tokens of a request. They are of one try, and still sealed.
+/// The tokens of a request. They are of one id, and still sealed.
 pub(crate) struct Tokens(Vec<(Envelope, Vec<u8>)>);
 
 /// What all tokens of a try say alike, or what a join makes of it.
 #[derive(Clone)]
-pub(super) struct Header {
+pub(crate) struct Header {
     /// The first attempt.
-    pub(super) first: Attempt,
+    pub(crate) first: Attempt,
     /// The transaction id in use.
-    pub(super) id: String,
-    pub(super) beginning: Beginning,
+    pub(crate) id: String,
+    pub(crate) beginning: Beginning,
+    /// The least time for which the id protects, as the tokens tell it.
+    pub(crate) remember: Duration,
     pub(super) moment: Timestamp,
-    pub(super) prefers_newest: bool,
+    pub(super) way: Way,
+    /// Whether an earlier function has passed over a newer version because of the moment.
     pub(super) has_passed_over: bool,
 }
 
 /// The contents of the tokens of a request.
 pub(crate) struct Opened {
-    pub(super) header: Header,
+    pub(crate) header: Header,
     pub(crate) demands: Demands,
     pub(crate) session: Vec<SessionToken>,
-    pub(super) reads: Vec<PackedReads>,
-    pub(super) writes: Vec<Writes>,
-    pub(super) lost: Option<Key>,
+    pub(super) lineage: Arc<Lineage>,
     /// Whether this node has made one of the tokens.
     pub(crate) is_from_here: bool,
 }
@@ -66,7 +67,7 @@ impl Tokens {
         let tokens: Option<Vec<_>> = texts.iter().map(parse).collect();
         let tokens = tokens.filter(|tokens| !tokens.is_empty());
         let tokens = tokens.ok_or_else(|| invalid("token", why))?;
-        if tokens.windows(2).any(|pair| pair[0].0.attempt != pair[1].0.attempt) {
+        if tokens.windows(2).any(|pair| name_in(&pair[0].0) != name_in(&pair[1].0)) {
             return Err(of_two_transactions());
         }
         Ok(Self(tokens))
@@ -77,114 +78,142 @@ impl Tokens {
         self.0.iter().map(|(_, sealed)| sealed.len()).sum()
     }
 
-    /// The first attempt of the try, also if the tokens are too old to be opened.
-    pub(crate) async fn first_attempt(&self, task: &Task) -> Option<Attempt> {
+    /// The header of the try, also if the tokens are too old to be opened.
+    pub(crate) async fn header(&self, task: &Task) -> Option<Header> {
         let (envelope, sealed) = self.0.first()?;
-        let sealed = Sealed::decode(unseal(task, &envelope.head(), sealed).await.ok()?).ok()?;
-        first_attempt(&task.caller, envelope, &sealed).ok()
+        let (_, sealed) = decrypt(task, envelope, sealed).await.ok()?;
+        Header::of(&task.caller, envelope, &sealed).ok()
     }
 
-    /// `meets_reads`: the tokens are for an attempt that may have read something else.
-    pub(crate) async fn open(&self, task: &Task, meets_reads: bool) -> Result<Opened, Failure> {
+    pub(crate) async fn open(&self, task: &Task) -> Result<Opened, Failure> {
+        self.open_with(task, Loader::new(task)).await
+    }
+
+    /// Opens the tokens one by one, so that only one copy of what they share is in memory. `loader` may have further runs.
+    pub(super) async fn open_with(
+        &self,
+        task: &Task,
+        mut loader: Loader<'_>,
+    ) -> Result<Opened, Failure> {
         let mut opened: Option<Opened> = None;
-        let mut all = Vec::new();
         for (envelope, sealed) in &self.0 {
-            let text = unseal(task, &envelope.head(), sealed).await?;
-            let sealed = Sealed::decode(text).map_err(|_| foreign())?;
+            let (format, sealed) = decrypt(task, envelope, sealed).await?;
+            let header = Header::of(&task.caller, envelope, &sealed)?;
             let opened = match &mut opened {
                 Some(opened) => opened,
-                None => opened.insert(Opened::first(task, envelope, &sealed).await?),
+                None => opened.insert(Opened::new(task, header.clone()).await?),
             };
-            opened.add_header(task, envelope, &sealed);
-            all.push(sealed);
+            if header.first.stored != opened.header.first.stored {
+                return Err(of_two_tries(&loader.finish().await?));
+            }
+            opened.add_header(task, envelope, &header);
+            opened.demands.reads_fresh |= sealed.reads_fresh;
+            let Sealed { contents, staged_contents, bundles, .. } = sealed;
+            loader.add_token(format, Bundle { contents, staged_contents, bundles })?;
         }
-        let mut opened = opened.ok_or_else(mismatch)?;
-        let all = contents_of(task, all).await?;
-        let commits = commits_in(task, &all, meets_reads).await;
-        if let Err(failure) = &commits {
-            let age = task.now().wall_ns.saturating_sub(opened.header.beginning.at.0);
-            keep_versions_for_retry(task, Duration::from_nanos(age), failure).await;
-        }
-        let commits = commits?;
-        for contents in all {
-            opened.add_contents(contents, &commits).ok_or_else(foreign)?;
-        }
-        if opened.session.len() > NAMES_MAX {
-            return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
-        }
-        Ok(opened)
+        opened.ok_or_else(mismatch)?.with_lineage(loader.finish().await?)
     }
+}
+
+async fn decrypt(
+    task: &Task,
+    envelope: &Envelope,
+    sealed: &[u8],
+) -> Result<(Format, Sealed), Failure> {
+    let (format, text) = unseal(task, envelope.head(), sealed).await?;
+    Ok((format, Sealed::decode(text).map_err(|_| foreign())?))
 }
 
 pub(super) fn of_two_transactions() -> Failure {
     invalid("token", "these tokens are of two transactions; join only the branches of one try")
 }
 
-impl Opened {
-    /// Begins with the first token. Refuses a transaction that is too old, or that belongs to another owner.
-    async fn first(task: &Task, envelope: &Envelope, sealed: &Sealed) -> Result<Self, Failure> {
-        let beginning = Beginning {
-            at: Timestamp(sealed.began_ns),
-            as_of: Timestamp(sealed.began_ns.wrapping_add_signed(sealed.as_of_ns)),
-            history: sealed.history,
-        };
-        let first = first_attempt(&task.caller, envelope, sealed)?;
-        let age = task.consult(move |now, node| node.age_of(now, beginning)).await;
-        age.map_err(|why| refused(&why))?;
+/// Two tries under one id come from two runs of the first function.
+fn of_two_tries(lineage: &Lineage) -> Failure {
+    let first = lineage.runs.first().filter(|first| first.kind() == Kind::Named);
+    first.map_or_else(of_two_transactions, overlaps::duplicate)
+}
+
+impl Header {
+    /// The header with which a first function ends.
+    pub(super) fn first(
+        first: Attempt,
+        id: String,
+        beginning: Beginning,
+        moment: Timestamp,
+        way: Way,
+    ) -> Self {
+        Self { first, id, beginning, remember: Duration::ZERO, moment, way, has_passed_over: false }
+    }
+
+    /// Refuses a transaction that belongs to another owner.
+    fn of(caller: &Caller, envelope: &Envelope, sealed: &Sealed) -> Result<Self, Failure> {
+        let after_beginning = |offset_ns| Timestamp(sealed.began_ns.wrapping_add_signed(offset_ns));
+        let first = first_attempt(caller, envelope, sealed)?;
         let is_told = !envelope.id.is_empty() && first.name.as_str() == name_in(envelope);
-        let header = Header {
+        Ok(Self {
             id: if is_told { envelope.id.clone() } else { first.name.to_string() },
             first,
-            beginning,
-            moment: Timestamp(0),
-            prefers_newest: sealed.prefers_newest,
-            has_passed_over: false,
-        };
+            beginning: Beginning {
+                at: Timestamp(sealed.began_ns),
+                as_of: after_beginning(sealed.as_of_ns),
+                history: sealed.history,
+            },
+            remember: Duration::from_millis(sealed.remember_ms),
+            moment: after_beginning(sealed.moment_ns),
+            way: match (sealed.prefers_newest, sealed.prefers_moment) {
+                (true, _) => Way::Newest,
+                (false, true) => Way::AtMoment,
+                (false, false) => Way::Usual,
+            },
+            has_passed_over: sealed.has_passed_over,
+        })
+    }
+
+    /// The id in use, as the node names it.
+    pub(crate) fn stored_id(&self) -> TransactionId {
+        self.first.stored.transaction_id()
+    }
+}
+
+impl Opened {
+    /// Begins with the first token. Refuses a transaction that is too old, before it looks for stages that have expired.
+    async fn new(task: &Task, header: Header) -> Result<Self, Failure> {
+        let beginning = header.beginning;
+        let age = task.consult(move |now, node| node.age_of(now, beginning)).await;
+        age.map_err(|why| refused(&why))?;
         Ok(Self {
             header,
             demands: Demands::default(),
             session: Vec::new(),
-            reads: Vec::new(),
-            writes: Vec::new(),
-            lost: None,
+            lineage: Arc::default(),
             is_from_here: false,
         })
     }
 
-    fn add_header(&mut self, task: &Task, envelope: &Envelope, sealed: &Sealed) {
+    fn add_header(&mut self, task: &Task, envelope: &Envelope, further: &Header) {
         let Self { header, demands, .. } = self;
-        let moment = Timestamp(sealed.began_ns.wrapping_add_signed(sealed.moment_ns));
-        header.moment = header.moment.max(moment);
-        header.has_passed_over |= sealed.has_passed_over;
+        header.moment = header.moment.max(further.moment);
+        header.has_passed_over |= further.has_passed_over;
         demands.isolation = demands.isolation.max(envelope.isolation);
-        demands.reads_fresh |= sealed.reads_fresh;
-        demands.remember = demands.remember.max(Duration::from_millis(sealed.remember_ms));
+        demands.remember = demands.remember.max(further.remember);
         self.is_from_here |= *envelope.node == *task.shared.node.address;
     }
 
-    fn add_contents(&mut self, contents: Contents, commits: &Commits) -> Option<()> {
-        for commit in &contents.session {
-            let token = commit.token()?;
+    fn with_lineage(mut self, lineage: Lineage) -> Result<Self, Failure> {
+        for commit in lineage.contents().flat_map(|contents| &contents.session) {
+            let token = commit.token().ok_or_else(foreign)?;
             if !self.session.contains(&token) {
                 self.session.push(token);
             }
+            if self.session.len() > NAMES_MAX {
+                return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
+            }
         }
-        self.demands.guarded.extend(keys(&contents.guarded)?);
-        self.lost = self.lost.take().or(Key::parse(&contents.lost).ok());
-        self.reads.push(contents.reads(commits)?);
-        let writes = contents.writes.into_iter().map(|one| Some((Key::parse(&one.key).ok()?, one)));
-        self.writes.push(writes.collect::<Option<_>>()?);
-        Some(())
-    }
-
-    /// The first attempt of the try.
-    pub(crate) fn first_attempt(&self) -> &Attempt {
-        &self.header.first
-    }
-
-    /// The transaction id in use.
-    pub(crate) fn id(&self) -> &str {
-        &self.header.id
+        self.demands
+            .guarded
+            .extend(keys(lineage.contents().flat_map(|contents| &contents.guarded))?);
+        Ok(Self { lineage: Arc::new(lineage), ..self })
     }
 }
 
@@ -208,16 +237,4 @@ fn first_attempt(
         return Err(Failure::new(ErrorCode::Forbidden, "owner", why));
     }
     Ok(Attempt { name: shown.transaction_id(), stored })
-}
-
-/// The contents of each token. Those that wait in the store come in one read.
-async fn contents_of(task: &Task, all: Vec<Sealed>) -> Result<Vec<Contents>, Failure> {
-    let wanted: Vec<_> = all.iter().flat_map(|sealed| sealed.staged_contents.clone()).collect();
-    let mut pieces = staging::fetch(task, &wanted).await?.into_iter();
-    let contents_of = |sealed: Sealed| {
-        let own: Vec<_> = pieces.by_ref().take(sealed.staged_contents.len()).collect();
-        let staged = || Contents::decode(Bytes::from(own.concat())).map_err(|_| foreign());
-        sealed.contents.map_or_else(staged, Ok)
-    };
-    all.into_iter().map(contents_of).collect()
 }

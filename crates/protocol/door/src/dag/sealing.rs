@@ -1,43 +1,44 @@
 //! Ends the attempt of a function in a token.
 
-use bytes::Bytes;
 use prost::Message;
 
-use super::Function;
-use super::contents::{shorten_session, texts};
 use super::envelope::Envelope;
+use super::layout::Layout;
+use super::lineage::Lineage;
+use super::older_clients::Retry;
 use super::opening::Header;
+use super::record::{Ended, Increments, Record};
+use super::role::Kind;
 use super::secrets::{OVERHEAD_BYTES, Secret};
-use super::staging::Stage;
-use super::writes::Writes;
+use super::{Function, logged, notes};
 use crate::attempt::{Attempt, SUCCESSORS_MAX};
 use crate::caller::with_nonce;
 use crate::failure::invalid;
 use crate::plan::{Plan, name_of};
-use crate::records::{Contents, Sealed, SessionCommit, Written};
+use crate::records::{Bundle, Sealed, SessionCommit, Way};
 use crate::task::{Task, failure_in};
-use aft_api::v1::{self, Failure};
-use aft_api::{ids, reserved};
-use aft_core::Timestamp;
-use aft_node::{ClientReply, Event, Packed, SessionToken, TokenRequest};
+use aft_api::ids;
+use aft_api::v1::{self, Failure, Warning};
+use aft_core::{Timestamp, TransactionId};
+use aft_node::{ClientReply, Demands, Event, Packed, SessionToken, TokenRequest};
 
 /// A token of this length fits into a URL or a header.
 const CHARS_DEFAULT: usize = 6_000;
-/// The envelope and the name of staged contents always fit into the shortest token.
+/// A hundred tokens of this length fit into the state of AWS Step Functions.
+const CHARS_OF_NAMED_STEP: usize = 2_000;
+/// The envelope and the name of a bundle always fit into the shortest token.
 const CHARS: std::ops::RangeInclusive<usize> = 1_000..=4 << 20;
-/// A value of at most this size stays among the contents. Its name would hardly be shorter.
-const SMALL_BYTES_MAX: usize = 128;
 
 /// What a request asks of its token.
 pub(crate) struct Seal {
-    chars_max: usize,
+    chars_max: Option<usize>,
     insists: bool,
 }
 
 impl Seal {
     pub(crate) fn of(seal: v1::Seal) -> Result<Self, Failure> {
-        let chars_max = if seal.chars_max == 0 { CHARS_DEFAULT } else { seal.chars_max as usize };
-        if !CHARS.contains(&chars_max) {
+        let chars_max = Some(seal.chars_max as usize).filter(|chars| *chars > 0);
+        if let Some(chars_max) = chars_max.filter(|chars| !CHARS.contains(chars)) {
             let (least, most) = CHARS.into_inner();
             let why =
                 format!("chars_max is {chars_max}; a token may have {least} to {most} characters");
@@ -45,6 +46,23 @@ impl Seal {
         }
         Ok(Self { chars_max, insists: seal.insists })
     }
+
+    fn chars_max(&self, task: &Task, kind: Kind) -> usize {
+        let default = if kind == Kind::Named { CHARS_OF_NAMED_STEP } else { CHARS_DEFAULT };
+        // The token must come back in a request.
+        let in_request = (task.shared.config.message_bytes_max / 2).max(*CHARS.start());
+        self.chars_max.unwrap_or(default).min(in_request)
+    }
+}
+
+/// The warning for a step whose attempt stays on its node.
+pub(crate) fn no_token(task: &Task) -> Warning {
+    let detail = "the transaction stays on this node, for a sidecar or a client that takes no tokens. So a later function \
+                  counts again each time that it runs; a step with a name always gets a real token";
+    logged(
+        task,
+        Warning { reason: "no_token".to_owned(), detail: detail.to_owned(), key: String::new() },
+    )
 }
 
 /// Ends an attempt, and returns its token. `None` if the attempt stays on this node for an older release.
@@ -55,189 +73,171 @@ pub(crate) async fn seal(
     function: Option<&Function>,
     seal: &Seal,
 ) -> Result<Option<String>, Failure> {
+    let role = plan.role();
+    let kind = Kind::of(role);
+    let insists = seal.insists || kind == Kind::Named || task.shared.node.is_ephemeral;
     let first = function.map_or(attempt, |function| &function.header.first);
-    let asked = TokenRequest::Pack {
-        txn: attempt.stored.clone(),
-        first: first.stored.clone(),
-        insists: seal.insists,
+    let retry = (function.is_none() && !insists).then(|| retry_of(task, plan)).transpose()?;
+    let (id, aborted) = id_in_use(plan, attempt);
+    let way = match aborted.filter(|_| function.is_none()) {
+        Some(aborted) => Box::pin(notes::way_after(task, &task.caller.stored_id(&aborted)?)).await,
+        None => Way::Usual,
     };
-    let mut packed = match task.ask(|request_id| Event::Token { request_id, asked }).await? {
-        ClientReply::Packed(packed) => *packed,
-        ClientReply::Continued => return Ok(None),
-        other => return Err(failure_in(other)),
+    if retry.as_ref().is_some_and(|retry| way == Way::OnNodes || is_expected(task, retry)) {
+        return Ok(None);
+    }
+    // The door forgets the additions at the end of the attempt.
+    let additions = task.state().additions.own(&attempt.stored);
+    let Some(packed) = pack(task, attempt, first, insists).await? else { return Ok(None) };
+    if !insists {
+        task.state().chains.older_clients.note_sealed(&first.stored, retry);
+    }
+    let session = further_session(plan, function);
+    let now = session.iter().map(|token| token.at).fold(packed.moment, Timestamp::max);
+    let header = match function {
+        Some(function) => later_header(function, id, &packed, &session, now),
+        None => Header::first(attempt.clone(), id, packed.beginning, now, way),
     };
-    packed.demands.isolation = packed.demands.isolation.max(plan.isolation);
-    packed.demands.remember = packed.demands.remember.max(plan.once.remember);
-    packed.demands.reads_fresh |= plan.is_fresh && function.is_none() && plan.leaves_new_attempt();
-    let session = session_of(plan, function);
-    let header = header_of(plan, attempt, function, &packed, &session);
-    let own = std::mem::take(&mut packed.writes);
-    let writes = match function {
-        Some(function) => function.writes_with(task, own)?,
-        None => own
-            .into_iter()
-            .map(|(key, one)| (key.clone(), Written::after(None, None, &key, one)))
-            .collect(),
+    let demands = demands_of(plan, function, &packed);
+    let mut record = match function {
+        Some(function) => function.record(task, packed, additions)?,
+        None => Record::new(
+            task,
+            &Lineage::default(),
+            Ended { role, increments: &Increments::new(), additions },
+            packed,
+        )?,
     };
-    let secret = Secret::current(task).await?;
-    let mut token = Draft::new(task, &header, &packed, &session, writes);
-    token.shorten(task, &packed, seal.chars_max).await?;
-    let sealed = secret.seal(task, &token.envelope.head(), token.sealed.encode_to_vec())?;
-    Ok(Some(token.envelope.text(&sealed)))
+    record.contents.session = session.iter().map(SessionCommit::of).collect();
+    let layout = Layout::new(&function.map(Function::lineage).unwrap_or_default(), record);
+    text_of(task, &header, &demands, layout, seal.chars_max(task, kind)).await.map(Some)
 }
 
-/// The session tokens of the earlier functions, and then the further ones of this function.
-fn session_of(plan: &Plan, function: Option<&Function>) -> Vec<SessionToken> {
-    let mut session = function.map(|function| function.session.clone()).unwrap_or_default();
+async fn pack(
+    task: &Task,
+    attempt: &Attempt,
+    first: &Attempt,
+    insists: bool,
+) -> Result<Option<Packed>, Failure> {
+    let asked =
+        TokenRequest::Pack { txn: attempt.stored.clone(), first: first.stored.clone(), insists };
+    match task.ask(|request_id| Event::Token { request_id, asked }).await? {
+        ClientReply::Packed(packed) => Ok(Some(*packed)),
+        ClientReply::Continued => Ok(None),
+        other => Err(failure_in(other)),
+    }
+}
+
+fn retry_of(task: &Task, plan: &Plan) -> Result<Retry, Failure> {
+    Ok(match plan.past.once.as_ref().unwrap_or(&plan.once).chosen_id() {
+        Some(id) => Retry::Id(task.caller.stored_id(&name_of(id)?)?),
+        None => Retry::Connection(task.caller.connection),
+    })
+}
+
+fn is_expected(task: &Task, retry: &Retry) -> bool {
+    let mut state = task.state();
+    let now = state.now.elapsed;
+    state.chains.older_clients.expects(retry, now, task.shared.node.lifetime_max)
+}
+
+/// The session tokens of this function that no earlier function has named.
+fn further_session(plan: &Plan, function: Option<&Function>) -> Vec<SessionToken> {
+    let earlier = function.map_or(&[][..], |function| &function.session);
+    let mut session = Vec::new();
     for token in plan.past.after.iter().chain(&plan.after) {
-        if !session.contains(token) {
+        if !earlier.contains(token) && !session.contains(token) {
             session.push(token.clone());
         }
     }
     session
 }
 
-fn header_of(
-    plan: &Plan,
-    attempt: &Attempt,
-    function: Option<&Function>,
+fn demands_of(plan: &Plan, function: Option<&Function>, packed: &Packed) -> Demands {
+    let begins_fresh = plan.is_fresh && function.is_none() && plan.leaves_new_attempt();
+    Demands {
+        isolation: packed.demands.isolation.max(plan.isolation),
+        remember: packed.demands.remember.max(plan.once.remember),
+        reads_fresh: packed.demands.reads_fresh || begins_fresh,
+        ..Demands::default()
+    }
+}
+
+fn later_header(
+    function: &Function,
+    id: String,
     packed: &Packed,
     session: &[SessionToken],
+    now: Timestamp,
 ) -> Header {
-    let seen = session.iter().map(|token| token.at).max().unwrap_or_default();
-    let now = packed.moment.max(seen);
-    let (id, successors) = id_in_use(plan, attempt);
-    let Some(function) = function else {
-        return Header {
-            first: attempt.clone(),
-            id,
-            beginning: packed.beginning,
-            moment: now,
-            prefers_newest: successors % 2 == 1,
-            has_passed_over: false,
-        };
-    };
     let mut header = function.header.clone();
-    header.has_passed_over |= packed.has_passed_over;
+    header.has_passed_over |= !packed.passed_over.is_empty();
     if function.is_renamed {
         header.id = id;
     }
-    // The later functions must read the commits that this one has named.
-    if session.len() > function.session.len() {
+    // The later functions must read the commits that this one has named. And after a function without siblings, all of them can
+    // agree on a later moment.
+    if !session.is_empty() || function.is_alone {
         header.moment = header.moment.max(now);
     }
     header
 }
 
-/// The id under which an attempt has begun, and how many successors lie between it and the id of its request.
-fn id_in_use(plan: &Plan, attempt: &Attempt) -> (String, usize) {
+/// The id under which an attempt has begun. If that is a successor, also the aborted id before it.
+fn id_in_use(plan: &Plan, attempt: &Attempt) -> (String, Option<TransactionId>) {
     let given = plan.past.once.as_ref().unwrap_or(&plan.once).id.clone();
-    let tried = std::iter::successors(given, |id| Some(ids::successor(id)));
-    let found = tried
-        .zip(0..SUCCESSORS_MAX)
-        .find(|(id, _)| name_of(id).is_ok_and(|name| name == attempt.name));
-    found.unwrap_or_else(|| (attempt.name.to_string(), 0))
+    let mut aborted = None;
+    for id in std::iter::successors(given, |id| Some(ids::successor(id))).take(SUCCESSORS_MAX) {
+        let name = name_of(&id).ok();
+        if name.as_ref() == Some(&attempt.name) {
+            return (id, aborted);
+        }
+        aborted = name;
+    }
+    (attempt.name.to_string(), None)
 }
 
-/// A token before it is sealed.
-struct Draft {
-    envelope: Envelope,
-    sealed: Sealed,
+async fn text_of(
+    task: &Task,
+    header: &Header,
+    demands: &Demands,
+    mut layout: Layout,
+    chars_max: usize,
+) -> Result<String, Failure> {
+    let first = &header.first;
+    let envelope = Envelope {
+        attempt: with_nonce(first.name.as_str(), &first.stored),
+        node: task.shared.node.address.to_string(),
+        id: Some(header.id.clone()).filter(|id| id != first.name.as_str()).unwrap_or_default(),
+        isolation: demands.isolation,
+    };
+    let sealed = without_runs(header, demands, &envelope);
+    let secret = Secret::current(task).await?;
+    let other_bytes = sealed.encoded_len() + OVERHEAD_BYTES;
+    if !layout.fit(task, |bytes| envelope.chars_with(other_bytes + bytes) <= chars_max).await? {
+        let why = format!("this transaction needs a token of more than {chars_max} characters");
+        return Err(invalid("chars_max", why));
+    }
+    let Bundle { contents, staged_contents, bundles } = layout.take_all();
+    let text = Sealed { contents, staged_contents, bundles, ..sealed }.encode_to_vec();
+    Ok(envelope.text(&secret.seal(task, layout.format, envelope.head(), text)?))
 }
 
-impl Draft {
-    fn new(
-        task: &Task,
-        header: &Header,
-        packed: &Packed,
-        session: &[SessionToken],
-        writes: Writes,
-    ) -> Self {
-        let Header { first, beginning, .. } = header;
-        let envelope = Envelope {
-            attempt: with_nonce(first.name.as_str(), &first.stored),
-            node: task.shared.node.address.to_string(),
-            id: Some(header.id.clone()).filter(|id| id != first.name.as_str()).unwrap_or_default(),
-            isolation: packed.demands.isolation,
-        };
-        let mut contents = Contents {
-            session: session.iter().map(SessionCommit::of).collect(),
-            writes: writes.into_values().collect(),
-            guarded: texts(&packed.demands.guarded),
-            lost: packed.lost.iter().map(ToString::to_string).collect(),
-            ..Contents::of(&packed.reads)
-        };
-        // The node of the next function probably knows the commit, unless that node follows no log.
-        let node = &task.shared.node;
-        let factor = if node.is_ephemeral { 8 } else { 1 };
-        contents.set_commits(&packed.reads, node.told_keys_max * factor);
-        let since_beginning = |time: Timestamp| time.0.wrapping_sub(beginning.at.0).cast_signed();
-        let has_owner = first.stored.as_str() != envelope.attempt;
-        let sealed = Sealed {
-            began_ns: beginning.at.0,
-            as_of_ns: since_beginning(beginning.as_of),
-            moment_ns: since_beginning(header.moment),
-            history: beginning.history,
-            contents: Some(contents),
-            staged_contents: Vec::new(),
-            prefers_newest: header.prefers_newest,
-            has_passed_over: header.has_passed_over,
-            reads_fresh: packed.demands.reads_fresh,
-            remember_ms: u64::try_from(packed.demands.remember.as_millis()).unwrap_or(u64::MAX),
-            stored_attempt: if has_owner { first.stored.to_string() } else { String::new() },
-        };
-        Self { envelope, sealed }
+fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Sealed {
+    let Header { first, beginning, .. } = header;
+    let since_beginning = |time: Timestamp| time.0.wrapping_sub(beginning.at.0).cast_signed();
+    let has_owner = first.stored.as_str() != envelope.attempt;
+    Sealed {
+        began_ns: beginning.at.0,
+        as_of_ns: since_beginning(beginning.as_of),
+        moment_ns: since_beginning(header.moment),
+        history: beginning.history,
+        prefers_newest: header.way == Way::Newest,
+        prefers_moment: header.way == Way::AtMoment,
+        has_passed_over: header.has_passed_over,
+        reads_fresh: demands.reads_fresh,
+        remember_ms: u64::try_from(demands.remember.as_millis()).unwrap_or(u64::MAX),
+        stored_attempt: if has_owner { first.stored.to_string() } else { String::new() },
+        ..Sealed::default()
     }
-
-    fn fits(&self, chars_max: usize) -> bool {
-        self.envelope.chars_with(self.sealed.encoded_len() + OVERHEAD_BYTES) <= chars_max
-    }
-
-    fn contents(&mut self) -> &mut Contents {
-        self.sealed.contents.get_or_insert_default()
-    }
-
-    /// Makes the token fit, by the means that cost the fewest round trips.
-    async fn shorten(
-        &mut self,
-        task: &Task,
-        packed: &Packed,
-        chars_max: usize,
-    ) -> Result<(), Failure> {
-        if self.fits(chars_max) {
-            return Ok(());
-        }
-        shorten_session(&mut self.contents().session);
-        if self.fits(chars_max) {
-            return Ok(());
-        }
-        let whole = self.contents().commits.clone();
-        self.contents().set_commits(&packed.reads, 0);
-        if self.fits(chars_max) {
-            return Ok(());
-        }
-        self.contents().commits = whole;
-        let mut stage = Stage::new(task)?;
-        for written in self.contents().writes.iter_mut().filter(|written| is_worth_staging(written))
-        {
-            written.staged = Some(stage.add(std::mem::take(&mut written.value)));
-        }
-        if !self.fits(chars_max) {
-            let contents = self.sealed.contents.take().unwrap_or_default();
-            self.sealed.staged_contents =
-                stage.add_in_pieces(Bytes::from(contents.encode_to_vec()));
-        }
-        if !self.fits(chars_max) {
-            let why = format!("this transaction needs a token of more than {chars_max} characters");
-            return Err(invalid("chars_max", why));
-        }
-        stage.store(task).await
-    }
-}
-
-/// Each put asks whether its key has a content type, and a join adds to counters. So both stay among the contents.
-fn is_worth_staging(written: &Written) -> bool {
-    written.value.len() > SMALL_BYTES_MAX
-        && !written.is_counter()
-        && !written.key.starts_with(reserved::TYPES)
 }

@@ -13,7 +13,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::foreign;
-use super::staging::{read_own_keys, without_unknown_outcome};
+use super::staging::{is_lost, read_own_keys, without_unknown_outcome};
 use crate::failure::{mismatch, refused};
 use crate::task::Task;
 use crate::turns::Subject;
@@ -23,15 +23,32 @@ use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::Refusal;
 
-/// The first byte of the sealed part.
-const FORMAT: u8 = 1;
 const NAME_BYTES: usize = 4;
 const KEY_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 /// What sealing adds to a plain text.
 pub(super) const OVERHEAD_BYTES: usize = 1 + NAME_BYTES + NONCE_LEN + TAG_BYTES;
-/// A node that follows the log looks this often whether the store still has its secret. Anna can lose it without a failover.
-const CHECKED_EACH: Duration = Duration::from_secs(60);
+/// A store can lose its secret without a failover, and another sidecar may replace it. So a node reads it again after this time.
+const CHECKED_EACH: Duration = Duration::from_secs(1);
+/// The same for a node that asks the store for each read.
+const LOOKED_UP_EACH: Duration = Duration::from_secs(30);
+
+/// The first byte of the sealed part.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Format {
+    /// Release 0.6.0 can read the token.
+    #[default]
+    Flat = 1,
+    Lineage = 2,
+}
+
+impl Format {
+    /// What the seal covers beside the plain text. A holder that lowered the format would make an older sidecar misread the token.
+    fn with(self, mut shown: Vec<u8>) -> Aad<Vec<u8>> {
+        shown.extend((self > Self::Flat).then_some(self as u8));
+        Aad::from(shown)
+    }
+}
 
 type Name = [u8; NAME_BYTES];
 
@@ -43,7 +60,7 @@ pub(super) struct Secret {
 
 /// The secrets that this door has read.
 #[derive(Default)]
-pub(crate) struct Secrets {
+pub(super) struct Secrets {
     known: BTreeMap<Name, Secret>,
     /// The secret for new tokens, and when it was read.
     current: Option<(Secret, Duration)>,
@@ -53,7 +70,7 @@ pub(crate) struct Secrets {
 
 impl Secrets {
     /// The new server may lack the secrets.
-    pub(crate) fn note_failover(&mut self, now: Duration) {
+    pub(super) fn note_failover(&mut self, now: Duration) {
         *self = Self { failed_over: Some(now), ..Self::default() };
     }
 }
@@ -113,7 +130,7 @@ impl Secret {
         let turn = task.take_turn(vec![Subject::Key(key.clone())], task.last_round_at()).await;
         let secret = match Self::cached(task) {
             Some(secret) => Ok(secret),
-            None => Self::read_or_make(task, key).await,
+            None => Self::read_or_make(task, key, None).await,
         };
         task.state().leave(turn);
         secret
@@ -121,15 +138,24 @@ impl Secret {
 
     fn cached(task: &Task) -> Option<Self> {
         let state = task.state();
-        let (secret, read_at) = state.secrets.current.as_ref()?;
-        let is_due = state.now.elapsed >= *read_at + CHECKED_EACH;
-        (!is_due || task.shared.node.mode().looks_up_each_read()).then(|| secret.clone())
+        let (secret, read_at) = state.chains.secrets.current.as_ref()?;
+        let is_costly = task.shared.node.mode().looks_up_each_read();
+        let due_at = *read_at + if is_costly { LOOKED_UP_EACH } else { CHECKED_EACH };
+        (state.now.elapsed < due_at).then(|| secret.clone())
     }
 
-    async fn read_or_make(task: &Task, key: Key) -> Result<Self, Failure> {
-        let failed_over = task.state().secrets.failed_over;
-        let stored = task.get_one(None, key.clone()).await?.value;
-        let secret = match stored.as_deref().and_then(Self::parse) {
+    /// Makes a new secret if the store has none for new tokens, or has the one whose own key is `lost`.
+    async fn read_or_make(task: &Task, key: Key, lost: Option<Name>) -> Result<Self, Failure> {
+        let failed_over = task.state().chains.secrets.failed_over;
+        let stored = match task.get_one(None, key.clone()).await {
+            Err(failure) if is_lost(&failure) => None,
+            read => read?.value,
+        };
+        let secret = match stored
+            .as_deref()
+            .and_then(Self::parse)
+            .filter(|secret| Some(secret.name) != lost)
+        {
             Some(secret) => secret,
             None => {
                 let record = Bytes::copy_from_slice(&random::<{ NAME_BYTES + KEY_BYTES }>(task)?);
@@ -140,30 +166,46 @@ impl Secret {
             }
         };
         let mut state = task.state();
-        if state.secrets.failed_over == failed_over {
-            state.secrets.current = Some((secret.clone(), state.now.elapsed));
-            state.secrets.known.insert(secret.name, secret.clone());
+        if state.chains.secrets.failed_over == failed_over {
+            state.chains.secrets.current = Some((secret.clone(), state.now.elapsed));
+            state.chains.secrets.known.insert(secret.name, secret.clone());
         }
         Ok(secret)
     }
 
     async fn named(task: &Task, name: Name) -> Result<Self, Failure> {
-        if let Some(secret) = task.state().secrets.known.get(&name) {
+        if let Some(secret) = task.state().chains.secrets.known.get(&name) {
             return Ok(secret.clone());
         }
-        let stored = read_own_keys(task, vec![key_of(name)?]).await?;
+        let stored = match read_own_keys(task, vec![key_of(name)?]).await {
+            Err(failure) if is_lost(&failure) => {
+                return Err(Box::pin(Self::replace(task, name, true)).await);
+            }
+            stored => stored?,
+        };
+        let Some(secret) = stored.and_then(|values| Self::parse(values.first()?)) else {
+            return Err(Box::pin(Self::replace(task, name, false)).await);
+        };
         let mut state = task.state();
-        if let Some(secret) = stored.and_then(|values| Self::parse(values.first()?)) {
-            state.secrets.known.insert(name, secret.clone());
-            // The next token needs no further read.
-            let now = state.now.elapsed;
-            state.secrets.current.get_or_insert_with(|| (secret.clone(), now));
-            return Ok(secret);
+        let now = state.now.elapsed;
+        state.chains.secrets.known.insert(name, secret.clone());
+        // The next token needs no further read.
+        state.chains.secrets.current.get_or_insert_with(|| (secret.clone(), now));
+        Ok(secret)
+    }
+
+    /// Sees to it that no further token gets a secret that the store lacks. Returns the failure for a token that has it.
+    async fn replace(task: &Task, lacking: Name, was_stored: bool) -> Failure {
+        let replaced = async { Self::read_or_make(task, current_key()?, Some(lacking)).await };
+        if let Err(failure) = replaced.await {
+            return failure;
         }
+        let state = task.state();
         let is_recent = |at: Duration| state.now.elapsed < at + task.shared.node.lifetime_max;
-        match state.secrets.failed_over.is_some_and(is_recent) {
-            true => Err(refused(&Refusal::FailedOver)),
-            false => Err(foreign()),
+        // Without a sign of a loss, the token is probably that of another store, and no retry would help.
+        match was_stored || state.chains.secrets.failed_over.is_some_and(is_recent) {
+            true => refused(&Refusal::FailedOver),
+            false => foreign(),
         }
     }
 
@@ -171,28 +213,37 @@ impl Secret {
     pub(super) fn seal(
         &self,
         task: &Task,
-        shown: &[u8],
+        format: Format,
+        shown: Vec<u8>,
         mut text: Vec<u8>,
     ) -> Result<Vec<u8>, Failure> {
         let nonce = random::<NONCE_LEN>(task)?;
         let once = Nonce::assume_unique_for_key(nonce);
         self.key
-            .seal_in_place_append_tag(once, Aad::from(shown), &mut text)
+            .seal_in_place_append_tag(once, format.with(shown), &mut text)
             .map_err(|_| mismatch())?;
-        Ok([&[FORMAT][..], &self.name, &nonce, &text].concat())
+        Ok([&[format as u8][..], &self.name, &nonce, &text].concat())
     }
 }
 
 /// The plain text of a sealed part.
-pub(super) async fn unseal(task: &Task, shown: &[u8], sealed: &[u8]) -> Result<Bytes, Failure> {
-    let rest = sealed.strip_prefix(&[FORMAT]).ok_or_else(foreign)?;
+pub(super) async fn unseal(
+    task: &Task,
+    shown: Vec<u8>,
+    sealed: &[u8],
+) -> Result<(Format, Bytes), Failure> {
+    let (first, rest) = sealed.split_first().ok_or_else(foreign)?;
+    let format = [Format::Flat, Format::Lineage]
+        .into_iter()
+        .find(|format| *format as u8 == *first)
+        .ok_or_else(foreign)?;
     let (name, rest) = rest.split_first_chunk().ok_or_else(foreign)?;
     let (nonce, text) = rest.split_first_chunk().ok_or_else(foreign)?;
     let secret = Secret::named(task, *name).await?;
     let mut text = text.to_vec();
     let once = Nonce::assume_unique_for_key(*nonce);
-    let opened = secret.key.open_in_place(once, Aad::from(shown), &mut text);
+    let opened = secret.key.open_in_place(once, format.with(shown), &mut text);
     let length = opened.map_err(|_| foreign())?.len();
     text.truncate(length);
-    Ok(text.into())
+    Ok((format, text.into()))
 }

@@ -3,7 +3,8 @@
 //! A *stage* is one ordinary commit of keys that expire with the lifetime of the transaction. So it works on each store, and leaves
 //! no new kind of garbage. Later tokens name a staged value, and no function copies it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,21 +13,101 @@ use super::secrets::random;
 use crate::failure::mismatch;
 use crate::records::Staged;
 use crate::task::Task;
-use aft_api::ErrorCode;
 use aft_api::reserved::TOKENS;
 use aft_api::v1::Failure;
+use aft_api::{ErrorCode, Owner};
 use aft_core::Key;
-use aft_node::{Lifetime, NewValue};
+use aft_node::{Lifetime, NewValue, Refusal};
 
 /// Smaller values share a part of at most this size. A function that reads one of them downloads the whole part.
 const PART_BYTES_MAX: usize = 256 << 10;
+/// The most memory of the cached parts.
+const CACHED_BYTES_MAX: usize = 16 << 20;
+/// About what a part takes beside its bytes, in memory or in the store.
+const PART_OVERHEAD_BYTES: usize = 512;
+/// What the read-only callers of one owner may stage through one sidecar, within the lifetime of a transaction.
+const READER_BYTES_MAX: usize = 1 << 20;
+
+/// The name of a stage, and the number of one of its parts.
+type PartName = (Bytes, u32);
+type Parts = BTreeMap<PartName, Bytes>;
+
+/// What the door remembers of stages.
+#[derive(Default)]
+pub(super) struct Stages {
+    /// Parts with records. Each function needs all earlier ones, and they never change.
+    cached: Parts,
+    /// Their names, oldest first.
+    order: VecDeque<PartName>,
+    cached_bytes: usize,
+    quotas: Vec<Quota>,
+}
+
+struct Quota {
+    owner: Option<Owner>,
+    ends: Duration,
+    used_bytes: usize,
+}
+
+impl Stages {
+    pub(super) fn forget_parts(&mut self) {
+        *self = Self { quotas: std::mem::take(&mut self.quotas), ..Self::default() };
+    }
+
+    fn cache(&mut self, (stage, number): &PartName, part: &Bytes) {
+        // A slice would keep its whole token or reply in memory.
+        let name = (Bytes::copy_from_slice(stage), *number);
+        if part.len() > CACHED_BYTES_MAX / 2 || self.cached.contains_key(&name) {
+            return;
+        }
+        self.cached.insert(name.clone(), Bytes::copy_from_slice(part));
+        self.order.push_back(name);
+        self.cached_bytes += part.len() + PART_OVERHEAD_BYTES;
+        while self.cached_bytes > CACHED_BYTES_MAX
+            && let Some(oldest) = self.order.pop_front().and_then(|name| self.cached.remove(&name))
+        {
+            self.cached_bytes -= oldest.len() + PART_OVERHEAD_BYTES;
+        }
+    }
+}
+
+/// A caller that may only read needs stages for its reads, and must not fill the store with them.
+fn charge_reader(task: &Task, bytes: usize) -> Result<(), Failure> {
+    let lifetime = task.shared.node.lifetime_max;
+    let owner = task.caller.owner();
+    let mut state = task.state();
+    let now = state.now.elapsed;
+    let quotas = &mut state.chains.stages.quotas;
+    quotas.retain(|quota| now < quota.ends);
+    let place =
+        quotas.iter().position(|quota| quota.owner.as_ref() == owner).unwrap_or_else(|| {
+            quotas.push(Quota { owner: owner.cloned(), ends: now + lifetime, used_bytes: 0 });
+            quotas.len() - 1
+        });
+    if quotas[place].used_bytes + bytes > READER_BYTES_MAX {
+        let why = format!(
+            "the reads do not fit into the next function's token, and an access token that may only read stores at most \
+             {READER_BYTES_MAX} bytes of them in {lifetime:?}; allow a longer token (token_chars_max)"
+        );
+        return Err(Failure::new(ErrorCode::Forbidden, "read_only", why));
+    }
+    quotas[place].used_bytes += bytes;
+    Ok(())
+}
+
+#[derive(Default)]
+struct Part {
+    bytes: usize,
+    pieces: Vec<Bytes>,
+    /// Each later function reads the records, and few read a value. So the two share no part.
+    has_records: bool,
+}
 
 /// The bytes that one function stages.
 pub(super) struct Stage {
     name: Bytes,
     value_bytes_max: usize,
-    /// Each part with its size, and with the values that it is made of.
-    parts: Vec<(usize, Vec<Bytes>)>,
+    parts: Vec<Part>,
 }
 
 impl Stage {
@@ -35,43 +116,74 @@ impl Stage {
         Ok(Self { name, value_bytes_max: task.shared.node.value_bytes_max, parts: Vec::new() })
     }
 
-    /// Adds bytes that fit into one value of the store.
-    pub(super) fn add(&mut self, value: Bytes) -> Staged {
-        let room = PART_BYTES_MAX.min(self.value_bytes_max);
-        if self.parts.last().is_none_or(|(bytes, _)| bytes + value.len() > room) {
-            self.parts.push(Default::default());
-        }
-        let part = self.parts.len() - 1;
-        let (bytes, values) = &mut self.parts[part];
+    pub(super) fn add_value(&mut self, value: Bytes) -> Staged {
         let (beginning, hash) = rank_of(&value);
-        // No store takes a value of more than 1 GiB.
-        let [part, offset, length] = [part, *bytes, value.len()].map(|number| number as u32);
-        *bytes += value.len();
-        values.push(value);
-        Staged { stage: self.name.clone(), part, offset, length, beginning, hash }
+        Staged { beginning, hash, ..self.add(value, false) }
     }
 
-    /// Adds bytes of any size.
-    pub(super) fn add_in_pieces(&mut self, bytes: Bytes) -> Vec<Staged> {
-        let pieces = bytes.chunks(self.value_bytes_max.max(1));
-        pieces.map(|piece| self.add(bytes.slice_ref(piece))).collect()
+    /// Adds an encoded run or bundle of any size.
+    pub(super) fn add_record(
+        &mut self,
+        record: Vec<u8>,
+        run: u64,
+        memory_bytes: usize,
+    ) -> Vec<Staged> {
+        let record = Bytes::from(record);
+        let pieces = record.chunks(self.value_bytes_max.max(1));
+        let mut pieces: Vec<_> =
+            pieces.map(|piece| self.add(record.slice_ref(piece), true)).collect();
+        if let Some(first) = pieces.first_mut() {
+            first.run = run;
+            first.memory_bytes = memory_bytes as u64;
+        }
+        pieces
+    }
+
+    /// Adds bytes that fit into one value of the store.
+    fn add(&mut self, piece: Bytes, is_record: bool) -> Staged {
+        let room = PART_BYTES_MAX.min(self.value_bytes_max);
+        let takes_piece =
+            |part: &Part| part.has_records == is_record && part.bytes + piece.len() <= room;
+        if !self.parts.last().is_some_and(takes_piece) {
+            self.parts.push(Part { has_records: is_record, ..Part::default() });
+        }
+        let number = self.parts.len() - 1;
+        let last = &mut self.parts[number];
+        // No store takes a value of more than 1 GiB.
+        let [part, offset, length] = [number, last.bytes, piece.len()].map(|number| number as u32);
+        last.bytes += piece.len();
+        last.pieces.push(piece);
+        Staged { stage: self.name.clone(), part, offset, length, ..Staged::default() }
     }
 
     /// Commits the parts. They outlast each token that can name them, by any clock that may commit.
     pub(super) async fn store(self, task: &Task) -> Result<(), Failure> {
+        if task.caller.is_read_only() {
+            charge_reader(
+                task,
+                self.parts.iter().map(|part| part.bytes + PART_OVERHEAD_BYTES).sum(),
+            )?;
+        }
         let node = &task.shared.node;
         let lifetime = Lifetime::For(node.lifetime_max + node.clock_bound * 2);
         let mut writes = Vec::new();
-        for (part, (_, values)) in (0..).zip(self.parts) {
-            let value = match &values[..] {
-                [only] => only.clone(),
-                several => several.concat().into(),
-            };
-            writes.push((key_of(&self.name, part)?, NewValue { value, lifetime }));
+        for (number, part) in (0..).zip(self.parts) {
+            let value = joined(part.pieces);
+            if part.has_records {
+                task.state().chains.stages.cache(&(self.name.clone(), number), &value);
+            }
+            writes.push((key_of(&self.name, number)?, NewValue { value, lifetime }));
         }
         let keys: Vec<_> = writes.iter().map(|(key, _)| key.clone()).collect();
         task.consult(move |_, node| keys.into_iter().for_each(|key| node.note_new_key(key))).await;
         task.put(None, writes).await.map(drop).map_err(without_unknown_outcome)
+    }
+}
+
+pub(super) fn joined(pieces: Vec<Bytes>) -> Bytes {
+    match &pieces[..] {
+        [only] => only.clone(),
+        several => several.concat().into(),
     }
 }
 
@@ -86,20 +198,71 @@ fn key_of(stage: &[u8], part: u32) -> Result<Key, Failure> {
     Key::parse(&format!("{TOKENS}staged/{stage}/{part}")).map_err(|_| mismatch())
 }
 
-/// The staged bytes, in the order of `wanted`. If the store lacks some, the transaction cannot go on.
-pub(super) async fn fetch(task: &Task, wanted: &[Staged]) -> Result<Vec<Bytes>, Failure> {
-    let mut keys = BTreeMap::new();
-    for staged in wanted {
-        keys.insert((staged.stage.clone(), staged.part), key_of(&staged.stage, staged.part)?);
+impl Staged {
+    fn part_name(&self) -> PartName {
+        (self.stage.clone(), self.part)
     }
-    let values = read_own_keys(task, keys.values().cloned().collect()).await?.ok_or_else(lost)?;
-    let parts: BTreeMap<_, _> = keys.into_keys().zip(values).collect();
-    let value_of = |staged: &Staged| {
-        let part = parts.get(&(staged.stage.clone(), staged.part))?;
-        let value = part.get(staged.offset as usize..)?.get(..staged.length as usize)?;
-        Some(part.slice_ref(value))
+}
+
+/// For each part with some of these pieces, where the last of them ends.
+fn ends_of(pieces: &[Staged]) -> BTreeMap<PartName, usize> {
+    let mut ends = BTreeMap::new();
+    for piece in pieces {
+        let end = ends.entry(piece.part_name()).or_default();
+        *end = (piece.offset as usize + piece.length as usize).max(*end);
+    }
+    ends
+}
+
+/// About the bytes that a fetch of these pieces brings.
+pub(super) fn bytes_of_parts(pieces: &[Staged]) -> usize {
+    ends_of(pieces).into_values().sum()
+}
+
+/// The staged values, in the order of `wanted`. If the store lacks some, the transaction cannot go on.
+pub(super) async fn fetch_values(task: &Task, wanted: &[Staged]) -> Result<Vec<Bytes>, Failure> {
+    cut_out(&fetch_parts(task, ends_of(wanted).into_keys().collect()).await?, wanted)
+}
+
+/// The same for the pieces of records.
+pub(super) async fn fetch_records(task: &Task, wanted: &[Staged]) -> Result<Vec<Bytes>, Failure> {
+    let mut parts = Parts::new();
+    let mut uncached = Vec::new();
+    for name in ends_of(wanted).into_keys() {
+        match task.state().chains.stages.cached.get(&name) {
+            Some(part) => drop(parts.insert(name, part.clone())),
+            None => uncached.push(name),
+        }
+    }
+    for (name, part) in fetch_parts(task, uncached).await? {
+        task.state().chains.stages.cache(&name, &part);
+        parts.insert(name, part);
+    }
+    cut_out(&parts, wanted)
+}
+
+async fn fetch_parts(task: &Task, names: Vec<PartName>) -> Result<Parts, Failure> {
+    let keys: Result<_, _> = names.iter().map(|(stage, part)| key_of(stage, *part)).collect();
+    match read_own_keys(task, keys?).await {
+        Err(failure) if is_lost(&failure) => Err(lost()),
+        values => Ok(names.into_iter().zip(values?.ok_or_else(lost)?).collect()),
+    }
+}
+
+fn cut_out(parts: &Parts, wanted: &[Staged]) -> Result<Vec<Bytes>, Failure> {
+    let piece_of = |staged: &Staged| {
+        let part = parts.get(&staged.part_name())?;
+        let piece = part.get(staged.offset as usize..)?.get(..staged.length as usize)?;
+        Some(part.slice_ref(piece))
     };
-    wanted.iter().map(|staged| value_of(staged).ok_or_else(lost)).collect()
+    wanted.iter().map(|staged| piece_of(staged).ok_or_else(lost)).collect()
+}
+
+/// Whether the read of one of the door's keys has failed because the store has lost its value. No user can write it again.
+pub(super) fn is_lost(failure: &Failure) -> bool {
+    [Refusal::ValueLost, Refusal::Collected]
+        .iter()
+        .any(|why| failure.reason == why(Key::unknown()).label())
 }
 
 fn lost() -> Failure {

@@ -193,6 +193,9 @@ pub struct History {
     pub past: ::prost::alloc::vec::Vec<::aft_api::v1::PastDelivery>,
 }
 /// The plain text of a token. The id and the isolation level stand in the token's envelope.
+///
+/// A token has one Contents for each run of a function. Release 0.6.0 merges them into one message, in which the last write of a
+/// key counts. So a token of format 1 has its runs in order, and either all in `contents` or all in `staged_contents`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Sealed {
     /// The beginning of the transaction, by the clock on which the sidecars agree.
@@ -207,13 +210,12 @@ pub struct Sealed {
     /// The history of the store in which the transaction began. 0 if the store has none.
     #[prost(fixed32, tag = "4")]
     pub history: u32,
-    /// Absent if the contents wait in the store.
-    #[prost(message, optional, tag = "5")]
-    pub contents: ::core::option::Option<Contents>,
-    /// The parts of the encoded contents, if they wait in the store.
+    #[prost(message, repeated, tag = "5")]
+    pub contents: ::prost::alloc::vec::Vec<Contents>,
+    /// The pieces of the encoded runs that wait in the store.
     #[prost(message, repeated, tag = "6")]
     pub staged_contents: ::prost::alloc::vec::Vec<Staged>,
-    /// At update-atomic, the functions of this try ignore the moment.
+    /// Functions without names ignore the moment in this try.
     #[prost(bool, tag = "7")]
     pub prefers_newest: bool,
     /// A read has passed over a newer version because of the moment.
@@ -226,8 +228,32 @@ pub struct Sealed {
     /// The first attempt as the node names it, if the transaction has an owner.
     #[prost(string, tag = "11")]
     pub stored_attempt: ::prost::alloc::string::String,
+    /// Further runs. Only in format 2.
+    #[prost(message, repeated, tag = "12")]
+    pub bundles: ::prost::alloc::vec::Vec<StagedBundle>,
+    /// Named functions prefer the moment in this try.
+    #[prost(bool, tag = "13")]
+    pub prefers_moment: bool,
 }
-/// The reads and writes of a function, and of all functions before it.
+/// Runs that wait in the store together. The fields are those of Sealed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Bundle {
+    #[prost(message, repeated, tag = "1")]
+    pub contents: ::prost::alloc::vec::Vec<Contents>,
+    #[prost(message, repeated, tag = "2")]
+    pub staged_contents: ::prost::alloc::vec::Vec<Staged>,
+    #[prost(message, repeated, tag = "3")]
+    pub bundles: ::prost::alloc::vec::Vec<StagedBundle>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StagedBundle {
+    #[prost(message, repeated, tag = "1")]
+    pub pieces: ::prost::alloc::vec::Vec<Staged>,
+    /// How many levels of bundles lie below this one.
+    #[prost(uint32, tag = "2")]
+    pub height: u32,
+}
+/// What one run of a function has added to its transaction. A run without parents stands for all functions before it, too.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Contents {
     #[prost(message, repeated, tag = "1")]
@@ -248,7 +274,7 @@ pub struct Contents {
     /// Keys that the commit guards at every level.
     #[prost(string, repeated, tag = "8")]
     pub guarded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Keys whose written value the transaction has read back.
+    /// Keys whose value the run has read from the writes of earlier functions.
     #[prost(string, repeated, tag = "9")]
     pub own_reads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Keys that were deleted after a commit, and have left the store. Each entry has one key in `read`.
@@ -257,6 +283,36 @@ pub struct Contents {
     /// A key that parallel branches have read and written. Empty if there is none.
     #[prost(string, tag = "11")]
     pub lost: ::prost::alloc::string::String,
+    /// A random number. 0 in a token of release 0.6.0.
+    #[prost(fixed64, tag = "12")]
+    pub run: u64,
+    /// The runs that come directly before this one.
+    #[prost(fixed64, repeated, tag = "13")]
+    pub parents: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "14")]
+    pub function: ::core::option::Option<::aft_api::v1::Function>,
+    /// Orders parallel runs without names, in the same way in each try. Empty if the run has written no key of a user.
+    #[prost(bytes = "bytes", tag = "15")]
+    pub rank: ::prost::bytes::Bytes,
+    /// Keys that the run has read from the store, as an earlier function had.
+    #[prost(string, repeated, tag = "16")]
+    pub read_again: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// They follow the run's writes.
+    #[prost(message, repeated, tag = "17")]
+    pub additions: ::prost::alloc::vec::Vec<::aft_api::v1::Accumulate>,
+    /// Keys whose newer version the call of a plan has passed over.
+    #[prost(string, repeated, tag = "18")]
+    pub passed_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Why a try was aborted: the value of `_aft.results/.tokens/aborted/ID`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortNote {
+    /// How the try under the next successor of the id runs.
+    #[prost(enumeration = "Way", tag = "1")]
+    pub next_way: i32,
+    /// What the other functions of the try are told.
+    #[prost(message, optional, tag = "2")]
+    pub failure: ::core::option::Option<::aft_api::v1::Failure>,
 }
 /// An attempt id. The usual one, a UUID with a nonce, is packed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -321,12 +377,12 @@ pub struct ListedRange {
     #[prost(string, tag = "3")]
     pub up_to: ::prost::alloc::string::String,
 }
-/// The last write of a key.
+/// A run's last write of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Written {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Empty if the value is staged.
+    /// Empty if the value is staged, or if a later run in the token has replaced it.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]
@@ -335,9 +391,12 @@ pub struct Written {
     #[prost(uint64, optional, tag = "4")]
     pub expires_ns: ::core::option::Option<u64>,
     /// The runs of functions that have written the key. The value is that of the last one. All tokens come after the first
-    /// function, so that function has no entry.
+    /// function, so that function has no entry. Format 2 has only the run's own entry, and only if it has an amount.
     #[prost(message, repeated, tag = "5")]
     pub writers: ::prost::alloc::vec::Vec<Writer>,
+    /// The run has not written the key. The entry tells release 0.6.0 what a join has made of parallel writes.
+    #[prost(bool, tag = "6")]
+    pub is_joined: bool,
 }
 /// One run of a function that has written a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -345,7 +404,7 @@ pub struct Writer {
     /// A random number. Each run draws its own.
     #[prost(fixed64, tag = "1")]
     pub run: u64,
-    /// The amount as decimal text, if the run has only added to the key.
+    /// The amount as decimal text, if the run has only incremented the key.
     #[prost(string, tag = "2")]
     pub added: ::prost::alloc::string::String,
 }
@@ -366,4 +425,43 @@ pub struct Staged {
     pub beginning: u64,
     #[prost(fixed64, tag = "6")]
     pub hash: u64,
+    /// In the first piece of a run: its number.
+    #[prost(fixed64, tag = "7")]
+    pub run: u64,
+    /// In the first piece of a run or a bundle: about its memory when it is decoded. 0 in a token of release 0.6.0.
+    #[prost(uint64, tag = "8")]
+    pub memory_bytes: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Way {
+    Usual = 0,
+    AtMoment = 1,
+    Newest = 2,
+    /// Without tokens, for a client before 0.6.0.
+    OnNodes = 3,
+}
+impl Way {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Usual => "WAY_USUAL",
+            Self::AtMoment => "WAY_AT_MOMENT",
+            Self::Newest => "WAY_NEWEST",
+            Self::OnNodes => "WAY_ON_NODES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WAY_USUAL" => Some(Self::Usual),
+            "WAY_AT_MOMENT" => Some(Self::AtMoment),
+            "WAY_NEWEST" => Some(Self::Newest),
+            "WAY_ON_NODES" => Some(Self::OnNodes),
+            _ => None,
+        }
+    }
 }

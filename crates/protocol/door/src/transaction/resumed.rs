@@ -5,25 +5,50 @@ use crate::attempt::{Attempt, Found, READER, Verdict};
 use crate::caller::read_only;
 use crate::dag::{self, Function, Opened};
 use crate::failure::{mismatch, refused};
-use crate::plan::{End, Plan, Target};
+use crate::plan::{End, Plan};
 use crate::task::Task;
-use crate::{locks, queue};
-use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State};
-use aft_node::Refusal;
+use aft_node::{Refusal, SessionToken};
 
 /// Opens the tokens of a request, and adds what they demand to its plan.
 pub(super) async fn open(task: &Task, plan: &mut Plan) -> Result<Option<Opened>, Failure> {
     let Some(resume) = &plan.resume else { return Ok(None) };
-    let opened = resume.tokens.open(task, false).await?;
+    let opened = resume.tokens.open(task).await?;
     plan.isolation = plan.isolation.max(opened.demands.isolation);
     let own = std::mem::replace(&mut plan.after, opened.session.clone());
     plan.after.extend(own.into_iter().filter(|token| !opened.session.contains(token)));
-    // The node of the first function was up to date. This one may not be.
-    if opened.demands.reads_fresh && !opened.is_from_here && !plan.is_fresh {
-        task.refresh().await?;
+    if task.may_lag() {
+        // The node of the first function was up to date. This one may not be.
+        let needs_log = opened.demands.reads_fresh && !opened.is_from_here && !plan.is_fresh;
+        catch_up(task, &plan.after, &resume.session, needs_log).await?;
     }
     Ok(Some(opened))
+}
+
+/// Learns the commits of the client's `own` session, and those in `after` for which the beginning would wait long.
+async fn catch_up(
+    task: &Task,
+    after: &[SessionToken],
+    own: &[SessionToken],
+    needs_log: bool,
+) -> Result<(), Failure> {
+    let mut unknown = [after, own].concat();
+    let asked = task.consult(move |_, node| {
+        unknown.retain(|token| !node.can_read(token));
+        unknown
+    });
+    let mut unknown = asked.await;
+    // Without gossip, only the log tells the commits of a cumulative token. Its next regular scan waits for a timer.
+    let waits_for_log =
+        !task.shared.node.has_peers && unknown.iter().any(SessionToken::is_cumulative);
+    if needs_log || waits_for_log {
+        task.refresh().await?;
+        unknown.retain(SessionToken::is_cumulative);
+        task.consult(move |_, node| node.note_scanned(&unknown)).await;
+    } else if unknown.iter().any(|token| own.contains(token)) {
+        task.catch_up(own).await?;
+    }
+    Ok(())
 }
 
 impl Request<'_> {
@@ -31,9 +56,9 @@ impl Request<'_> {
     pub(super) async fn resume(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
         let opened = self.opened.take().ok_or_else(mismatch)?;
-        let first = opened.first_attempt().clone();
+        let first = opened.header.first.clone();
         self.check_rights(&first)?;
-        self.reply.id = opened.id().to_owned();
+        self.reply.id.clone_from(&opened.header.id);
         let attempt = match self.task.begin_after(&first, &plan.after).await? {
             Found::Running(attempt) => attempt,
             Found::Committed(token) => return self.replay(&first.name, token).await,
@@ -47,6 +72,7 @@ impl Request<'_> {
         let result = self.step_and_end(&attempt).await;
         match &mut self.left {
             Some(left) => left.is_new = true,
+            // The client does not learn the name of the attempt, and so could never end it.
             None if self.reply.state() == State::Running => self.give_up(&attempt).await,
             None => {}
         }
@@ -54,37 +80,6 @@ impl Request<'_> {
             self.reply.attempt.clear();
         }
         result
-    }
-
-    /// Whether a later function has failed for a reason that says nothing about the outcome of its transaction.
-    pub(super) fn may_be_late_duplicate(&self, failure: &Failure) -> bool {
-        let is_of_first_id = match &self.function {
-            Some(function) => function.has_relatives(),
-            None => matches!(self.plan.target, Target::Resumed),
-        };
-        let may_follow_commit = match failure.error_code() {
-            ErrorCode::Aborted => failure.reason != Refusal::SettledAborted.label(),
-            ErrorCode::Conflict => true,
-            _ => queue::refuses_receipt(failure) || locks::as_lost(failure).is_some(),
-        };
-        is_of_first_id && may_follow_commit
-    }
-
-    /// The failure says that nothing took effect. But another run may have committed with these tokens: before they grew too old, or
-    /// as the very commit that has changed a key or handled a message.
-    pub(super) async fn replay_if_committed(&mut self, failure: Failure) -> Result<(), Failure> {
-        let first = match (&self.function, &self.plan.resume) {
-            (Some(function), _) => function.first_attempt().clone(),
-            (None, Some(resume)) => match resume.tokens.first_attempt(&self.task).await {
-                Some(first) => first,
-                None => return Err(failure),
-            },
-            (None, None) => return Err(failure),
-        };
-        match self.task.outcome_of(&first.name, true).await {
-            Ok(Found::Committed(token)) => self.replay(&first.name, token).await,
-            _ => Err(failure),
-        }
     }
 
     /// The rules for a running attempt, which a plan can check only when the tokens are open.
@@ -108,7 +103,10 @@ impl Request<'_> {
         let function = Function::new(self.plan, attempt, &opened);
         let inherited = function.inherit(&self.task, self.plan, &attempt.stored, opened).await;
         self.function = Some(function);
-        inherited.inspect_err(|_| self.reply.set_state(State::Aborted))
+        if inherited.is_err() {
+            self.give_up(attempt).await;
+        }
+        inherited
     }
 
     /// Ends an attempt in a token. Returns `false` if the attempt goes on here instead.
@@ -119,26 +117,26 @@ impl Request<'_> {
     ) -> Result<bool, Failure> {
         let sealed =
             dag::seal(&self.task, self.plan, attempt, self.function.as_deref(), seal).await;
-        let sealed = sealed.inspect_err(|_| self.reply.set_state(State::None))?;
-        let Some(token) = sealed else { return Ok(false) };
+        let Some(token) = sealed.inspect_err(|_| self.reply.set_state(State::None))? else {
+            self.reply.warnings.push(dag::no_token(&self.task));
+            return Ok(false);
+        };
         self.contest.hand_on(&self.task, attempt);
         self.reply.next_token = token;
         self.reply.set_state(State::None);
         Ok(true)
     }
 
-    /// Ends a request that aborts. The abort of a later function is that of all functions, unless the client wants to run it again.
+    /// Ends a request that aborts. The abort of a step is that of all functions, unless the client wants to run it again.
     pub(super) async fn abort(
         &mut self,
         attempt: &Attempt,
         keeps_open: bool,
     ) -> Result<(), Failure> {
         let mut verdict = self.task.abort(attempt).await?;
-        if let Some(function) = self.function.as_ref().filter(|one| one.has_relatives())
-            && !keeps_open
-            && matches!(verdict, Verdict::Aborted(_))
-        {
-            verdict = function.abort_all(&self.task).await?;
+        if !keeps_open && self.may_have_tokens(attempt) && matches!(verdict, Verdict::Aborted(_)) {
+            let id = attempt.stored.transaction_id();
+            verdict = Box::pin(dag::abort_by_step(&self.task, id, self.plan.role())).await?;
         }
         match verdict {
             Verdict::Committed(token) => {
@@ -148,5 +146,13 @@ impl Request<'_> {
             Verdict::Aborted(_) => self.reply.set_state(State::Aborted),
         }
         Ok(())
+    }
+
+    /// Whether tokens of the attempt's id may be under way. Those of an earlier try can outlast a first step.
+    fn may_have_tokens(&self, attempt: &Attempt) -> bool {
+        match &self.function {
+            Some(function) => function.has_relatives(),
+            None => self.plan.role().is_some() && !attempt.stored.is_first(),
+        }
     }
 }

@@ -181,7 +181,11 @@ fn take_page(state: &mut State, report: Report, now_ns: [u64; 2]) -> Result<bool
             page.commits.iter().for_each(|commit| watches.note(commit));
             (Some(page.next), page.end)
         }
-        Report::Picked(_) | Report::Latest(_) | Report::Commits(_) | Report::Horizon(..) => {
+        Report::Picked(_)
+        | Report::Latest(_)
+        | Report::Commits(_)
+        | Report::Undone(_)
+        | Report::Horizon(..) => {
             return Err(mismatch());
         }
     };

@@ -47,6 +47,7 @@ impl Attempts {
             chained: None,
             is_resumed: false,
             inherited: None,
+            sums: None,
             early_look_up: None,
             required: Default::default(),
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Attempt, Attempts};
 use crate::Refusal;
 use aft_core::reserved::TOKENS;
-use aft_core::{AttemptId, Commit, Key, Timestamp, Write};
+use aft_core::{AttemptId, Commit, Key, KeyRange, Timestamp, Write};
 
 /// The state that only an attempt after tokens has.
 #[derive(Debug, Default)]
@@ -18,8 +18,43 @@ pub(crate) struct Inherited {
     pub(crate) moment: Option<Moment>,
     /// The keys for which the moment does not count.
     pub(crate) newest: BTreeSet<Key>,
-    /// Whether a read has passed over a newer version because of the moment.
-    pub(crate) has_passed_over: bool,
+    /// The keys whose newer version a read has passed over because of the moment.
+    pub(crate) passed_over: BTreeSet<Key>,
+    pub(crate) shown: Shown,
+}
+
+/// What one later function has read. The read set does not tell that, because earlier functions may have read the same.
+#[derive(Debug, Clone, Default)]
+pub struct Shown {
+    /// The keys that gets have read from the store.
+    pub stored: BTreeSet<Key>,
+    /// The keys whose value an earlier function has written.
+    pub inherited: BTreeSet<Key>,
+    /// The ranges that were listed.
+    pub listed: Vec<KeyRange>,
+}
+
+impl Inherited {
+    /// Notes a get. A function learns nothing from its own write.
+    pub(super) fn note_read(&mut self, key: &Key, is_written: bool) {
+        if !is_written {
+            self.shown.stored.insert(key.clone());
+        } else if self.unchanged.contains(key) {
+            self.shown.inherited.insert(key.clone());
+        }
+    }
+
+    pub(super) fn note_listed(&mut self, range: &KeyRange) {
+        let listed = &mut self.shown.listed;
+        let ends_at_its_start = |last: &&mut KeyRange| {
+            last.prefix == range.prefix && range.after.is_some() && last.up_to == range.after
+        };
+        if let Some(last) = listed.last_mut().filter(ends_at_its_start) {
+            last.up_to.clone_from(&range.up_to);
+        } else if !listed.contains(range) {
+            listed.push(range.clone());
+        }
+    }
 }
 
 /// The time up to which parallel functions prefer versions, so that their reads fit together.
@@ -28,6 +63,8 @@ pub(crate) struct Moment {
     pub(crate) at: Timestamp,
     /// About the same time, as [`Now::elapsed`](crate::Now::elapsed).
     pub(crate) elapsed: Duration,
+    /// See [`Unpacking::hides_later_keys`](crate::Unpacking::hides_later_keys).
+    pub(crate) hides_later_keys: bool,
 }
 
 impl Moment {

@@ -12,6 +12,7 @@ mod put;
 mod recent_outcomes;
 mod required_commits;
 mod running;
+mod sums;
 mod tombstones;
 mod updates;
 mod waiters;
@@ -28,6 +29,7 @@ pub(crate) use branch_clock::{BranchClock, BranchOrder, MigratedTo};
 pub(crate) use end::leaves_no_trace;
 pub(crate) use epochs::Epochs;
 pub(crate) use inherited::Moment;
+pub use inherited::Shown;
 pub(crate) use prepare::Prepare;
 pub use put::TXN_KEYS_MAX;
 pub(crate) use recent_outcomes::{Decided, RecentOutcomes};
@@ -36,6 +38,8 @@ pub use running::JOINED_READS_MAX;
 pub(crate) use running::{
     Attempt, FastBallotRight, Phase, READ_BYTES_MAX, READS_MAX, RunningAttempts, Waiter, Wants,
 };
+pub use sums::SumBase;
+pub(crate) use sums::Sums;
 use tombstones::AttemptTombstones;
 pub use updates::Branch;
 pub(crate) use updates::BranchRead;

@@ -80,6 +80,8 @@ pub(crate) struct Attempt {
     pub(crate) is_resumed: bool,
     /// `None` unless the attempt goes on after tokens.
     pub(crate) inherited: Option<Box<Inherited>>,
+    /// `None` unless the attempt has additions.
+    pub(crate) sums: Option<Box<super::Sums>>,
     /// See [`Node::use_look_up`](crate::Node::use_look_up).
     pub(crate) early_look_up: Option<Box<EarlyLookUp>>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.

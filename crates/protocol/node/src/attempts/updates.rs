@@ -128,6 +128,9 @@ impl Attempt {
     /// Notes that a get shows these keys to the client.
     pub(crate) fn note_read(&mut self, keys: &[Key], read: Option<BranchRead>) {
         for key in keys {
+            if let Some(inherited) = &mut self.inherited {
+                inherited.note_read(key, self.writes.get(key).is_some());
+            }
             if self.writes.get(key).is_some() || self.branch_clock.holder(key).is_some() {
                 self.updates.note_own_read(key);
             }
@@ -140,21 +143,12 @@ impl Attempt {
     /// Notes that a scan shows all keys of a range to the client.
     pub(crate) fn note_listed(&mut self, range: &crate::ScanRange, read: Option<BranchRead>) {
         for part in range.parts_to_note(&self.reads) {
+            self.inherited.iter_mut().for_each(|inherited| inherited.note_listed(&part));
             self.reads.note_listed(part);
         }
         if let Some(read) = read {
             range.parts().iter().for_each(|part| self.updates.note_branch_listing(part, read));
         }
-    }
-
-    /// Notes what a join of tokens has found. `parallel` has the keys that two branches have written without knowing of each
-    /// other. The reads of all branches are in the read set already.
-    pub(crate) fn note_join(&mut self, own_reads: &[Key], parallel: &[Key], lost: Option<Key>) {
-        let Self { updates, reads, .. } = self;
-        own_reads.iter().for_each(|key| updates.note_own_read(key));
-        let was_read = |key: &&Key| reads.has_read(key) || updates.own_reads.contains(*key);
-        let found = parallel.iter().find(was_read).cloned();
-        updates.lost = updates.lost.take().or(lost).or(found);
     }
 
     /// Why the attempt cannot commit above read-atomic, if one of its branches has overwritten the update of another one.

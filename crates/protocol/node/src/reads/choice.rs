@@ -76,8 +76,8 @@ struct Findings {
     older: Vec<(Key, Timestamp)>,
     /// Keys whose plain value must be looked up.
     look_up: Vec<Key>,
-    /// Whether a newer version was passed over because of the attempt's moment.
-    has_passed_over: bool,
+    /// Keys whose newer version was passed over because of the attempt's moment.
+    passed_over: Vec<Key>,
     doubts: Doubts,
 }
 
@@ -89,7 +89,7 @@ impl Findings {
             forgotten: ForgottenSearch::new(hasher),
             older: Vec::new(),
             look_up: Vec::new(),
-            has_passed_over: false,
+            passed_over: Vec::new(),
             doubts: Doubts::default(),
         }
     }
@@ -116,7 +116,7 @@ impl Chooser<'_> {
     ) -> Result<Vec<Chosen>, ChooseError> {
         let reports = reads.reports();
         let revisited = self.forget_missing(get, reads);
-        if self.config.plain_keys {
+        if !revisited.is_empty() || self.config.plain_keys {
             get.revisited = revisited.iter().map(|(key, _)| key.clone()).collect();
         }
         let may_be_read = |key: &Key| {
@@ -175,10 +175,11 @@ impl Chooser<'_> {
         if !latest_versions.is_empty() {
             return Err(ChooseError::LookUpLatestVersions(latest_versions));
         }
+        self.decide_moment_of_page(get, reads)?;
         let mut findings = Findings::new(self.hasher);
         let chosen = self.choose_each(get, reads, &mut findings);
         get.suspects.append(&mut findings.suspects);
-        get.has_passed_over |= findings.has_passed_over;
+        get.passed_over.append(&mut findings.passed_over);
         let chosen = chosen?;
         let unproven = findings.forgotten.into_unproven();
         if !unproven.is_empty() {
@@ -256,7 +257,7 @@ impl Chooser<'_> {
             None => None,
         };
         let is_at_moment = at_moment.is_some();
-        findings.has_passed_over |= is_at_moment;
+        findings.passed_over.extend(is_at_moment.then(|| key.clone()));
         let mut choice = at_moment.unwrap_or_else(|| self.choose_one(get, key, known, reads));
         if reads.pinned(key).is_none() && !is_at_moment {
             if findings.forgotten.explain(self, get, key, &choice, reads) {

@@ -59,8 +59,10 @@ pub(crate) struct Get {
     pub(super) older: Map<Key, OlderSearch>,
     /// What the store has told this get about the newest versions at the attempt's [moment](super::moment).
     pub(super) at_moment: BTreeMap<Key, OlderVersion>,
-    /// Whether the get has passed over a newer version because of that moment.
-    pub(super) has_passed_over: bool,
+    /// The keys whose newer version the last choice has passed over because of that moment.
+    pub(super) passed_over: Vec<Key>,
+    /// Whether the scan cannot have all its keys at that moment, so that the attempt reads the newest versions from now on.
+    pub(super) leaves_moment: bool,
     /// Values that were fetched before the choice.
     pub(super) fetched: Map<Key, (Version, Bytes)>,
     /// What the store has told this get: whether a key was deleted after a version, and has left the store.
@@ -99,7 +101,8 @@ impl Get {
             suspects: Vec::new(),
             older: Map::with_hasher(hasher.clone()),
             at_moment: BTreeMap::new(),
-            has_passed_over: false,
+            passed_over: Vec::new(),
+            leaves_moment: false,
             fetched: Map::with_hasher(hasher.clone()),
             forgotten: Map::with_hasher(hasher.clone()),
             evidence: Evidence::default(),
@@ -278,7 +281,8 @@ impl Reads {
             if let Some(attempt) = txns.attempts.get_mut(txn) {
                 attempt.reads = reads;
                 if let Some(inherited) = &mut attempt.inherited {
-                    inherited.has_passed_over |= get.has_passed_over;
+                    inherited.passed_over.extend(get.passed_over.drain(..));
+                    inherited.moment.take_if(|_| get.leaves_moment);
                 }
                 // Nodes that received a view of the attempt earlier do not know these reads.
                 attempt.branch_clock.steps += 1;

@@ -55,6 +55,13 @@ impl ScanRange {
         if self.reverse { other.cmp(one) } else { one.cmp(other) }
     }
 
+    /// Whether an earlier page of the same listing may have had this key.
+    pub(super) fn has_left_behind(&self, key: &Key) -> bool {
+        let start = if self.reverse { &self.before } else { &self.keys.after };
+        let is_behind = start.as_ref().is_some_and(|start| self.order(key, start).is_le());
+        is_behind && key.as_str().starts_with(self.prefix())
+    }
+
     /// Leaves only the keys that the scan reaches after `last`.
     pub fn continue_behind(&mut self, last: Key) {
         if self.reverse {

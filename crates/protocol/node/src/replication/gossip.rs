@@ -70,8 +70,6 @@ pub(crate) struct Gossip {
     is_running: bool,
     has_heartbeat: bool,
     counts: GossipCounts,
-    /// Until this time, the node asks the members to seal no first attempt: an older release has met a token.
-    refuses_tokens_until: Duration,
 }
 
 /// Messages about commits between this node and others, counted since this node started.
@@ -138,7 +136,6 @@ impl Gossip {
             is_running: false,
             has_heartbeat: false,
             counts: GossipCounts::default(),
-            refuses_tokens_until: Duration::ZERO,
         }
     }
 
@@ -220,20 +217,7 @@ impl Gossip {
         nodes.filter(|node| heard.contains(&***node)).cloned().collect()
     }
 
-    pub(super) fn takes_tokens(&self, now: Duration) -> bool {
-        now >= self.refuses_tokens_until
-    }
-
-    /// Asks all members at once to seal no first attempt until some time.
-    pub(crate) fn refuse_tokens(&mut self, turn: &mut Turn<'_>, until: Duration) {
-        let is_news = self.takes_tokens(turn.now.elapsed);
-        self.refuses_tokens_until = until;
-        if is_news {
-            self.send_unsent(turn, None);
-        }
-    }
-
-    /// Whether this node takes tokens, and the latest incarnation of each member that is not silent.
+    /// Whether the latest incarnation of each member that is not silent takes tokens.
     pub(crate) fn all_take_tokens(&self, now: Duration) -> bool {
         let is_replaced = |node: &Address, at: Duration| {
             self.heard.iter().any(|(other, heard)| other.node == *node && heard.at > at)
@@ -242,7 +226,7 @@ impl Gossip {
             let is_recent = now < heard.at + SILENT_MAX && self.is_member(&origin.node);
             !heard.takes_tokens && is_recent && !is_replaced(&origin.node, heard.at)
         };
-        self.takes_tokens(now) && !self.heard.iter().any(objects)
+        !self.heard.iter().any(objects)
     }
 
     /// Whether there are members or listeners that receive commits.
@@ -435,7 +419,7 @@ impl Gossip {
             wall_ns: turn.now.wall_ns,
             commits: Vec::new(),
             values: Vec::new(),
-            takes_tokens: self.takes_tokens(turn.now.elapsed),
+            takes_tokens: true,
         };
         self.send_batch(turn, &nothing, &listeners);
         turn.timers.set(turn.now.elapsed + HEARTBEAT_EACH, Timer::Heartbeat);
@@ -477,7 +461,7 @@ impl Gossip {
             wall_ns: turn.now.wall_ns,
             commits: unsent,
             values: Vec::new(),
-            takes_tokens: self.takes_tokens(turn.now.elapsed),
+            takes_tokens: true,
         };
         // Listeners compare the announcements with the store's log, which contains all commits. So they get the
         // complete batch. They have their own heartbeats and need no empty batch.
@@ -576,7 +560,6 @@ impl Gossip {
         let last = from - 1 + commits.len() as u64;
         let (origin, first) = (self.config.origin(), asked.first);
         let wall_ns = turn.now.wall_ns;
-        let takes_tokens = self.takes_tokens(turn.now.elapsed);
         Some(GossipBatch {
             origin,
             first,
@@ -584,7 +567,7 @@ impl Gossip {
             wall_ns,
             commits,
             values: Vec::new(),
-            takes_tokens,
+            takes_tokens: true,
         })
     }
 }

@@ -11,6 +11,9 @@ use aft_core::AttemptId;
 impl Transactions {
     pub(crate) fn abort(&mut self, turn: &mut Turn<'_>, request_id: RequestId, txn: &AttemptId) {
         let asked = turn.pending(request_id);
+        if self.serve_adder(turn, asked, txn, false) {
+            return;
+        }
         if matches!(self.attempts.get(txn), Some(a) if matches!(a.phase, Phase::Committing { .. }))
         {
             self.attempts.wait_for(turn, txn, asked, Wants::Outcome(txn.clone()));

@@ -86,11 +86,12 @@ impl Transactions {
         Ok(())
     }
 
-    /// The timestamp of the commit that an attempt follows. 0 if it follows none.
+    /// The newest timestamp that an attempt relies on beside its read set: of the commit that it follows, or of a sum's base.
     pub(super) fn followed_timestamp(&self, txn: &AttemptId) -> Timestamp {
-        let followed =
-            self.attempts.get(txn).and_then(|attempt| attempt.chained.as_ref()?.1.as_ref());
-        followed.map(|version| version.timestamp).unwrap_or_default()
+        let Some(attempt) = self.attempts.get(txn) else { return Timestamp::default() };
+        let followed = attempt.chained.iter().flat_map(|(_, version)| version);
+        let bases = attempt.sum_bases().flat_map(|(_, base)| &base.version);
+        followed.chain(bases).map(|version| version.timestamp).max().unwrap_or_default()
     }
 
     /// Whether an attempt follows a commit with precedence.

@@ -14,7 +14,7 @@ use super::Transactions;
 use super::attempt_probe::SettleReason;
 use super::chains::Fate;
 use super::store_continuation::StoreContinuation;
-use crate::attempts::{Decided, FastBallotRight, Phase, Wants, committed};
+use crate::attempts::{Attempt, Decided, FastBallotRight, Phase, Wants, committed};
 use crate::effect::{AttemptEnd, ClientReply};
 use crate::event::{Isolation, PendingRequest, nanos};
 use crate::peer::{Address, SessionToken};
@@ -47,7 +47,11 @@ impl Transactions {
         addresses: Vec<Address>,
         isolation: Isolation,
     ) {
-        if let Err(why) = self.set_isolation(txn, isolation) {
+        if self.serve_adder(turn, asked, txn, true) {
+            return;
+        }
+        let has_sums = self.attempts.get(txn).map_or(Ok(()), Attempt::check_has_sums);
+        if let Err(why) = has_sums.and_then(|()| self.set_isolation(txn, isolation)) {
             let id = txn.to_string();
             return turn.reply(asked.request_id, ClientReply::Undecided { id, why });
         }
@@ -149,6 +153,9 @@ impl Transactions {
         let Some(draft) = draft else { return };
         let guards = match self.guards(turn.now, txn, &draft.writes) {
             Ok(guards) => guards,
+            Err(Refusal::Conflict(key)) => {
+                return self.commit_conflicted(turn, txn, key, draft.writes);
+            }
             Err(why) => return self.commit_not_made(turn, txn, why),
         };
         let Some(draft) = self.hold(turn, txn, draft) else { return };

@@ -66,6 +66,7 @@ impl Attempt {
         // A listing has shown that a key in its range has no value, even if the client never asked for the key.
         let unlisted = writes.iter().map(|(key, _)| key).filter(|key| reads.is_unlisted(key));
         keys.extend(missing.chain(unlisted).map(|key| (key.clone(), None)));
+        keys.extend(self.sum_bases().map(|(key, base)| (key.clone(), base.version.clone())));
         keys.sort_unstable();
         Ok(Guards { keys, ranges: ranges.to_vec(), is_exact: false })
     }
@@ -80,7 +81,7 @@ impl Attempt {
         commit: &Arc<Commit>,
         forgotten_before: Timestamp,
     ) -> bool {
-        if self.find_not_forgotten(key, commit) {
+        if self.find_not_forgotten(key, commit) || self.explain_missing_base(key, commit) {
             return true;
         }
         let explains = commit.version.timestamp < forgotten_before
@@ -165,7 +166,14 @@ impl Transactions {
                 newest.version.writer != *txn && Some(&newest.version) > expected.as_ref()
             })
         };
-        guards.keys.iter().find(is_old).map(|(key, _)| key.clone())
+        // New sums would not help beside an outdated read.
+        guards
+            .keys
+            .iter()
+            .filter(is_old)
+            .map(|(key, _)| key)
+            .min_by_key(|key| attempt.has_sum(key))
+            .cloned()
     }
 
     /// Handles a commit that the store refused because of guards: its own, or those of another commit. No copy of the request
@@ -188,11 +196,9 @@ impl Transactions {
             StorageError::Stale(floor) => self.send_again(turn, &attempt, batch, Some(floor)),
             StorageError::Conflict(commits) if commits.is_empty() => {
                 let guards = batch.guards.as_deref().cloned().unwrap_or_default();
-                match self
-                    .attempts
-                    .get_mut(&attempt)
-                    .is_some_and(|one| one.presume_forgotten(&guards))
-                {
+                match self.attempts.get_mut(&attempt).is_some_and(|attempt| {
+                    attempt.presume_forgotten(&guards) | attempt.presume_bases_forgotten()
+                }) {
                     true => self.send_again(turn, &attempt, batch, None),
                     false => self.version_is_lost(turn, &attempt, &guards),
                 }
@@ -203,13 +209,13 @@ impl Transactions {
                 if self.explain_conflict(turn.now, &attempt, &batch, &commits) {
                     return self.send_again(turn, &attempt, batch, None);
                 }
-                let why = Refusal::Conflict(self.key_in_conflict(&attempt, &commits));
+                let key = self.key_in_conflict(&attempt, &batch, &commits);
                 // An unconfirmed copy would pass when the key in the way has been deleted, and has left the store.
                 if last_error.is_some() && self.config.forgets_keys() && guards_absence(&batch) {
-                    let then = SettleReason::Attempt { why, wrote: true };
+                    let then = SettleReason::Attempt { why: Refusal::Conflict(key), wrote: true };
                     return self.settle_unless_tried_again(turn, attempt, then);
                 }
-                self.commit_not_made(turn, &attempt, why);
+                self.commit_conflicted(turn, &attempt, key, writes_of(batch));
             }
             error => self.commit_refused(turn, &attempt, error),
         }
@@ -223,12 +229,8 @@ impl Transactions {
         batch: CommitBatch,
         floor: Option<Timestamp>,
     ) {
-        let keys = batch.commit.keys.iter().zip(batch.values);
-        let writes = keys.map(|(written, value)| {
-            (written.key.clone(), Write { value, expires: written.expires })
-        });
-        let (writes, latest_versions) = (writes.collect(), floor);
-        let draft = Draft { fast_ballot: false, writes, latest_versions, held_since: None };
+        let writes = writes_of(batch);
+        let draft = Draft { fast_ballot: false, writes, latest_versions: floor, held_since: None };
         self.send_draft(turn, txn, Some(draft));
     }
 
@@ -257,17 +259,40 @@ impl Transactions {
     }
 
     /// One of the keys that the attempt has read and that these commits wrote.
-    fn key_in_conflict(&self, txn: &AttemptId, commits: &[Arc<Commit>]) -> Key {
+    fn key_in_conflict(
+        &self,
+        txn: &AttemptId,
+        batch: &CommitBatch,
+        commits: &[Arc<Commit>],
+    ) -> Key {
         let reads = self.attempts.get(txn).map(|attempt| &attempt.reads);
         let was_read = |key: &&Key| reads.is_some_and(|reads| reads.has_read(key));
         if let Some((key, _)) = self.attempts.get(txn).and_then(|one| one.chained.as_ref()) {
             return key.clone();
         }
+        // These commits may also have written keys that the attempt has read and does not guard. If it guards one, the next
+        // round finds that.
+        if let Some(key) = self.attempts.get(txn).and_then(|attempt| attempt.outdated_sum(commits))
+        {
+            return key;
+        }
         // The other keys of these commits are no business of this client.
-        let mut written =
-            commits.iter().flat_map(|commit| &commit.keys).map(|written| &written.key);
-        written.find(was_read).cloned().unwrap_or_else(Key::unknown)
+        let written = commits.iter().flat_map(|commit| &commit.keys).map(|written| &written.key);
+        // The door blames the function that has read the key, so a guarded key comes first.
+        let is_guarded =
+            |key: &Key| batch.guards.as_ref().is_some_and(|guards| guards.expected(key).is_some());
+        written
+            .filter(was_read)
+            .min_by_key(|key| !is_guarded(key))
+            .cloned()
+            .unwrap_or_else(Key::unknown)
     }
+}
+
+fn writes_of(batch: CommitBatch) -> Vec<(Key, Write)> {
+    let keys = batch.commit.keys.iter().zip(batch.values);
+    keys.map(|(written, value)| (written.key.clone(), Write { value, expires: written.expires }))
+        .collect()
 }
 
 /// Whether a commit relies on a key that has no version.

@@ -34,7 +34,8 @@ impl Attempt {
     }
 
     pub(super) fn is_presumed_forgotten(&self, key: &Key) -> bool {
-        self.presumed_forgotten.as_ref().is_some_and(|keys| keys.contains(key))
+        let is_base = self.sums.as_ref().is_some_and(|sums| sums.has_presumed) && self.has_sum(key);
+        is_base || self.presumed_forgotten.as_ref().is_some_and(|keys| keys.contains(key))
     }
 
     /// Guards a key by its version again, if the store names just the commit that was read. Returns whether it does so.
@@ -55,7 +56,13 @@ impl Transactions {
         guards: &Guards,
     ) {
         let read = self.attempts.get(txn).map(|attempt| attempt.guarded_versions(guards));
-        self.replication.doubt_versions(turn, read.unwrap_or_default());
+        let mut read = read.unwrap_or_default();
+        let bases = self.attempts.get(txn).into_iter().flat_map(Attempt::sum_bases);
+        let index = self.replication.index();
+        read.extend(bases.filter_map(|(key, base)| {
+            Some((key.clone(), index.at(key, base.version.as_ref()?)?.clone()))
+        }));
+        self.replication.doubt_versions(turn, read);
         let then = SettleReason::Attempt { why: Refusal::FailedOver, wrote: true };
         self.settle_unless_tried_again(turn, txn.clone(), then);
     }

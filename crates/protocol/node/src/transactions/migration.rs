@@ -59,7 +59,6 @@ impl Transactions {
             // a request.
             self.attempts.may_begin().err()
         };
-        self.notice_older_reader(turn, txn);
         match refusal {
             Some(why) => turn.reply(request_id, ClientReply::Refused(why)),
             None if upstream == self.config.address => {
@@ -112,7 +111,6 @@ impl Transactions {
 
     /// Sends this node's view of an attempt to the node where the attempt continues.
     pub(crate) fn on_migration_request(&mut self, turn: &mut Turn<'_>, asked: MigrationRequest) {
-        self.notice_older_reader(turn, &asked.attempt);
         let excerpts = self.complete_reads(&asked.attempt);
         if !excerpts.is_empty() {
             return self.wait_for_records(turn, excerpts, Waiting::Request(asked));
@@ -146,6 +144,9 @@ impl Transactions {
         self.attempts.use_attempt(turn, txn)?;
         let me = self.config.origin();
         let attempt = self.attempts.get_mut(txn).ok_or(Refusal::Unknown)?;
+        if attempt.sums.is_some() {
+            return Err(Refusal::HasAdditions);
+        }
         let mut fast_ballot_right = false;
         if let Some(asker) = &asked.asker {
             let branch_clock = &mut attempt.branch_clock;

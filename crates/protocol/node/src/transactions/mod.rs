@@ -26,6 +26,7 @@ mod settle;
 mod start;
 mod store_continuation;
 mod store_results;
+mod sums;
 mod superseded_versions;
 mod token_requests;
 mod unpacking;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Transactions;
-use crate::attempts::Attempt;
+use crate::attempts::{Attempt, Phase, Shown};
 use crate::event::nanos;
-use crate::{AttemptEnd, ClientReply, Demands, Refusal, Turn};
+use crate::{AttemptEnd, ClientReply, Demands, Now, Refusal, Turn};
 use aft_core::{AttemptId, Key, KeyRange, Pinned, Timestamp, Version, Write};
 
 /// Old versions stay at least this long after a function has ended, so that the next one finds them.
@@ -24,8 +24,6 @@ pub struct PackedReads {
     pub listed: Vec<KeyRange>,
     /// The keys that were deleted after a version, and have left the store.
     pub forgotten: Vec<(Key, Version)>,
-    /// The keys whose written value was read back.
-    pub own_reads: Vec<Key>,
 }
 
 /// What the first function of a transaction has fixed for all later ones.
@@ -54,8 +52,10 @@ pub struct Packed {
     pub demands: Demands,
     /// A key that parallel branches have read and written.
     pub lost: Option<Key>,
-    /// Whether this function has passed over a newer version because of its moment.
-    pub has_passed_over: bool,
+    /// What this function has read. `None` for a first function, which has made all reads.
+    pub shown: Option<Shown>,
+    /// The keys whose newer version this function has passed over because of its moment.
+    pub passed_over: Vec<Key>,
 }
 
 impl Attempt {
@@ -67,12 +67,37 @@ impl Attempt {
             appeared: self.reads.appeared().cloned().collect(),
             listed: self.reads.listed().to_vec(),
             forgotten: self.reads.forgotten(),
-            own_reads: self.updates.own_reads().cloned().collect(),
         }
     }
 }
 
 impl Transactions {
+    /// What an attempt has done so far. `None` if it takes no more steps.
+    pub(crate) fn packed(&mut self, now: Now, txn: &AttemptId) -> Option<Packed> {
+        let attempt = self.attempts.get(txn);
+        let attempt = attempt.filter(|attempt| matches!(attempt.phase, Phase::Running { .. }))?;
+        let age = now.elapsed.saturating_sub(attempt.begun);
+        let inherited = attempt.inherited.as_ref();
+        Some(Packed {
+            beginning: Beginning {
+                at: Timestamp(self.replication.best_time(now).saturating_sub(nanos(age))),
+                as_of: attempt.as_of,
+                history: self.replication.short_history(),
+            },
+            moment: self.replication.draw_moment(now).max(attempt.reads.newest()),
+            reads: attempt.packed_reads(),
+            writes: attempt.own_writes(),
+            demands: attempt.demands(),
+            lost: attempt.updates.lost().cloned(),
+            shown: inherited.map(|inherited| inherited.shown.clone()),
+            passed_over: inherited
+                .iter()
+                .flat_map(|inherited| &inherited.passed_over)
+                .cloned()
+                .collect(),
+        })
+    }
+
     /// See [`TokenRequest::Pack`](super::TokenRequest::Pack).
     pub(super) fn pack(
         &mut self,
@@ -93,21 +118,9 @@ impl Transactions {
             return Ok(ClientReply::Continued);
         }
         let age = now.elapsed.saturating_sub(attempt.begun);
-        let packed = Packed {
-            beginning: Beginning {
-                at: Timestamp(self.replication.best_time(now).saturating_sub(nanos(age))),
-                as_of: attempt.as_of,
-                history: self.replication.short_history(),
-            },
-            moment: self.replication.draw_moment(now).max(attempt.reads.newest()),
-            reads: attempt.packed_reads(),
-            writes: attempt.own_writes(),
-            demands: attempt.demands(),
-            lost: attempt.updates.lost().cloned(),
-            has_passed_over: attempt.inherited.as_ref().is_some_and(|one| one.has_passed_over),
-        };
-        // No node hears of the transaction's end. A transaction that has been slow so far probably goes on slowly.
         let epoch = attempt.epoch;
+        let packed = self.packed(now, txn).ok_or(Refusal::Unknown)?;
+        // No node hears of the transaction's end. A transaction that has been slow so far probably goes on slowly.
         let linger = age.max(LINGER_MIN).min(self.config.lifetime_max.saturating_sub(age));
         self.attempts.running.epochs.hold(epoch, now.elapsed + linger);
         self.attempts.forget_attempt(turn, txn);

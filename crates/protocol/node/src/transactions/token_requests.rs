@@ -110,13 +110,4 @@ impl Transactions {
         }
         turn.reply(asked.request_id, ClientReply::Started(txn));
     }
-
-    /// Handles a hand-over of an attempt that has gone on in a token. Only an older release asks for that. It cannot go on, but
-    /// its retry can, if the first attempt then stays on its node.
-    pub(super) fn notice_older_reader(&mut self, turn: &mut Turn<'_>, txn: &AttemptId) {
-        if self.attempts.outcomes.is_sealed(txn) {
-            let until = turn.now.elapsed + self.config.lifetime_max;
-            self.replication.gossip.refuse_tokens(turn, until);
-        }
-    }
 }

@@ -165,8 +165,6 @@ pub(super) fn spoil(flaw: Flaw, event: &mut Event) {
         Flaw::UnpacksNoGuard => key != ACCOUNT,
         _ => true,
     };
-    for branch in &mut unpacking.branches {
-        branch.pins.retain(|(key, _)| is_kept(key.as_str()));
-        branch.missing.retain(|key| is_kept(key.as_str()));
-    }
+    unpacking.reads.pins.retain(|(key, _)| is_kept(key.as_str()));
+    unpacking.reads.missing.retain(|key| is_kept(key.as_str()));
 }

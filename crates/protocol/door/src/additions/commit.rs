@@ -1,0 +1,164 @@
+//! Commits an attempt with its additions: reads the newest values, adds, and does so again after a conflict on these keys.
+
+use std::time::Duration;
+
+use super::{Addition, OUT_OF_RANGE};
+use crate::attempt::{Attempt, Verdict};
+use crate::plan::Commit;
+use crate::task::Task;
+use crate::turns::Subject;
+use aft_api::v1::Failure;
+use aft_core::{AttemptId, Key};
+use aft_node::{Isolation, NewValue, ReadValue, Refusal, SumBase, ValueSource};
+
+/// The longest pause between two rounds, as a multiple of a round's time. Pauses keep the sidecars of a busy key apart.
+const PAUSE_ROUNDS_MAX: u32 = 8;
+const ROUND_TIME_MIN: Duration = Duration::from_micros(200);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+type Sum = (Key, NewValue, SumBase);
+
+/// Commits the attempt. After a failure, the attempt has ended, or its outcome is not known yet.
+pub(crate) async fn commit(
+    task: &Task,
+    attempt: &Attempt,
+    commit: &Commit,
+    isolation: Isolation,
+    additions: Vec<(Key, Addition)>,
+) -> Result<Verdict, Failure> {
+    let txn = attempt.stored.clone();
+    let parted = task.consult(move |_, node| {
+        additions.into_iter().partition::<Vec<_>, _>(|(key, _)| node.has_touched(&txn, key))
+    });
+    let (touched, blind) = parted.await;
+    if let Err(failure) = add_to_reads(&task.with_new_deadline(), &attempt.stored, &touched).await {
+        return give_up(task, attempt, failure).await;
+    }
+    let subjects = blind.iter().map(|(key, _)| Subject::Key(key.clone())).collect();
+    let turn = task.take_turn(subjects, last_round_at(task)).await;
+    let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind).await;
+    task.state().leave(turn);
+    verdict
+}
+
+/// Turns the additions of an attempt into ordinary increments, because only its writes can move to another node.
+pub(crate) async fn apply_now(task: &Task, txn: &AttemptId) -> Result<(), Failure> {
+    let Some(additions) = task.state().additions.take(txn) else { return Ok(()) };
+    // After a failure, the node still expects the sums, and so commits nothing.
+    add_to_reads(task, txn, &additions).await?;
+    let txn = txn.clone();
+    task.consult(move |_, node| node.expect_sums(&txn, false)).await;
+    Ok(())
+}
+
+/// A round that begins by then can read, and still gets its answer by the deadline of a commit.
+fn last_round_at(task: &Task) -> Duration {
+    task.asked_at + task.shared.node.outcome_timeout / 2
+}
+
+/// Adds to the values that the transaction sees. The commit guards them as it guards each read.
+async fn add_to_reads(
+    task: &Task,
+    txn: &AttemptId,
+    additions: &[(Key, Addition)],
+) -> Result<(), Failure> {
+    if additions.is_empty() {
+        return Ok(());
+    }
+    let reads = task.get(Some(txn), keys_of(additions)).await?;
+    let mut writes = Vec::new();
+    for ((key, addition), read) in additions.iter().zip(&reads) {
+        let sum = addition.bounded_sum(key, read);
+        if sum.is_err() {
+            // An outdated value is a conflict, and no reason to refuse the work for good.
+            let attempt = Attempt { name: txn.transaction_id(), stored: txn.clone() };
+            task.confirm_reads(&attempt, Some(key)).await?;
+        }
+        writes.push((key.clone(), sum?));
+    }
+    task.put(Some(txn), writes).await.map(drop)
+}
+
+async fn commit_in_rounds(
+    task: &Task,
+    attempt: &Attempt,
+    commit: &Commit,
+    isolation: Isolation,
+    additions: &[(Key, Addition)],
+) -> Result<Verdict, Failure> {
+    let mut conflicts = 0;
+    loop {
+        let began = task.now().elapsed;
+        let reader = task.with_new_deadline();
+        if let Err(failure) = set_sums(&reader, &attempt.stored, additions, conflicts == 0).await {
+            return give_up(task, attempt, failure).await;
+        }
+        match task.commit(attempt, commit, isolation).await {
+            Err(failure) if failure.reason == Refusal::OutdatedSum.label() => {}
+            verdict => return verdict,
+        }
+        let now = task.now().elapsed;
+        if now >= last_round_at(task) {
+            // The node answers with the conflict. The id stays open, so tokens stay good.
+            return task.abort(attempt).await;
+        }
+        // The first conflict may only say that this node had not heard of a commit.
+        let longest = (now - began).max(ROUND_TIME_MIN) * conflicts.min(PAUSE_ROUNDS_MAX);
+        let pause = longest.min(PAUSE_MAX).mul_f64(task.state().random.f64());
+        task.wait(now + pause, |_| false).await;
+        conflicts += 1;
+    }
+}
+
+async fn set_sums(
+    task: &Task,
+    txn: &AttemptId,
+    additions: &[(Key, Addition)],
+    is_first_round: bool,
+) -> Result<(), Failure> {
+    let sums = match newest_sums(task, additions).await {
+        // No guard checks a refusal, so it must rest on the store's newest values.
+        Err(failure) if task.may_lag() && rests_on_value(&failure) => {
+            task.refresh().await?;
+            newest_sums(task, additions).await?
+        }
+        sums => sums?,
+    };
+    if is_first_round {
+        let writes = sums.iter().map(|(key, value, _)| (key.clone(), value.clone()));
+        task.put(Some(txn), writes.collect()).await?;
+    }
+    let txn = txn.clone();
+    let adder = task.request_id();
+    task.consult(move |now, node| node.set_sums(now, &txn, adder, sums)).await;
+    Ok(())
+}
+
+fn rests_on_value(failure: &Failure) -> bool {
+    [OUT_OF_RANGE, "not_a_number", "amount"].contains(&failure.reason.as_str())
+}
+
+/// Reads outside of the transaction: its earlier reads could otherwise force an old version in each round.
+async fn newest_sums(task: &Task, additions: &[(Key, Addition)]) -> Result<Vec<Sum>, Failure> {
+    let reads = task.get(None, keys_of(additions)).await?;
+    let sum = |((key, addition), read): (&(Key, Addition), ReadValue)| {
+        let value = addition.bounded_sum(key, &read)?;
+        let version = match read.source {
+            ValueSource::Committed(version) => Some(version),
+            _ => None,
+        };
+        Ok((key.clone(), value, SumBase { version, has_value: read.value.is_some() }))
+    };
+    additions.iter().zip(reads).map(sum).collect()
+}
+
+fn keys_of(additions: &[(Key, Addition)]) -> Vec<Key> {
+    additions.iter().map(|(key, _)| key.clone()).collect()
+}
+
+async fn give_up(task: &Task, attempt: &Attempt, failure: Failure) -> Result<Verdict, Failure> {
+    Ok(match task.abort(attempt).await? {
+        Verdict::Aborted(_) => Verdict::Aborted(failure),
+        committed => committed,
+    })
+}

@@ -1,0 +1,159 @@
+//! What follows the failure of a later function: which step has caused it, and what lets the next try succeed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::lineage::{Lineage, Run};
+use super::role::{Kind, culprit, label};
+use super::{Function, notes, read_commits};
+use crate::additions::OUT_OF_RANGE;
+use crate::attempt::Verdict;
+use crate::failure::is_fault_of_program;
+use crate::records::Way;
+use crate::task::Task;
+use aft_api::ErrorCode;
+use aft_api::reserved::TOKENS;
+use aft_api::v1::{Culprit, Failure};
+use aft_core::Key;
+use aft_node::{Isolation, Lifetime, NewValue, Refusal, ValueSource};
+
+/// Branches of a younger transaction have not lost a version. They have disagreed about a commit that was under way.
+const LOSES_VERSIONS_FROM: Duration = Duration::from_secs(1);
+
+impl Function {
+    /// Names the step that has caused a failure, and says so if no run with the same tokens can commit.
+    pub(crate) async fn blame(&self, task: &Task, failure: &mut Failure) {
+        let lineage = self.lineage();
+        if failure.reason == OUT_OF_RANGE {
+            return self.blame_adder(&lineage, failure);
+        }
+        let is_about_reads =
+            matches!(failure.error_code(), ErrorCode::Conflict | ErrorCode::Aborted);
+        if !is_about_reads || is_fault_of_program(failure) || failure.key.is_empty() {
+            return;
+        }
+        let mut reader = lineage.first_reader_of(&failure.key);
+        if reader.is_none() && !lineage.adds_to(&failure.key) {
+            reader = binding_reader(task, &lineage, &failure.key).await;
+        }
+        let role = reader.map_or(self.role.as_deref(), |run| run.contents.function.as_ref());
+        if Kind::of(role) > Kind::Unnamed {
+            failure.detail += &format!(" (in the reads of {})", label(role));
+        }
+        if reader.is_some() {
+            failure.culprit = Some(culprit(role));
+        } else if has_reason(failure, Refusal::Fractured) {
+            failure.culprit = Some(Culprit::default());
+        }
+    }
+
+    fn blame_adder(&self, lineage: &Lineage, failure: &mut Failure) {
+        let adder = lineage.runs.iter().rfind(|run| run.adds_to(&failure.key));
+        let role = adder.map_or(self.role.as_deref(), |run| run.contents.function.as_ref());
+        if failure.culprit.is_none() && Kind::of(role) > Kind::Unnamed {
+            failure.detail += &format!(" (in the additions of {})", label(role));
+        }
+        failure.culprit.get_or_insert_with(|| culprit(role));
+    }
+
+    /// Makes a sum out of its bounds final: a duplicate must not place the order after the customer was told "sold out".
+    pub(crate) async fn refuse_for_good(
+        &self,
+        task: &Task,
+        failure: &Failure,
+    ) -> Result<Verdict, Failure> {
+        notes::abort(task, self.header.stored_id(), Way::Usual, Some(failure.clone())).await
+    }
+
+    /// Does what lets the next try of the transaction succeed, after a request has failed.
+    pub(crate) async fn prepare_retry(&self, task: &Task, failure: &Failure) {
+        let beginning = self.header.beginning;
+        if let Ok(age) = task.consult(move |now, node| node.age_of(now, beginning)).await {
+            keep_versions_for_retry(task, age, failure).await;
+        }
+        let Some(way) = self.other_way(failure).filter(|_| self.has_relatives()) else { return };
+        if task.caller.is_read_only() {
+            return;
+        }
+        // Without the outcome, the next try only fails as this one did.
+        let _ = notes::abort(task, self.header.stored_id(), way, None).await;
+    }
+
+    /// How the next try must choose its versions, if this one has failed because of its choice.
+    ///
+    /// Versions at the moment let branches agree, but an update of a busy key then always meets a conflict. Only the first step
+    /// under a successor looks for a note, so the change of the way uses the id up.
+    fn other_way(&self, failure: &Failure) -> Option<Way> {
+        let lineage = self.lineage();
+        let mut roles = lineage.contents().flat_map(|contents| &contents.function);
+        // A plan or a scheduler knows its branches, and chooses for itself.
+        if roles.any(|role| role.call > 0 || role.has_siblings) {
+            return None;
+        }
+        if has_reason(failure, Refusal::Conflict) {
+            let is_of_earlier_read = failure.culprit.is_some() && self.header.has_passed_over;
+            return (is_of_earlier_read || self.has_passed_over()).then_some(Way::Newest);
+        }
+        let has_names = lineage.runs.iter().any(|run| run.kind() == Kind::Named);
+        let has_read_newest =
+            self.header.way == Way::Newest || (has_names && self.header.way == Way::Usual);
+        let has_disagreed = has_reason(failure, Refusal::Fractured) && has_read_newest;
+        (has_disagreed && self.isolation < Isolation::Serializable).then_some(Way::AtMoment)
+    }
+}
+
+impl Run {
+    fn adds_to(&self, key: &str) -> bool {
+        self.contents.additions.iter().any(|addition| addition.key == key)
+    }
+}
+
+impl Lineage {
+    fn adds_to(&self, key: &str) -> bool {
+        self.runs.iter().any(|run| run.adds_to(key))
+    }
+}
+
+/// An earlier run whose reads rule the newest version of a key out: it has read another key of that commit at an older version.
+async fn binding_reader<'a>(task: &Task, lineage: &'a Lineage, key: &str) -> Option<&'a Run> {
+    lineage
+        .contents()
+        .find(|contents| contents.read_keys().next().is_some() || !contents.listed.is_empty())?;
+    let key = Key::parse(key).ok()?;
+    let ValueSource::Committed(version) = task.get_one(None, key.clone()).await.ok()?.source else {
+        return None;
+    };
+    let newest = read_commits::whole(task, vec![(key, version)]).await.ok()?.pop()?;
+    lineage.runs.iter().find(|run| run.contents.has_read_before(&newest))
+}
+
+fn has_reason(failure: &Failure, why: fn(Key) -> Refusal) -> bool {
+    failure.reason == why(Key::unknown()).label()
+}
+
+/// After a transaction in tokens has lacked an old version, makes the sidecars keep such versions for its next try.
+async fn keep_versions_for_retry(task: &Task, age: Duration, failure: &Failure) {
+    let has_lacked = has_reason(failure, Refusal::Collected)
+        || has_reason(failure, Refusal::NoConsistentVersion)
+        || (has_reason(failure, Refusal::Fractured) && age >= LOSES_VERSIONS_FROM);
+    if !has_lacked {
+        return;
+    }
+    task.consult(move |now, node| node.keep_versions_for_retry(now, age)).await;
+    // No node asks this one before it deletes versions. But after a commit of a stranger, all wait for a transaction's lifetime.
+    let node = &task.shared.node;
+    if node.shares_store
+        && !node.has_peers
+        && let Ok(key) = Key::parse(&[TOKENS, "stranger"].concat())
+    {
+        let value = NewValue { value: Bytes::new(), lifetime: Lifetime::For(node.lifetime_max) };
+        if let Err(failure) = task.put(None, vec![(key, value)]).await {
+            let why = failure.detail;
+            tracing::warn!(
+                event = "token.versions_not_kept",
+                "cannot ask the other sidecars to keep old versions for a retry: {why}"
+            );
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Aborts a try, and leaves a note in the store for its other functions and for the next try. No promise rests on a note.
+
+use prost::Message;
+
+use super::role::{Kind, culprit, label};
+use super::staging::read_own_keys;
+use crate::attempt::{Verdict, verdict};
+use crate::failure::{mismatch, refused};
+use crate::records::{AbortNote, Way};
+use crate::task::Task;
+use aft_api::reserved::TOKENS;
+use aft_api::v1::{self, Failure};
+use aft_core::{Key, TransactionId};
+use aft_node::{Event, Lifetime, NewValue, Refusal, TokenRequest};
+
+fn key_of(id: &TransactionId) -> Result<Key, Failure> {
+    Key::parse(&format!("{TOKENS}aborted/{id}")).map_err(|_| mismatch())
+}
+
+/// Makes ABORTED the outcome of an id, so that no function commits with the tokens of any of its tries.
+pub(super) async fn abort(
+    task: &Task,
+    id: TransactionId,
+    next_way: Way,
+    failure: Option<Failure>,
+) -> Result<Verdict, Failure> {
+    let note = AbortNote { next_way: next_way.into(), failure }.encode_to_vec();
+    // The note comes first, so each function that learns of the abort finds it.
+    if !note.is_empty()
+        && let Err(failure) = store(task, &id, note).await
+    {
+        let why = failure.detail;
+        tracing::warn!(
+            event = "token.note_not_stored",
+            "cannot store why a chain is aborted: {why}"
+        );
+    }
+    let asked = TokenRequest::Abort(id);
+    verdict(task.ask(|request_id| Event::Token { request_id, asked }).await?)
+}
+
+async fn store(task: &Task, id: &TransactionId, note: Vec<u8>) -> Result<(), Failure> {
+    // Each try of a reader has an id of its own, so its notes would only fill the store.
+    if task.caller.is_read_only() {
+        return Ok(());
+    }
+    let lifetime = Lifetime::For(task.shared.node.lifetime_max);
+    task.put(None, vec![(key_of(id)?, NewValue { value: note.into(), lifetime })]).await.map(drop)
+}
+
+/// Aborts an id because one of its steps has given up.
+pub(crate) async fn abort_by_step(
+    task: &Task,
+    id: TransactionId,
+    role: Option<&v1::Function>,
+) -> Result<Verdict, Failure> {
+    let failure = (Kind::of(role) == Kind::Named).then(|| Failure {
+        detail: format!("{} has aborted the transaction; nothing took effect", label(role)),
+        culprit: Some(culprit(role)),
+        ..refused(&Refusal::SettledAborted)
+    });
+    abort(task, id, Way::Usual, failure).await
+}
+
+async fn read(task: &Task, id: &TransactionId) -> Option<AbortNote> {
+    let mut values = read_own_keys(task, vec![key_of(id).ok()?]).await.ok()??;
+    AbortNote::decode(values.pop()?).ok()
+}
+
+/// What the functions of an aborted id are told, if more is known than that it was aborted.
+pub(crate) async fn why_aborted(task: &Task, id: &TransactionId) -> Option<Failure> {
+    read(task, id).await?.failure
+}
+
+/// How the try runs that follows an aborted id.
+pub(super) async fn way_after(task: &Task, id: &TransactionId) -> Way {
+    read(task, id).await.map_or(Way::Usual, |note| note.next_way())
+}
