@@ -1,0 +1,59 @@
+"""`txn.add`: additions keep their order with buffered writes, and make no function run again."""
+
+import pytest
+
+import aft
+from aft.testing import FakeAft
+from tests.world import ON_ONE_WAY
+
+
+def test_an_addition_meets_the_newest_value_and_its_bounds(world):
+    client = world.client
+    client.put("stock", b"3")
+
+    def sell(txn):
+        txn.add("stock", -1, at_least=0)
+        txn.add("sold")
+
+    def sell_beside_a_rival(txn):
+        sell(txn)
+        client.run(sell, nested="separate")
+
+    assert client.run(sell_beside_a_rival).attempts == 1
+    with pytest.raises(aft.OutOfRange, match="stock") as raised:
+        client.run(sell_beside_a_rival)
+    assert (raised.value.key, raised.value.attempts) == ("stock", 1)
+    assert client.get_many(["stock", "sold"]) == {"stock": b"0", "sold": b"3"}
+
+
+@ON_ONE_WAY
+def test_reads_and_writes_keep_their_order_with_additions(world):
+    client = world.client
+    client.put_many({"read": b"5", "deleted": b"5"})
+    with client.transaction() as txn:
+        assert txn.get("read") == b"5"
+        txn.put("put", b"10")
+        txn.delete("deleted")
+        for key in ("read", "put", "deleted"):
+            txn.add(key, 2, ttl=1000)
+        txn.add("replaced", 9, at_most=0)
+        txn.put("replaced", b"1")
+        assert txn.get("read") == b"7"
+        seen = dict(txn.items())
+    assert (
+        seen == dict(client.items()) == {"read": b"7", "put": b"12", "deleted": b"2", "replaced": b"1"}
+    )
+    assert client.ttl("read") < 1001
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"by": 1.5}, {"by": True}, {"by": 10**5000}, {"at_most": "1"}, {"at_least": 1, "at_most": 0}],
+)
+def test_a_bad_addition_is_refused_and_loses_nothing(options):
+    fake = FakeAft()
+    with fake.client().transaction() as txn:
+        txn.add("good")
+        with pytest.raises(aft.InvalidRequest, match=next(iter(options))):
+            txn.add("bad", **options)
+    assert fake.values == {"good": b"1"}
