@@ -11,39 +11,41 @@ import aft
 
 def reserve(item: str) -> str:
     """Runs on node 1 and begins the transaction."""
-    with client_of(1) as client, client.step() as txn:
-        left = int(txn.get(f"stock/{item}") or b"10") - 1
-        txn.put(f"stock/{item}", b"%d" % left)
+    with client_of(1) as client, client.step(id=f"order/{item}", name="reserve") as txn:
+        txn.add(f"sold/{item}", 1, at_most=10)
     return str(txn.token)
 
 
 def price(item: str, token: str) -> str:
     """Runs on node 2. Reads the writes of the first function, which no other transaction sees yet."""
-    with client_of(2) as client, client.step(aft.Token.parse(token)) as txn:
-        left = int(txn.get(f"stock/{item}") or b"0")
-        txn.put(f"price/{item}", b"%d" % (100 if left > 5 else 200))
+    with client_of(2) as client, client.step(token, name="price") as txn:
+        sold = int(txn[f"sold/{item}"])
+        txn.put(f"price/{item}", b"%d" % (100 if sold < 5 else 200))
         assert client.get(f"price/{item}") is None, "seen by others before the commit"
     return str(txn.token)
 
 
-def bill(item: str, token: str) -> tuple[str, aft.Token]:
+def bill(item: str, token: str) -> aft.Result[str]:
     """Runs on node 3 and commits the writes of all three functions."""
-    with client_of(3) as client, client.join(aft.Token.parse(token)) as txn:
-        values = txn.get_many([f"stock/{item}", f"price/{item}"])
-        text = f"{item}: {(values[f'price/{item}'] or b'').decode()}"
+
+    def write_bill(txn: aft.Transaction) -> str:
+        text = f"{item}: {txn[f'price/{item}'].decode()}"
         txn.put(f"bill/{item}", text.encode())
-    return text, txn.token
+        return text
+
+    with client_of(3) as client:
+        return client.finish(token, write_bill)
 
 
 def main() -> None:
     item = f"lamp-{aft.new_id()}"
-    text, session = bill(item, price(item, reserve(item)))
-    print("billed", text)
+    billed = bill(item, price(item, reserve(item)))
+    print("billed", billed.value)
     for node in (1, 2, 3):
-        keys = [f"{kind}/{item}" for kind in ("stock", "price", "bill")]
-        with client_of(node) as client, client.transaction(after=session) as txn:
+        keys = [f"{kind}/{item}" for kind in ("sold", "price", "bill")]
+        with client_of(node) as client, client.transaction(after=billed.token) as txn:
             values = txn.get_many(keys)
-        assert values == dict(zip(keys, [b"9", b"100", text.encode()], strict=True)), values
+        assert values == dict(zip(keys, [b"1", b"100", f"{item}: 100".encode()], strict=True)), values
         print(f"node {node} reads all three")
 
 

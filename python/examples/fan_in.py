@@ -18,7 +18,7 @@ WORDS = b"the quick brown fox and the lazy dog"
 
 def split(run: str, id: str) -> aft.Token:  # noqa: A002
     """Runs on node 1 and begins the transaction. The id takes effect once, however often it is tried."""
-    with client_of(1) as client, client.step(id=id) as txn:
+    with client_of(1) as client, client.step(id=id, name="split") as txn:
         half = len(WORDS) // 2
         txn.put_many({f"{run}/left": WORDS[:half], f"{run}/right": WORDS[half:]})
     return txn.token
@@ -26,7 +26,7 @@ def split(run: str, id: str) -> aft.Token:  # noqa: A002
 
 def count(run: str, node: int, half: str, token: aft.Token) -> aft.Token:
     """Runs on node 2 for one half of the text, and on node 3 for the other half."""
-    with client_of(node) as client, client.step(token) as txn:
+    with client_of(node) as client, client.step(token, name=f"count/{half}") as txn:
         text = txn.get(f"{run}/{half}") or b""
         txn.put(f"{run}/{half}/letters", b"%d" % len(text.replace(b" ", b"")))
     return txn.token
@@ -34,7 +34,7 @@ def count(run: str, node: int, half: str, token: aft.Token) -> aft.Token:
 
 def add(run: str, tokens: list[aft.Token]) -> aft.Uncommitted[int]:
     """Runs on node 1 and joins both branches. `run_dag` commits, and stores the total for replays."""
-    with client_of(1) as client, client.step(tokens) as txn:
+    with client_of(1) as client, client.step(tokens, name="add") as txn:
         found = txn.get_many([f"{run}/left/letters", f"{run}/right/letters"])
         total = sum(int(value or b"0") for value in found.values())
         txn.put(f"{run}/letters", b"%d" % total)

@@ -20,7 +20,7 @@ def declare(client: aft.Client) -> None:
 
 
 def reserve(txn: aft.Transaction, order: str, seconds: float) -> None:
-    txn.increment("stock", -1)
+    txn.add("stock", -1)
     txn.put(f"order/{order}", b"reserved")
     txn.put(f"timeout/{order}", txn.emit("timeouts", order.encode(), delay=seconds).encode())
     # The key keeps the mails of one order in their order.
@@ -37,7 +37,7 @@ def time_out(txn: aft.Transaction, message: aft.Message) -> None:
     txn.ack(message)  # The item goes back once, however often the message comes.
     order = message.payload.decode()
     txn.put(f"order/{order}", b"expired", expected=b"reserved")
-    txn.increment("stock")
+    txn.add("stock", 1)
     txn.emit("mails", f"{order} has expired".encode(), key=order)
 
 

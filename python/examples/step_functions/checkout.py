@@ -2,8 +2,12 @@
 
 Step Functions retries one function blindly, with the same input. Each input has the token of the
 function before, so a second run begins where the first one began, and the order is charged once.
+
+`item/NAME` has the price and the stock that was put on sale. Orders only read that key, and add to
+`sold/NAME`. So the orders of a popular item do not conflict.
 """
 
+import json
 import os
 from typing import Any
 
@@ -14,42 +18,36 @@ Event = dict[str, Any]
 client = aft.start(os.environ["STORE_URL"], codec=aft.JSON, isolation="update-atomic")
 
 
-class SoldOutError(Exception):
+class NotOnSaleError(Exception):
     """The state machine fails with this name."""
-
-
-class ParallelWritesError(Exception):
-    """Two branches have changed one key. Each retry would end in the same way."""
 
 
 def reserve(event: Event, _context: object) -> Event:
     # The id makes the order take effect once, also if the whole state machine runs twice.
-    with client.step(id=f"order-{event['order']}") as txn:
+    # With the fingerprint, another order under the same number fails with IdReused.
+    cart = json.dumps([event["customer"], event["item"]])
+    with client.step(id=f"order-{event['order']}", name="reserve", fingerprint=cart) as txn:
         item = txn.get(f"item/{event['item']}")
-        if not item or item["stock"] == 0:
-            raise SoldOutError(event["item"])
-        txn.put(f"item/{event['item']}", {**item, "stock": item["stock"] - 1})
+        if item is None:
+            raise NotOnSaleError(event["item"])
+        # The commit checks the bound: if the item is sold out, `confirm` fails with OutOfRange.
+        txn.add(f"sold/{event['item']}", 1, at_most=item["stock"])
     return {**event, "price": item["price"], "token": str(txn.token)}
 
 
 def charge(event: Event, _context: object) -> Event:
-    # After an error, the transaction stays open for the next run of this function.
-    with client.step(aft.Token.parse(event["token"]), abort_on_error=False) as txn:
-        owed = txn.get(f"owed/{event['customer']}") or 0
-        txn.put(f"owed/{event['customer']}", owed + event["price"])
+    with client.step(event.get("token"), name="charge") as txn:
+        txn.add(f"owed/{event['customer']}", event["price"])
     return {**event, "token": str(txn.token)}
 
 
-def confirm(given: Event | list[Event], _context: object) -> Event:
-    # After a Parallel state, the input has one event for each branch.
+def confirm(given: Event | list[Event], _context: object) -> Event | None:
+    # After a Parallel or a Map state, the input has one event for each branch.
     branches = given if isinstance(given, list) else [given]
-    event, tokens = branches[0], [aft.Token.parse(branch["token"]) for branch in branches]
-    try:
-        with client.join(tokens, abort_on_error=False) as txn:
-            txn.put(f"order/{event['order']}", {"item": event["item"], "price": event["price"]})
-    except aft.Conflict as conflict:
-        # Step Functions sees only the name of an error, and retries each Conflict.
-        if conflict.reason == "parallel_writes":
-            raise ParallelWritesError(conflict.message) from conflict
-        raise
-    return {"order": event["order"]}
+    event = branches[0]
+
+    def place(txn: aft.Transaction[Any]) -> Event:
+        txn.put(f"order/{event['order']}", {"item": event["item"], "price": event["price"]})
+        return {"order": event["order"]}
+
+    return client.finish([branch.get("token", "") for branch in branches], place, name="confirm").value
