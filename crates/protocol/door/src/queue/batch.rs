@@ -36,7 +36,7 @@ pub(super) struct Reply {
     /// The deliveries that have begun in this round.
     pub(super) receipts: Vec<Receipt>,
     pub(super) lost: Vec<String>,
-    /// The receipts of a pool whose deliveries have ended.
+    /// The receipts of a pool whose deliveries have ended. For an operator: the ids of the dropped messages.
     pub(super) ended: Vec<String>,
     /// A message is left that waits for the end of one that the pool holds.
     pub(super) is_held_up: bool,
@@ -106,7 +106,8 @@ impl Batch {
     /// The messages that the new requests name.
     pub(super) fn reported_ids(&self) -> impl Iterator<Item = &String> {
         self.new_calls().flat_map(|call| {
-            call.reports.receipts().map(|receipt| &receipt.id).chain(&call.reports.acknowledged)
+            let by_id = call.reports.acknowledged.iter().chain(&call.reports.dropped);
+            call.reports.receipts().map(|receipt| &receipt.id).chain(by_id)
         })
     }
 

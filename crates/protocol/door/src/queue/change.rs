@@ -44,6 +44,11 @@ impl Change {
         self.writes.extend(keys.into_iter().map(|key| (key, NewValue::DELETION)));
     }
 
+    #[cfg(test)]
+    pub(super) fn writes(&self) -> &BTreeMap<String, NewValue> {
+        &self.writes
+    }
+
     pub(super) fn has_writes(&self) -> bool {
         !self.writes.is_empty()
     }
@@ -57,7 +62,7 @@ pub(super) struct Tries<'a> {
     attempt: Option<Attempt>,
     /// What that attempt has [read](Self::read). `None` for a large value, which is not kept here.
     reads: BTreeMap<Key, Option<ReadValue>>,
-    conflicts: usize,
+    pub(super) conflicts: usize,
     aborts: usize,
 }
 

@@ -31,7 +31,8 @@ impl DeadLetter {
     pub(super) async fn add(self, cx: Context<'_>, topic: &str, change: &mut Change) {
         let (ordering_key, moved_from) = (ids::ordering_key(&self.id), Some(&*self.id));
         let failed_in = Some((&*cx.group.digest, self.history.count));
-        let tags = Tags { ordering_key, failed_in, moved_from, ..Tags::default() };
+        let kept_key = ids::own_idempotency_key(&self.id);
+        let tags = Tags { ordering_key, failed_in, moved_from, kept_key, ..Tags::default() };
         let id = ids::new_id(cx.task, &tags).await;
         change.write(message_key(topic, &id), self.payload.into());
         change.write(causes_key(topic, &id), value_of(&self.history).into());
@@ -147,7 +148,13 @@ impl<'a> DeadLetters<'a> {
             let Some(payload) = payload else { continue };
             let (only_for, moved_from) = (Some(&*group.digest), Some(&**id));
             let ordering_key = ids::ordering_key(id);
-            let tags = Tags { ordering_key, only_for, moved_from, ..Tags::default() };
+            let tags = Tags {
+                ordering_key,
+                only_for,
+                moved_from,
+                kept_key: ids::kept_key(id),
+                ..Tags::default()
+            };
             let new_id = ids::new_id(task, &tags).await;
             if history.is_some() {
                 // The counts begin again. Only a delivery with a number deletes the history.

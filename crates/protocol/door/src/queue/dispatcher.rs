@@ -47,7 +47,8 @@ pub(super) async fn run(mut task: Task, group: Group) {
     loop {
         let Some(batch) = next_batch(task.state().queues.of(&group)) else { break };
         task.restart_deadline();
-        source.begin_batch(task.now().elapsed);
+        source.begin_batch(task.asked_at);
+        task.state().queues.of(&group).outage.begin_batch(task.asked_at);
         let outcome = serve(Context { task: &task, group: &group }, source, idle, &batch).await;
         let has_polled = outcome.is_ok() && batch.has_taker();
         let has_none = outcome.iter().flat_map(|it| &it.replies).all(|it| it.messages.is_empty());
@@ -183,6 +184,7 @@ impl State {
     }
 
     fn fail(&mut self, group: &Group, batch: &Batch, failure: &Failure) -> Option<Duration> {
+        self.queues.of(group).outage.note_failure(failure, self.now.elapsed);
         if !batch.departures.is_empty() {
             tracing::warn!(
                 event = "outbox.not_released",

@@ -120,6 +120,11 @@ impl Declaration {
         self.first_pause_ms().saturating_mul(factor).min(self.longest_pause_ms())
     }
 
+    /// A group with one try has no retry: its jobs must not run twice, whatever has ended them.
+    pub(super) fn is_last_retry(&self, count: u32) -> bool {
+        count > 1 && count == self.deliveries_max
+    }
+
     /// Whether a message with this number of deliveries is a dead letter.
     pub(super) fn is_exhausted_by(&self, count: u32) -> bool {
         (1..=count).contains(&self.deliveries_max)
@@ -135,9 +140,13 @@ impl History {
         }
     }
 
+    pub(super) fn pause_end_ns(&self) -> u64 {
+        self.failed_ns.saturating_add(u64::from(self.pause_ms) * NS_PER_MS)
+    }
+
     /// The end of the pause, unless the pause is over.
     pub(super) fn paused_until_ns(&self, now_ns: u64) -> Option<u64> {
-        let end = self.failed_ns.saturating_add(u64::from(self.pause_ms) * NS_PER_MS);
+        let end = self.pause_end_ns();
         (now_ns < end && !is_far_ahead(self.failed_ns, now_ns)).then_some(end)
     }
 }

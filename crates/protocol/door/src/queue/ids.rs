@@ -22,6 +22,8 @@ pub(super) struct Tags<'a> {
     pub(super) only_for: Option<&'a str>,
     /// The id under which the message was stored before.
     pub(super) moved_from: Option<&'a str>,
+    /// The idempotency key that a redrive gives back, if the message that has failed was a dead letter itself.
+    pub(super) kept_key: Option<String>,
 }
 
 /// Makes the id of a new message.
@@ -45,6 +47,7 @@ pub(super) async fn new_id(task: &Task, tags: &Tags<'_>) -> String {
         tags.failed_in.map(|(digest, count)| format!("~f{digest}~n{count}")),
         tags.only_for.map(|digest| format!("~o{digest}")),
         tags.moved_from.map(|id| format!("~i{}", origin(id).replace('~', "."))),
+        tags.kept_key.as_ref().map(|key| format!("~r{key}")),
     ];
     let id: String = std::iter::once(start).chain(more.into_iter().flatten()).collect();
     let separator = if id.contains('~') { '~' } else { '-' };
@@ -57,6 +60,20 @@ pub(super) fn is_among(id: &str, wanted: &[String]) -> bool {
     wanted.iter().any(|one| one == id || *one == origin)
 }
 
+/// The idempotency key of a message, if it is not the id that consumers see.
+pub(super) fn own_idempotency_key(id: &str) -> Option<String> {
+    if failed_in(id).is_none() || tag(id, 'i').is_none() {
+        return kept_key(id);
+    }
+    // Without its tags, the stored id of a dead letter is still unique, and short enough for other systems.
+    Some(format!("{}-{}", id.split_once('~')?.0, id.rsplit_once('~')?.1))
+}
+
+/// See [`Tags::kept_key`].
+pub(super) fn kept_key(id: &str) -> Option<String> {
+    tag(id, 'r').map(str::to_owned)
+}
+
 pub(super) fn encoded_key(key: &str) -> String {
     URL_SAFE_NO_PAD.encode(key)
 }
@@ -66,5 +83,13 @@ pub(super) fn message(id: &str, payload: Bytes) -> QueuedMessage {
     let bytes = ordering_key(id).and_then(|key| URL_SAFE_NO_PAD.decode(key).ok());
     let key = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
     let due_ms = due_ns(id) / NS_PER_MS;
-    QueuedMessage { id: id.to_owned(), payload, key, due_ms, ..QueuedMessage::default() }
+    let idempotency_key = own_idempotency_key(id).unwrap_or_else(|| origin(id));
+    QueuedMessage {
+        id: id.to_owned(),
+        payload,
+        key,
+        due_ms,
+        idempotency_key,
+        ..QueuedMessage::default()
+    }
 }

@@ -6,15 +6,16 @@ use super::access::{Context, Listed, Result, keys, list, next_page, read, record
 use super::dead_letters::{DeadLetters, has_failed_in};
 use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, position};
+use super::purge_pause::is_for_purge;
 use super::{MESSAGES_MAX, NS_PER_MS, source, topics};
 use crate::config::PAGE_BYTES;
 use crate::failure::{invalid, mismatch};
-use crate::records::{Declaration, GroupState, History};
+use crate::records::{Consumer, Declaration, GroupState, History};
 use crate::task::Task;
 use crate::topic_rights::hiding_topic;
 use aft_api::ids::unescaped;
 use aft_api::reserved::GROUPS;
-use aft_api::v1::{self, GroupStatus, StepResult};
+use aft_api::v1::{self, GroupDetails, GroupStatus, StepResult};
 use aft_storage::queue::{DECLARED, DELAYED, Group, causes_key, message_key, messages_of};
 
 /// The most keys of groups that one request looks at.
@@ -54,15 +55,19 @@ pub(super) async fn groups(task: &mut Task, asked: &v1::Groups) -> Result<StepRe
     let (names, next) = group_keys(task, &asked.topic, &asked.start_after).await?;
     let mut result = StepResult { next: next.unwrap_or_default(), ..StepResult::default() };
     let ends_at = task.now().elapsed + COUNT_TIME;
+    let mut found = Vec::new();
     for (place, name) in names.iter().enumerate() {
         task.restart_deadline();
-        result.groups.extend(status_of(task, name).await?);
+        found.extend(status_of(task, name).await?);
         if task.now().elapsed >= ends_at && place + 1 < names.len() {
             result.next.clone_from(name);
             break;
         }
     }
-    result.groups.sort_by(|one, other| (&one.topic, &one.group).cmp(&(&other.topic, &other.group)));
+    found.sort_by(|(one, _), (other, _)| {
+        (&one.topic, &one.group).cmp(&(&other.topic, &other.group))
+    });
+    (result.groups, result.group_details) = found.into_iter().unzip();
     Ok(result)
 }
 
@@ -96,7 +101,7 @@ async fn group_keys(task: &Task, topic: &str, start_after: &str) -> Result<Liste
 }
 
 /// `None` if the caller may not see the group, or if its other key stands for it.
-async fn status_of(task: &Task, name: &str) -> Result<Option<GroupStatus>> {
+async fn status_of(task: &Task, name: &str) -> Result<Option<(GroupStatus, GroupDetails)>> {
     let Some((folder, name)) = name.split_once('/') else { return Ok(None) };
     let topic = folder.strip_suffix(DECLARED).unwrap_or(folder);
     if task.caller.may_read(&messages_of(topic, "")).is_err() {
@@ -107,7 +112,7 @@ async fn status_of(task: &Task, name: &str) -> Result<Option<GroupStatus>> {
     if view.declaration.is_some() != folder.ends_with(DECLARED) {
         return Ok(None);
     }
-    view.status().await.map(Some)
+    Ok(Some((view.status().await?, view.details())))
 }
 
 pub(super) async fn peek(cx: Context<'_>, peek: &v1::Peek) -> Result<StepResult> {
@@ -151,7 +156,8 @@ impl<'a> View<'a> {
         // Rounds keep no position if the store has a ready list. The list is only an index, so it gives no floor.
         state.head_ns = source::head_ns(cx).await.unwrap_or(state.head_ns);
         let (wanted, result) = Default::default();
-        Ok(Self { cx, declaration, state, is_paused: pause.is_some(), now_ns, wanted, result })
+        let is_paused = pause.as_ref().is_some_and(|pause| !is_for_purge(pause));
+        Ok(Self { cx, declaration, state, is_paused, now_ns, wanted, result })
     }
 
     fn is_wanted(&self, id: &str) -> bool {
@@ -183,6 +189,18 @@ impl<'a> View<'a> {
         Ok(page.open)
     }
 
+    fn living(&self) -> impl Iterator<Item = &Consumer> {
+        self.state.consumers.iter().filter(|consumer| consumer.lease_end_ns() > self.now_ns)
+    }
+
+    fn details(&self) -> GroupDetails {
+        // A delivery stays held beyond its time-out until the next round.
+        let held = self.living().flat_map(|consumer| &consumer.held);
+        let late = held.filter(|delivery| delivery.is_overdue(self.now_ns));
+        let ended = self.living().flat_map(|consumer| &consumer.overdue);
+        GroupDetails { overdue: late.chain(ended).count() as u64 }
+    }
+
     async fn status(&self) -> Result<GroupStatus> {
         let Context { task, group } = self.cx;
         let settings = self.declaration.clone().unwrap_or_default();
@@ -205,9 +223,10 @@ impl<'a> View<'a> {
         let due = position(self.now_ns + 1);
         self.count_backlog(self.walk("", "", None), &mut status).await?;
         self.count_backlog(self.walk(DELAYED, "", Some(due.clone())), &mut status).await?;
-        let living = self.state.consumers.iter().filter(|one| one.lease_end_ns() > self.now_ns);
         // A transaction may have acknowledged a message that its consumer still holds.
-        status.held = living.map(|one| one.held.len() as u64).sum::<u64>().min(status.backlog);
+        status.held =
+            self.living().map(|one| one.held.len() as u64).sum::<u64>().min(status.backlog);
+        status.held += self.living().map(|consumer| consumer.overdue.len() as u64).sum::<u64>();
         let delayed = messages_of(&group.topic, DELAYED);
         status.is_partial |= count(task, &delayed, due, |_| status.delayed += 1).await?;
         if !settings.dead_letter_topic.is_empty() {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::access::{self, Context, Result, list};
 use super::dead_letters::{DeadLetters, end_of_messages};
 use super::request::{Call, Reports};
-use super::{dispatcher, ids, removal};
+use super::{dispatcher, ids, purge_pause, removal};
 use crate::failure::invalid;
 use crate::task::Task;
 use aft_api::ids::unescaped;
@@ -20,7 +20,9 @@ use aft_storage::queue::{DELAYED, Group, causes_key, message_key, messages_of};
 
 /// The messages that one commit drops.
 const PAGE: usize = 256;
-/// The folders in which a request may look, in this order. Each has a letter for the result's `next`.
+/// The folders in which a request may look, in this order. Each has a character for the result's `next`. A drop begins with the
+/// keys of its ids.
+const KEYS: &str = "0";
 const PLAIN: &str = "a";
 const LATER: &str = "b";
 const DEAD: &str = "c";
@@ -35,7 +37,26 @@ pub(super) async fn serve(task: &mut Task, group: &Group, manage: &Manage) -> Re
     let pause = match manage.action() {
         Action::Pause => Bytes::new().into(),
         Action::Resume => NewValue::DELETION,
-        _ => return Dropping { group, groups, manage, dropped: 0 }.run(task).await,
+        _ => {
+            let mut dropping = Dropping {
+                group,
+                groups,
+                manage,
+                dropped: 0,
+                paused: BTreeSet::new(),
+                has_rest: false,
+            };
+            let result = dropping.run(task).await;
+            // The pauses of a purge last until its last request.
+            let goes_on = result.as_ref().is_ok_and(|result| !result.next.is_empty());
+            if !goes_on {
+                if !manage.start_after.is_empty() && has_rivals(task) {
+                    dropping.paused.clone_from(&dropping.groups);
+                }
+                dropping.end_pauses(task).await;
+            }
+            return result;
+        }
     };
     access::put(task, None, vec![(group.pause_key(), pause)]).await?;
     Ok(StepResult::default())
@@ -49,35 +70,55 @@ async fn existing(task: &Task, group: &Group) -> Result<Group> {
     values.iter().any(Option::is_some).then(|| group.clone()).ok_or_else(unknown)
 }
 
+/// Whether the rounds of other nodes can conflict with those of this one.
+fn has_rivals(task: &Task) -> bool {
+    task.shared.node.shares_store && task.shared.node.has_guards()
+}
+
 /// One request of a purge or a drop.
 struct Dropping<'a> {
     group: &'a Group,
     groups: BTreeSet<Group>,
     manage: &'a Manage,
     dropped: usize,
+    /// The groups that have a [pause](purge_pause) from this request.
+    paused: BTreeSet<Group>,
+    /// A round has left some messages of the present page to the next one.
+    has_rest: bool,
 }
 
 impl Dropping<'_> {
-    async fn run(mut self, task: &mut Task) -> Result<StepResult> {
-        let (manage, ends_at) = (self.manage, task.last_round_at());
+    async fn run(&mut self, task: &mut Task) -> Result<StepResult> {
+        let manage = self.manage;
+        // The last page may lose conflicts for half of a request's time.
+        let ends_at = task.asked_at + task.shared.node.request_timeout / 4;
         let parts: Vec<_> = manage.start_after.splitn(3, '.').collect();
         let (end, from, start) = match parts[..] {
-            [""] => (end_of_messages(task).await, PLAIN, ""),
-            [end, from @ (PLAIN | LATER | DEAD), after] => (end.to_owned(), from, after),
+            [""] => (end_of_messages(task).await, KEYS, ""),
+            [end, from @ (KEYS | PLAIN | LATER | DEAD), after] => (end.to_owned(), from, after),
             _ => return Err(invalid("start_after", "start_after is not the next of this step")),
         };
         let folders: &[&str] = match (manage.action(), manage.dead_letters) {
             (Action::Purge, true) => &[DEAD],
             (Action::Purge, false) => &[PLAIN, LATER],
-            _ if manage.start_after.is_empty() && self.drop_by_keys(task).await? => &[],
+            _ if from == KEYS && self.drop_by_keys(task).await? => &[],
             // A dead letter and a redriven message have other ids in their keys.
             _ => &[PLAIN, DEAD],
         };
+        let is_late =
+            manage.action() == Action::Drop && from == KEYS && task.now().elapsed >= ends_at;
+        if self.has_rest || is_late && !folders.is_empty() {
+            let folder = if self.has_rest { KEYS } else { PLAIN };
+            return Ok(self.result(format!("{end}.{folder}.")));
+        }
         for folder in folders.iter().filter(|folder| **folder >= from) {
             let mut next = Some(if *folder == from { start.to_owned() } else { String::new() });
             while let Some(after) = next {
                 task.restart_deadline();
                 next = self.drop_page(task, folder, &after, ids::due_ns(&end)).await?;
+                if std::mem::take(&mut self.has_rest) {
+                    next = Some(after);
+                }
                 if let Some(after) = next.as_ref().filter(|_| task.now().elapsed >= ends_at) {
                     return Ok(self.result(format!("{end}.{folder}.{after}")));
                 }
@@ -92,19 +133,19 @@ impl Dropping<'_> {
     }
 
     /// Drops the named messages that wait under their own ids. Returns whether these were all.
-    async fn drop_by_keys(&mut self, task: &Task) -> Result<bool> {
+    async fn drop_by_keys(&mut self, task: &mut Task) -> Result<bool> {
         let named: BTreeSet<_> = self.manage.message_ids.iter().cloned().collect();
         let (count, cx) = (named.len(), Context { task, group: self.group });
         let ids = cx.unhandled(named.into_iter().collect()).await?;
-        self.dropped += ids.len();
-        acknowledge(cx, ids).await?;
-        Ok(self.dropped == count)
+        let has_all = ids.len() == count;
+        self.dropped += self.drop_in(task, self.group, ids).await?.len();
+        Ok(has_all)
     }
 
     /// Returns the text after which the next page begins.
     async fn drop_page(
         &mut self,
-        task: &Task,
+        task: &mut Task,
         folder: &str,
         after: &str,
         end_ns: u64,
@@ -127,30 +168,56 @@ impl Dropping<'_> {
         let (mut ids, next) = list(task, &prefix, (after, None), PAGE).await?;
         ids.retain(is_meant);
         let mut dropped = BTreeSet::new();
-        for group in &self.groups {
+        for group in &self.groups.clone() {
             let own = ids.iter().filter(|id| group.gets(id)).cloned().collect();
             let (_, mut open) = Context { task, group }.acknowledged(own).await?;
-            // A handled message may have left the store since the listing, and its acknowledgements with it.
-            if !open.is_empty() {
+            // A handled message may have left the store since the listing, and its acknowledgements with it. With guards, the round finds that out.
+            if !open.is_empty() && !task.shared.node.has_guards() {
                 let (stored, next) = list(task, &prefix, (after, None), PAGE).await?;
                 open.retain(|id| stored.contains(id) || next.as_ref().is_some_and(|end| id > end));
             }
-            dropped.extend(open.iter().cloned());
-            acknowledge(Context { task, group }, open).await?;
+            dropped.extend(self.drop_in(task, group, open).await?);
         }
         self.dropped +=
             if self.groups.is_empty() { delete(task, topic, ids).await? } else { dropped.len() };
         // Messages that keep coming must not keep a purge going.
         Ok(next.filter(|next| folder == LATER || ids::due_ns(next) < end_ns))
     }
-}
 
-async fn acknowledge(cx: Context<'_>, acknowledged: Vec<String>) -> Result<()> {
-    if !acknowledged.is_empty() {
-        let reports = Arc::new(Reports { acknowledged, ..Reports::default() });
-        dispatcher::ask(cx, &Call { reports, ..Call::default() }).await?;
+    /// Drops messages of one group. Returns those that the group had not handled.
+    async fn drop_in(
+        &mut self,
+        task: &mut Task,
+        group: &Group,
+        ids: Vec<String>,
+    ) -> Result<Vec<String>> {
+        if ids.is_empty() {
+            return Ok(ids);
+        }
+        task.restart_deadline();
+        if has_rivals(task) && self.paused.insert(group.clone()) {
+            purge_pause::begin(Context { task, group }).await?;
+            // The round must know all deliveries from before the pause.
+            task.refresh().await?;
+        }
+        task.restart_deadline();
+        let reports = Arc::new(Reports { dropped: ids, ..Reports::default() });
+        let result =
+            dispatcher::ask(Context { task, group }, &Call { reports, ..Call::default() }).await?;
+        self.has_rest |= result.is_pending;
+        // A drop may search a long backlog for its other ids, and the workers need not wait for that.
+        if self.manage.action() == Action::Drop && !self.has_rest {
+            self.end_pauses(task).await;
+        }
+        Ok(result.ended)
     }
-    Ok(())
+
+    async fn end_pauses(&mut self, task: &mut Task) {
+        for group in &std::mem::take(&mut self.paused) {
+            task.restart_deadline();
+            purge_pause::end(Context { task, group }).await;
+        }
+    }
 }
 
 /// Deletes messages for all groups, and returns their number.

@@ -7,8 +7,8 @@
 //! - The round reads `records`, and takes candidates from the group's `source`. The `rules` decide, and the round commits one guarded
 //!   `change`. `idle` spares the rounds of consumers that only wait, and the `keeper` renews leases for local processes.
 //! - `removal` deletes the messages that all groups have handled. `partial_loss` has what a Redis cluster needs beyond that.
-//! - `receipts` tells why a receipt is outdated.
-//! - `inspection`, `topics`, `manage` and `dead_letters` serve operators.
+//! - `receipts` tells why a receipt is outdated. `outage` gives leases a grace when the store has been away.
+//! - `inspection`, `topics`, `manage`, `purge_pause` and `dead_letters` serve operators.
 
 mod access;
 mod batch;
@@ -21,7 +21,9 @@ mod ids;
 mod inspection;
 mod keeper;
 mod manage;
+mod outage;
 mod partial_loss;
+mod purge_pause;
 mod receipts;
 mod records;
 mod registry;

@@ -12,6 +12,7 @@ use super::access::{Context, Result, list, record_in};
 use super::batch::Batch;
 use super::change::Tries;
 use super::group::{GROUP_LIFETIME, Receipt};
+use super::purge_pause::is_stranded;
 use super::request::Call;
 use super::source::{Source, consumer_key, holder_in};
 use super::{MESSAGES_MAX, ids};
@@ -33,6 +34,7 @@ pub(super) struct Records {
     pub(super) is_due_for_renewal: bool,
     pub(super) declaration_value: Option<Bytes>,
     pub(super) declaration: Declaration,
+    pub(super) pause_value: Option<Bytes>,
     /// `Some` while the group is paused.
     pub(super) pause: Option<Bytes>,
     pub(super) state_value: Option<Bytes>,
@@ -97,7 +99,8 @@ impl Reads<'_> {
             is_due_for_renewal: own.value.is_none() || left < GROUP_LIFETIME - RENEWED_EACH,
             declaration: record_in(declared.value.as_ref()),
             declaration_value: declared.value,
-            pause: pause.value,
+            pause: pause.value.clone().filter(|_| !is_stranded(&pause, task.now().wall_ns)),
+            pause_value: pause.value,
             common: state_record.consumers.clone(),
             state: state_record,
             state_value: state.value,

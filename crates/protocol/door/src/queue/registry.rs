@@ -10,6 +10,7 @@ use super::group::Receipt;
 use super::idle::Idle;
 use super::ids;
 use super::keeper::Kept;
+use super::outage::Outage;
 use super::removal::Untidy;
 use super::request::Call;
 use super::source::Source;
@@ -77,6 +78,7 @@ pub(super) struct Queue {
     pub(super) has_only_state: bool,
     pub(super) kept: BTreeMap<String, Kept>,
     pub(super) arrivals: Arrivals,
+    pub(super) outage: Outage,
     used_at: Duration,
 }
 

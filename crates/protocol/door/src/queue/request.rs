@@ -65,6 +65,9 @@ pub(crate) struct Call {
     pub(super) error: String,
     pub(super) host: String,
     pub(super) counts_overdue: bool,
+    pub(super) is_worker: bool,
+    pub(super) runs_alone: bool,
+    pub(super) skips_timeout_pause: bool,
     /// The process for which the [keeper](super::keeper) renews the lease.
     pub(super) process: Option<u32>,
     /// The request is such a renewal, and says nothing else.
@@ -85,8 +88,10 @@ pub(super) struct Reports {
     pub(super) failed: Vec<Receipt>,
     pub(super) returned: Vec<Receipt>,
     pub(super) holding: Vec<Receipt>,
-    /// The ids of a Receive, or of dropped messages.
+    /// The ids of a Receive.
     pub(super) acknowledged: Vec<String>,
+    /// The ids of the messages that an operator drops.
+    pub(super) dropped: Vec<String>,
 }
 
 impl Reports {
@@ -106,7 +111,7 @@ impl Reports {
 
     /// The number of messages whose deliveries end.
     pub(super) fn ends(&self) -> usize {
-        self.handled.len() + self.failed.len() + self.returned.len() + self.acknowledged.len()
+        self.ending().count() + self.acknowledged.len() + self.dropped.len()
     }
 }
 
@@ -193,13 +198,16 @@ impl Request {
             failed: receipts(failed)?,
             returned: receipts(returned)?,
             holding: receipts(holding)?,
-            acknowledged: Vec::new(),
+            ..Reports::default()
         };
         reports.holding.sort_unstable();
         let call = Call {
             error: shortened(&consume.error, ERROR_BYTES_MAX),
             host: shortened(&consume.host, HOST_BYTES_MAX),
             counts_overdue: consume.counts_overdue,
+            is_worker: consume.is_worker,
+            runs_alone: consume.runs_alone,
+            skips_timeout_pause: consume.skips_timeout_pause,
             process: caller.process.filter(|_| consume.renews_while_running),
             limit,
             wait: plan::wait(consume.wait_ms)?,

@@ -67,6 +67,7 @@ impl Round<'_> {
     fn decide(&self) -> Result<Decision, Need> {
         let (Context { task, group }, fetched) = (self.reads.cx, &self.source.fetched);
         let (may_fetch, door) = (fetched.may_go_on(task), task.state().queues.door);
+        let grace_end_ns = self.grace_end_ns();
         let queue = self.reads.cx.queue();
         rules::decide(&Input {
             group,
@@ -75,7 +76,9 @@ impl Round<'_> {
             fetched,
             position: self.source.position(task, self.now_ns),
             may_fetch,
+            conflicts: self.reads.tries.conflicts,
             now_ns: self.now_ns,
+            grace_end_ns,
             door,
             committed: &queue.committed,
             bound: &queue.bound,
@@ -83,6 +86,13 @@ impl Round<'_> {
             may_lack_deliveries: task.may_lag() && !self.is_fresh,
             may_lack_candidates: task.may_lag() && !fetched.is_covered,
         })
+    }
+
+    fn grace_end_ns(&self) -> u64 {
+        let now = self.reads.cx.task.now().elapsed;
+        let Some(end) = self.reads.cx.queue().outage.grace_end(now) else { return 0 };
+        let left_ns = u64::try_from(end.saturating_sub(self.began).as_nanos()).unwrap_or(0);
+        self.now_ns.saturating_add(left_ns)
     }
 
     async fn read(&mut self) -> Result<()> {
@@ -153,6 +163,16 @@ impl Round<'_> {
         let queue = state.queues.of(group);
         for id in decision.settled.iter().chain(decision.lost.iter().map(|receipt| &receipt.id)) {
             queue.committed.remove(id);
+        }
+        for job in &decision.overdue {
+            tracing::warn!(
+                event = "outbox.job_overdue",
+                topic = group.topic,
+                group = group.name(),
+                "the job of the message {} on {:?} is overdue: it keeps its place until it ends",
+                job.id,
+                job.host
+            );
         }
         queue.has_pool = decision.state.consumers.iter().any(|one| one.is_pool);
         let has_moved_all = queue.has_only_state || self.batch.has_taker();

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::messages::End;
+use super::messages::{End, LEASE_LOST, TIMED_OUT};
 use super::{ReleaseReason, Rules};
 use crate::config::PAGE_BYTES;
 use crate::queue::batch::Reply;
 use crate::queue::group::{Receipt, is_far_ahead};
+use crate::queue::purge_pause::is_for_purge;
 use crate::queue::records::{Need, deliveries_of};
 use crate::queue::request::{Call, HELD_MAX};
 use crate::queue::source::{Demand, Order, RESERVED_MS, Rest};
@@ -21,6 +22,8 @@ const RESERVED_POLL_NS: u64 = 25 * NS_PER_MS;
 /// The same for one that waits: no hint tells that a node has given prefetched messages back. And a consumer whose request waits
 /// keeps its messages beyond its lease, so the source offers them again after this time.
 const POLL_NS: u64 = 100 * NS_PER_MS;
+/// No source hears of the end of an overdue job. So it offers a message that waits for one again after this time.
+const OVERDUE_POLL_NS: u64 = 1_000 * NS_PER_MS;
 
 /// One consumer's search for messages.
 struct Search<'a> {
@@ -61,7 +64,8 @@ impl Rules<'_> {
         }
         let consumers = &self.made.state.consumers;
         let job_ends = consumers.iter().flat_map(|one| &one.held).map(|held| held.ends_ns);
-        let ends = consumers.iter().map(Consumer::lease_end_ns).chain(job_ends);
+        let lease_ends = consumers.iter().map(|one| one.lease_end_with(self.input.grace_end_ns));
+        let ends = lease_ends.chain(job_ends);
         let end_ns = ends.filter(|end_ns| *end_ns > self.input.now_ns).min();
         let next_ns = self.input.fetched.rest.and_then(|rest| rest.next_ns);
         next_ns.into_iter().chain(end_ns).for_each(|at_ns| self.expect_change_at(at_ns));
@@ -74,9 +78,19 @@ impl Rules<'_> {
             if request.takes && reply.messages.is_empty() {
                 (reply.is_blocked, reply.is_held_up) = (false, false);
                 self.serve(&request.call, reply)?;
+                reply.is_blocked |= self.is_briefly_held_back();
             }
         }
         Ok(())
+    }
+
+    /// Whether a purge or the grace of a lease keeps messages back. Both end soon, so no loop must end because of them.
+    fn is_briefly_held_back(&self) -> bool {
+        let super::Input { records, now_ns, grace_end_ns, .. } = *self.input;
+        let has_grace =
+            |consumer: &Consumer| (consumer.lease_end_ns()..grace_end_ns).contains(&now_ns);
+        records.pause.as_ref().is_some_and(is_for_purge)
+            || self.made.state.consumers.iter().any(has_grace)
     }
 
     fn note_held(&mut self) {
@@ -292,6 +306,12 @@ impl Rules<'_> {
             search.reply.is_unfinished = !has_moved;
             return Ok(has_moved);
         }
+        if search.order == Order::ByKey && self.waits_for_overdue(id) {
+            let until_ns = now_ns + OVERDUE_POLL_NS;
+            self.expect_change_at(until_ns);
+            self.release(id, ReleaseReason::Held(until_ns / NS_PER_MS));
+            return Ok(true);
+        }
         search.bytes += payload.len();
         if search.is_full || search.bytes > PAGE_BYTES && !search.reply.messages.is_empty() {
             search.note_waiting();
@@ -299,8 +319,10 @@ impl Rules<'_> {
         }
         // A process that has let a delivery expire may be frozen. Each of its waiting requests would use up a further one.
         let Call { host, consumer, .. } = search.call;
-        let has_expired = history.failed_ns == 0 && !host.is_empty();
-        let is_suspect = has_expired && history.past.last().is_some_and(|last| last.host == *host);
+        let has_expired = history.failed_ns == 0 || history.last_error() == TIMED_OUT;
+        let is_same_host =
+            !host.is_empty() && history.past.last().is_some_and(|last| last.host == *host);
+        let is_suspect = has_expired && is_same_host;
         if is_suspect && !self.input.batch.new_calls().any(|call| call.consumer == *consumer) {
             search.reply.is_unfinished = true;
             return Ok(false);
@@ -373,7 +395,12 @@ impl Rules<'_> {
         self.rely_on_lease(id);
         let (number, count) = (history.ended, history.count.saturating_add(1));
         let (message_id, began_ms) = (id.to_owned(), self.input.now_ns / NS_PER_MS);
-        let delivery = Delivery { message_id, number, count, began_ms, ..Delivery::default() };
+        // Only a try without other jobs shows whether this message is the one that kills its workers.
+        let follows_death = history.last_error() == LEASE_LOST;
+        let must_run_alone =
+            call.is_worker && follows_death && self.input.records.declaration.is_last_retry(count);
+        let delivery =
+            Delivery { message_id, number, count, began_ms, must_run_alone, ..Delivery::default() };
         search.reply.messages.push(self.shown(call, &delivery, payload));
         search.reply.receipts.push(Receipt::of(&delivery));
         if self.consumer(&call.consumer).is_none() {
@@ -395,7 +422,8 @@ impl Rules<'_> {
         // A Receive acknowledges by the id, which must lead to the key.
         let id = if call.is_receive { message.id.clone() } else { ids::origin(&message.id) };
         let receipt = Receipt::of(delivery).text(self.input.group);
-        QueuedMessage { id, deliveries: delivery.count, receipt, ..message }
+        let must_run_alone = delivery.must_run_alone;
+        QueuedMessage { id, deliveries: delivery.count, receipt, must_run_alone, ..message }
     }
 
     /// Releases each candidate of a shared group that an earlier delivery keeps from being delivered.
@@ -422,8 +450,10 @@ impl Rules<'_> {
     /// When the source must offer a held message again, if nothing changes.
     fn next_poll_ms(&self, consumer: &Consumer, held: &Delivery) -> u64 {
         let now_ns = self.input.now_ns;
-        let job_end_ns = Some(held.ends_ns).filter(|end_ns| *end_ns > 0).unwrap_or(u64::MAX);
-        let mut end_ns = consumer.lease_end_ns().min(job_end_ns);
+        let is_timed =
+            held.ends_ns > 0 && !consumer.must_confirm(held, &self.input.records.declaration);
+        let job_end_ns = if is_timed { held.ends_ns } else { u64::MAX };
+        let mut end_ns = consumer.lease_end_with(self.input.grace_end_ns).min(job_end_ns);
         // No lease record tells a list when a delivery in the group's state ends.
         if !self.input.records.is_apart(&consumer.name) {
             end_ns = end_ns.min(now_ns + RESERVED_MS * NS_PER_MS);

@@ -13,16 +13,30 @@ use aft_api::v1::PastDelivery;
 
 /// The most deliveries in a history.
 const PAST_MAX: usize = 5;
+/// The causes that the sidecar itself writes into histories. The rules read them back, also from earlier releases.
+pub(super) const TIMED_OUT: &str = "the job has timed out";
+pub(super) const LEASE_LOST: &str = "the consumer has ended, or has lost its lease";
 
 /// How a delivery ends without an acknowledgement.
 #[derive(Clone, Copy)]
 pub(super) enum End<'a> {
     /// The message comes again after a pause: that of the request, or else that of the group.
     Failed(&'a Call),
-    /// The consumer is gone or hangs. The message comes again without a pause.
+    /// The consumer is gone, and the message comes again without a pause. Or the job has timed out, which is a failure.
     Expired,
     /// The consumer has not looked at the message, so the delivery does not count.
     Returned,
+}
+
+impl History {
+    pub(super) fn add(&mut self, delivery: PastDelivery) {
+        self.past.push(delivery);
+        self.past.drain(..self.past.len().saturating_sub(PAST_MAX));
+    }
+
+    pub(super) fn last_error(&self) -> &str {
+        self.past.last().map_or("", |last| &last.error)
+    }
 }
 
 impl<'a> Rules<'a> {
@@ -89,43 +103,91 @@ impl<'a> Rules<'a> {
             self.made.passed.push(id.clone());
             return Ok(());
         }
+        let is_free_try = match end {
+            End::Returned => true,
+            End::Failed(_) => false,
+            End::Expired => self.may_be_bystander(delivery),
+        };
         let mut history = History {
-            count: delivery.count.saturating_sub(u32::from(matches!(end, End::Returned))),
+            count: delivery.count.saturating_sub(u32::from(is_free_try)),
             ended: delivery.number.wrapping_add(1),
             past: self.history_of(id)?.past,
             ..History::default()
         };
-        history.past.extend(self.past_delivery(delivery, end));
-        history.past.drain(..history.past.len().saturating_sub(PAST_MAX));
-        if declaration.is_exhausted_by(history.count) {
-            if self.make_dead_letter(id, &history)? {
-                return Ok(());
-            }
-        } else if let End::Failed(call) = end {
-            history.failed_ns = self.input.now_ns;
-            history.pause_ms = call.delay_ms.unwrap_or(declaration.pause_ms_after(history.count));
+        if let Some(past) = self.past_delivery(delivery, end) {
+            history.add(past);
+        }
+        let has_tries = !declaration.is_exhausted_by(history.count);
+        if let Some(pause) = self.pause_after(delivery, end).filter(|_| has_tries) {
+            (history.failed_ns, history.pause_ms) = pause;
+        }
+        self.retry_or_give_up(id, history)
+    }
+
+    /// Lets a message come again with this history, or makes it a dead letter after its last try.
+    pub(super) fn retry_or_give_up(&mut self, id: &str, history: History) -> Result<(), Need> {
+        let declaration = &self.input.records.declaration;
+        if declaration.is_exhausted_by(history.count) && self.make_dead_letter(id, &history)? {
+            return Ok(());
         }
         self.rely_on(id)?;
         // The acknowledgement deletes the history. Tidying finds one that a race leaves behind.
         self.put(self.input.group.history_key(id), Some(value_of(&history)));
-        self.histories.insert(id.clone(), history);
+        self.histories.insert(id.to_owned(), history);
         let in_order = |one: &&mut Consumer| !declaration.shared && !one.is_receive;
         let consumers = self.made.state.consumers.iter_mut().filter(in_order);
-        let later = consumers.flat_map(|one| &mut one.held).filter(|it| it.message_id > *id);
-        later.filter(|it| it.follows < *id).for_each(|it| it.follows.clone_from(id));
-        self.made.changed.insert(id.clone());
+        let later = consumers.flat_map(|one| &mut one.held).filter(|it| *it.message_id > *id);
+        later.filter(|it| *it.follows < *id).for_each(|it| id.clone_into(&mut it.follows));
+        self.made.changed.insert(id.to_owned());
         Ok(())
+    }
+
+    /// The time of a failure, and the pause from then on. `None` if the end is no failure.
+    fn pause_after(&self, delivery: &Delivery, end: End<'_>) -> Option<(u64, u32)> {
+        let pause_ms = self.input.records.declaration.pause_ms_after(delivery.count);
+        match end {
+            End::Failed(call) => Some((self.input.now_ns, call.delay_ms.unwrap_or(pause_ms))),
+            End::Expired if self.has_timed_out(delivery) => {
+                // The job of a pool may only have waited for a thread.
+                let holder = self.holder_of(delivery).filter(|holder| !holder.is_pool)?;
+                Some((delivery.ends_ns, if holder.skips_timeout_pause { 0 } else { pause_ms }))
+            }
+            End::Expired | End::Returned => None,
+        }
+    }
+
+    fn has_timed_out(&self, delivery: &Delivery) -> bool {
+        // A living worker keeps its record for the overdue job. The job of a dead one has ended with its process.
+        let is_gone = |holder: &Consumer| {
+            self.made.state.consumers.iter().all(|other| other.name != holder.name)
+        };
+        let has_died =
+            self.holder_of(delivery).is_some_and(|holder| holder.is_worker && is_gone(holder));
+        delivery.is_overdue(self.input.now_ns) && !has_died
+    }
+
+    /// Whether a message's last try has ended with a worker that another job may have killed. It then gets that try again, alone.
+    fn may_be_bystander(&self, delivery: &Delivery) -> bool {
+        let is_of_worker = self.holder_of(delivery).is_some_and(|holder| holder.is_worker);
+        let has_died_with_others =
+            is_of_worker && !delivery.runs_alone && !self.has_timed_out(delivery);
+        has_died_with_others && self.input.records.declaration.is_last_retry(delivery.count)
+    }
+
+    /// The consumer that held a delivery when the round began.
+    fn holder_of(&self, delivery: &Delivery) -> Option<&'a Consumer> {
+        let mut consumers = self.input.records.state.consumers.iter();
+        consumers.find(|consumer| consumer.delivery_of(&delivery.message_id).is_some())
     }
 
     fn past_delivery(&self, delivery: &Delivery, end: End<'_>) -> Option<PastDelivery> {
         let error = match end {
             End::Returned => return None,
             End::Failed(call) => &call.error,
-            End::Expired if delivery.is_overdue(self.input.now_ns) => "the job has timed out",
-            End::Expired => "the consumer has ended, or has lost its lease",
+            End::Expired if self.has_timed_out(delivery) => TIMED_OUT,
+            End::Expired => LEASE_LOST,
         };
-        let mut consumers = self.input.records.state.consumers.iter();
-        let holder = consumers.find(|one| one.delivery_of(&delivery.message_id).is_some());
+        let holder = self.holder_of(delivery);
         Some(PastDelivery {
             host: holder.map(|consumer| consumer.host.clone()).unwrap_or_default(),
             began_ms: delivery.began_ms,

@@ -1,12 +1,16 @@
 //! The decision of a round: a pure function from records, candidates and requests to writes and replies.
 //!
-//! It takes the `reports` of consumers, ends leases, and chooses `deliveries`. If it lacks a record, it stops and names the record.
-//! The round then reads the record, and calls the function again.
+//! It takes the `reports` of consumers and the `drops` of operators, ends leases, keeps the places of `overdue` jobs, and chooses `deliveries`.
+//! If it lacks a record, it stops and names the record. The round then reads the record, and calls the function again.
 
 mod deliveries;
+mod drops;
 mod messages;
+mod overdue;
 mod pools;
 mod reports;
+#[cfg(test)]
+mod tests;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +35,11 @@ pub(super) struct Input<'a> {
     pub(super) position: Option<Position>,
     /// Whether the round has time for further candidates.
     pub(super) may_fetch: bool,
+    /// How many tries of this round have lost a conflict.
+    pub(super) conflicts: usize,
     pub(super) now_ns: u64,
+    /// After an [outage](super::outage), no lease ends before this time. Otherwise 0.
+    pub(super) grace_end_ns: u64,
     /// The number of this door, and what its [queue](super::registry::Queue) knows.
     pub(super) door: u64,
     pub(super) committed: &'a BTreeSet<String>,
@@ -52,6 +60,7 @@ pub(super) struct Decision {
     pub(super) replies: Vec<Reply>,
     pub(super) acknowledged: BTreeSet<String>,
     pub(super) dead_letters: Vec<DeadLetter>,
+    pub(super) overdue: Vec<overdue::OverdueJob>,
     /// The deliveries that end otherwise than by their consumer's acknowledgement.
     pub(super) lost: Vec<Receipt>,
     /// The messages whose deliveries end because their own consumers have acknowledged them.
@@ -103,7 +112,7 @@ pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Need> {
         rules.deliver(&mut replies)?;
     }
     for (request, reply) in batch.requests.iter().zip(&mut replies) {
-        reply.ended = rules.ended_of(&request.call);
+        reply.ended.extend(rules.ended_of(&request.call));
     }
     rules.drop_idle_consumers();
     rules.release_held();
@@ -111,7 +120,7 @@ pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Need> {
     if input.may_lack_candidates && !rules.made.releases.is_empty() {
         return Err(Need::LogScan);
     }
-    if rules.made.demand.is_none() {
+    if rules.made.demand.is_none() && !rules.spares_holders() {
         rules.write();
     }
     Ok(Decision { replies, ..rules.made })

@@ -38,7 +38,7 @@ impl Rules<'_> {
         Ok(has_any)
     }
 
-    fn handled_or_gone(&self, ids: Vec<String>) -> Result<Vec<String>, Need> {
+    pub(super) fn handled_or_gone(&self, ids: Vec<String>) -> Result<Vec<String>, Need> {
         self.need_progress(ids.iter())?;
         let records = self.input.records;
         let (mut done, mut unknown) = (Vec::new(), Vec::new());

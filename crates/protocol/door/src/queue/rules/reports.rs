@@ -42,10 +42,15 @@ impl Consumer {
         let lease_ns = u64::from(self.lease_ms) * NS_PER_MS;
         if lease_ns == 0 { 0 } else { self.seen_ns.saturating_add(lease_ns) }
     }
+
+    /// The end of the lease, with the grace after an outage. A consumer whose connection has closed gets no grace.
+    pub(super) fn lease_end_with(&self, grace_end_ns: u64) -> u64 {
+        if self.lease_ms == 0 { 0 } else { self.lease_end_ns().max(grace_end_ns) }
+    }
 }
 
 impl Delivery {
-    pub(super) fn is_overdue(&self, now_ns: u64) -> bool {
+    pub(in crate::queue) fn is_overdue(&self, now_ns: u64) -> bool {
         (1..=now_ns).contains(&self.ends_ns)
     }
 
@@ -85,13 +90,21 @@ impl Rules<'_> {
         consumer.is_pool = call.held_max > 0;
         // An active consumer whose job hangs must make way for one that stands by.
         consumer.counts_overdue = call.counts_overdue && is_shared;
+        consumer.is_worker = call.is_worker && is_shared;
+        consumer.skips_timeout_pause = call.skips_timeout_pause;
         if !call.host.is_empty() {
             consumer.host.clone_from(&call.host);
         }
         let ends_ns = now_ns.saturating_add(u64::from(call.job_timeout_ms) * NS_PER_MS);
-        for delivery in consumer.held.iter_mut().filter(|_| call.job_timeout_ms > 0) {
+        for delivery in &mut consumer.held {
+            if delivery.must_run_alone && call.runs_alone && call.reports.is_holding(delivery) {
+                delivery.must_run_alone = false;
+                delivery.runs_alone = true;
+                delivery.began_ms = now_ns / NS_PER_MS;
+            }
+            let is_timed = call.job_timeout_ms > 0 && !delivery.must_run_alone;
             // An end that is further ahead comes from a clock that has been corrected since.
-            if !(1..=ends_ns).contains(&delivery.ends_ns) {
+            if is_timed && !(1..=ends_ns).contains(&delivery.ends_ns) {
                 delivery.ends_ns = ends_ns;
             }
         }
@@ -131,12 +144,14 @@ impl Rules<'_> {
             own.overdue.retain(|one| reports.is_holding(one));
         }
         self.acknowledge_ids(&reports.acknowledged)?;
+        self.drop_messages(&reports.dropped, reply)?;
         for receipt in &reports.handled {
             if !self.acknowledge_receipt(name, receipt)? {
                 reply.lost.push(receipt.text(self.input.group));
             }
         }
         self.take_back(call)?;
+        self.note_running_jobs(call)?;
         for receipt in &reports.holding {
             let own = self.consumer(name).map(|own| &*own);
             let is_overdue = own.is_some_and(|own| own.overdue.iter().any(|it| receipt.names(it)));
@@ -186,7 +201,7 @@ impl Rules<'_> {
     }
 
     /// Acknowledges messages, also those that another consumer holds.
-    fn acknowledge_ids(&mut self, ids: &[String]) -> Result<(), Need> {
+    pub(super) fn acknowledge_ids(&mut self, ids: &[String]) -> Result<(), Need> {
         let mut unheld: BTreeSet<&String> = ids.iter().collect();
         let mut released = Vec::new();
         for consumer in self.made.state.consumers.iter_mut().filter(|_| !ids.is_empty()) {
@@ -268,7 +283,7 @@ impl Rules<'_> {
     /// Takes the messages away from consumers whose leases have ended, or whose jobs hang. A consumer whose request waits here lives.
     pub(super) fn end_leases(&mut self) -> Result<(), Need> {
         let present: BTreeSet<_> = self.input.batch.takers().map(|call| &call.consumer).collect();
-        let now_ns = self.input.now_ns;
+        let super::Input { now_ns, grace_end_ns, .. } = *self.input;
         for consumer in &mut self.made.state.consumers {
             if is_far_ahead(consumer.seen_ns, now_ns) {
                 consumer.seen_ns = now_ns;
@@ -278,22 +293,13 @@ impl Rules<'_> {
         let mut ended = 0;
         let has_ended = |consumer: &Consumer| {
             let is_present = present.contains(&consumer.name);
-            let is_over = consumer.lease_end_ns() <= now_ns && !is_present;
+            let is_over = consumer.lease_end_with(grace_end_ns) <= now_ns && !is_present;
             let ends = (is_over || consumer.hangs(now_ns, is_present)) && ended < MESSAGES_MAX;
             ended += if ends { consumer.held.len() } else { 0 };
             ends
         };
         self.remove(has_ended, End::Expired)?;
-        let mut overdue = Vec::new();
-        for consumer in &mut self.made.state.consumers {
-            let room = MESSAGES_MAX.saturating_sub(ended + overdue.len());
-            let own: Vec<_> =
-                consumer.held.extract_if(.., |one| one.is_overdue(now_ns)).take(room).collect();
-            consumer.overdue.extend(own.iter().filter(|_| consumer.counts_overdue).cloned());
-            overdue.extend(own);
-        }
-        ended += overdue.len();
-        self.end_all(overdue, End::Expired)?;
+        ended += self.time_out("", MESSAGES_MAX.saturating_sub(ended))?;
         if ended >= MESSAGES_MAX {
             self.expect_change_at(now_ns);
         }

@@ -32,7 +32,7 @@ impl Rules<'_> {
             made.change.guard(group.declaration_key(), records.declaration_value.clone());
         }
         if !made.delivered.is_empty() {
-            made.change.guard(group.pause_key(), None);
+            made.change.guard(group.pause_key(), records.pause_value.clone());
         }
         let goes_on = |call: &Call| !call.closes && !call.is_by_receipt();
         made.renews_group = batch.new_calls().any(goes_on) && records.is_due_for_renewal;
@@ -88,6 +88,8 @@ impl Rules<'_> {
             match stays {
                 // Only rounds that write one key can keep a limit together.
                 _ if records.declaration.limit > 0 => false,
+                // The retry of an overdue job takes its lease record, and each round must still find the job.
+                _ if !consumer.overdue.is_empty() => false,
                 // A delivery stays in its record, also if the group was declared anew.
                 true => records.is_apart(name),
                 // The next loop of Receive steps must find the earlier ones, whose names it does not know.
