@@ -24,6 +24,7 @@ fn consumers_share_renew_fail_and_take_over_under_faults() {
         "queue: consumer: gets a message under a limit",
         "queue: consumer: gets past failing messages",
         "queue: consumer: gets a redriven message",
+        "queue: consumer: runs a job beside its overdue copy",
         "queue: sender: cancels",
         "queue: operator: pauses",
         "queue: operator: drops",
@@ -172,6 +173,18 @@ fn a_handler_that_misses_an_earlier_commit_is_caught() {
 #[test]
 fn a_group_beyond_its_limit_is_caught() {
     assert_flaw_is_caught(Flaw::IgnoresLimits, "consumers hold no more than the limit");
+}
+
+#[test]
+fn a_forgotten_overdue_job_is_caught() {
+    for promise in [
+        "at most two copies of a message run",
+        "a key waits for its overdue job",
+        "an overdue job keeps its place",
+        "a time-out pauses its message",
+    ] {
+        assert_flaw_is_caught(Flaw::ForgetsOverdueJobs, promise);
+    }
 }
 
 #[test]

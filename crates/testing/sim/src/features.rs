@@ -87,6 +87,7 @@ impl Flaw {
             | Self::IgnoresDrops
             | Self::IgnoresPurges
             | Self::ShowsStoredIds
+            | Self::ForgetsOverdueJobs
             | Self::IgnoresRollbacks
             | Self::LosesSqlCommits
             | Self::IgnoresCancels => Some(Feature::Queue),

@@ -370,6 +370,8 @@ pub enum Flaw {
     IgnoresPurges,
     /// A message has another id after a redrive.
     ShowsStoredIds,
+    /// A job that has timed out counts as over, and its message comes again at once.
+    ForgetsOverdueJobs,
     /// On PostgreSQL, a message from SQL is stored although its transaction rolls back.
     IgnoresRollbacks,
     /// On PostgreSQL, a message from SQL is not stored although its transaction commits.

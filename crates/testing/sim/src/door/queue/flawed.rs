@@ -24,6 +24,10 @@ pub(crate) fn spoil(flaw: Flaw, request: &mut TransactRequest) {
                 consume.returned.append(&mut consume.failed);
             }
             (Flaw::ShortLeases, Some(Step::Consume(consume))) => consume.lease_ms = 100,
+            (Flaw::ForgetsOverdueJobs, Some(Step::Consume(consume))) => {
+                consume.counts_overdue = false;
+                consume.skips_timeout_pause = true;
+            }
             (Flaw::IgnoresKeys, Some(Step::Emit(emit))) => emit.key.clear(),
             (Flaw::IgnoresDelays, Some(Step::Emit(emit))) => emit.delay_ms = 0,
             (Flaw::KeepsPlaces, Some(Step::Emit(emit))) => "one".clone_into(&mut emit.key),

@@ -3,10 +3,11 @@
 //! - `senders` emit and cancel messages. The payload of a message is its place in the record.
 //! - `workers` consume them. They are slow, fail, pause for longer than their lease, and die. `reads` has what they read.
 //! - `sql` sends messages without a node, `operator` pauses groups and drops messages, and in `lists` the store loses entries.
-//! - `sleeper`, `poison` and `letter` have topics of their own, and begin when the faults have ended.
+//! - `sleeper`, `poison`, `hanging` and `letter` have topics of their own, and begin when the faults have ended.
 //! - `record` is what they saw. `flawed` has the canaries.
 
 mod flawed;
+mod hanging;
 mod letter;
 pub(super) mod lists;
 mod operator;
@@ -99,6 +100,9 @@ pub(super) fn finish(Audit { line, site, expects_commits }: &Audit, flaw: Option
     }
     if has_part(line, 25, flaw, &[Flaw::ShowsStoredIds]) {
         line.spawn(letter::fail_and_redrive(line.clone(), *site));
+    }
+    if has_part(line, 30, flaw, &[Flaw::ForgetsOverdueJobs]) {
+        line.spawn(hanging::send_and_work(line.clone(), *site));
     }
 }
 

@@ -10,6 +10,10 @@ pub(crate) const FAR: Duration = Duration::from_secs(300 * 24 * 3_600);
 pub(crate) const POISONED_KEYS: [&str; 7] = ["", "bad", "", "", "good", "good", ""];
 /// This number of the first messages in [`Poisoned`] always fails.
 pub(crate) const POISONS: usize = 3;
+/// The keys of the messages in [`Hanging`], by their numbers. The jobs of the first message hang.
+pub(crate) const HANGING_KEYS: [&str; 4] = ["order", "order", "", "other"];
+pub(crate) const HANGING_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const HANGING_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
@@ -24,6 +28,28 @@ pub(crate) struct Queue {
     pub(crate) alarm: Alarm,
     pub(crate) poisoned: Poisoned,
     pub(crate) letter: Letter,
+    pub(crate) hanging: Hanging,
+}
+
+/// A topic whose first message has overdue jobs.
+#[derive(Debug, Default)]
+pub(crate) struct Hanging {
+    /// 0 for no limit.
+    pub(crate) limit: u32,
+    pub(crate) jobs: Vec<Job>,
+    /// Whether a peek has found no dead letter, long after the time of all tries.
+    pub(crate) lacks_dead_letter: bool,
+    /// Whether a worker has come to its end.
+    pub(crate) has_ended: bool,
+    pub(crate) has_failed_request: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) message: usize,
+    /// When the worker has asked for the message.
+    pub(crate) asked: Duration,
+    pub(crate) ran: Span,
 }
 
 /// A topic whose first messages always fail, with one consumer and without faults.

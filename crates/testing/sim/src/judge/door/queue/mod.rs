@@ -1,9 +1,10 @@
 //! Judges the queue. `delivery` checks which messages come, and `timing` checks when they do. `reads` is about handlers,
-//! `operators` about limits, pauses and drops, and `failures` about messages that always fail.
+//! `operators` about limits, pauses and drops, `overdue` about jobs that hang, and `failures` about messages that always fail.
 
 mod delivery;
 mod failures;
 mod operators;
+mod overdue;
 mod reads;
 mod timing;
 
@@ -43,6 +44,7 @@ impl<'a> Judge<'a> {
         if !self.circumstances.had_wrong_clock {
             self.wake_up();
             self.good_messages_go_on();
+            self.overdue_jobs();
         }
         self.dead_letter_keeps_its_id();
     }
@@ -89,7 +91,9 @@ fn pairs(group: &Group) -> impl Iterator<Item = (&Delivery, &Delivery)> {
 pub(super) fn count(record: &Record, counts: &mut Counts) {
     let alarm = &record.queue.alarm;
     let is_woken = alarm.waited.is_some() && alarm.emit.confirmed().is_some();
+    let hung_copies = record.queue.hanging.jobs.iter().filter(|job| job.message == 0).count();
     let mut kinds = vec![
+        (hung_copies > 1, "consumer: runs a job beside its overdue copy"),
         (is_woken, "consumer: is woken"),
         (record.queue.poisoned.has_ended, "consumer: gets past failing messages"),
         (record.queue.letter.delivered.len() > 1, "consumer: gets a redriven message"),
