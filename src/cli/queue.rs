@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use aft_client::{Client, Consumer, Error, ErrorCode, GroupStatus, Message, PastDelivery};
+use aft_client::{Client, Consumer, Error, ErrorCode, GroupDetails, Message, PastDelivery};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -175,11 +175,11 @@ pub fn run(args: &QueueArgs) -> ExitCode {
 }
 
 async fn list(client: &Client, topic: Option<&str>, common: &Common) -> Result<ExitCode, Error> {
-    let mut groups = client.groups(topic).await?;
+    let mut groups = client.group_details(topic).await?;
     match client.topics_without_group(topic).await {
         // A sidecar before 0.5.0 cannot list them.
         Err(error) if error.code == ErrorCode::Unsupported => {}
-        topics => groups.extend(topics?),
+        topics => groups.extend(topics?.into_iter().map(GroupDetails::from)),
     }
     let head = ["topic", "group", "backlog", "oldest", "held", "delayed", "dead letters", "mode"];
     match common.json {
@@ -330,7 +330,7 @@ pub(super) fn print_table<const N: usize>(
     }
 }
 
-fn group_as_row(status: &GroupStatus) -> [String; 8] {
+fn group_as_row(GroupDetails { status, overdue, .. }: &GroupDetails) -> [String; 8] {
     let count = |count| text::at_least(count, status.is_partial);
     let mode = match status.shared {
         _ if status.group.is_empty() => "no group",
@@ -339,6 +339,7 @@ fn group_as_row(status: &GroupStatus) -> [String; 8] {
     };
     let limit = if status.limit > 0 { format!(", limit {}", status.limit) } else { String::new() };
     let pause = if status.is_paused { ", paused" } else { "" };
+    let overdue = if *overdue > 0 { format!(", {overdue} overdue") } else { String::new() };
     [
         status.topic.clone(),
         status.group.clone(),
@@ -347,17 +348,17 @@ fn group_as_row(status: &GroupStatus) -> [String; 8] {
         count(status.held),
         count(status.delayed),
         count(status.dead_letters),
-        format!("{mode}{limit}{pause}"),
+        format!("{mode}{limit}{pause}{overdue}"),
     ]
 }
 
-fn group_as_json(status: &GroupStatus) -> Value {
+fn group_as_json(GroupDetails { status, overdue, .. }: &GroupDetails) -> Value {
     json!({
         "topic": status.topic, "group": status.group, "backlog": status.backlog, "oldest_age_ms": status.oldest_age_ms,
         "held": status.held, "delayed": status.delayed, "dead_letters": status.dead_letters, "is_partial": status.is_partial,
         "is_declared": status.is_declared, "shared": status.shared, "deliveries_max": status.deliveries_max,
         "dead_letter_topic": status.dead_letter_topic, "pause_ms": status.pause_ms, "pause_max_ms": status.pause_max_ms,
-        "limit": status.limit, "is_paused": status.is_paused,
+        "limit": status.limit, "is_paused": status.is_paused, "overdue": overdue,
     })
 }
 
@@ -392,6 +393,7 @@ fn message_as_json(message: &Message) -> Value {
     let mut object = json!({
         "id": message.id, "due_ms": message.due_ms, "deliveries": message.deliveries, "consumer": message.consumer,
         "key": message.key, "is_dead_letter": message.is_dead_letter, "history": history.collect::<Vec<_>>(),
+        "idempotency_key": message.idempotency_key,
     });
     match str::from_utf8(&message.payload) {
         Ok(text) => object["value"] = text.into(),

@@ -251,3 +251,21 @@ async fn a_job_that_has_timed_out_keeps_its_room_in_a_pool() {
         assert!(next.unwrap().unwrap().is_some());
     }
 }
+
+#[tokio::test]
+async fn an_overdue_job_is_counted_and_its_dead_letter_has_a_key_of_its_own() {
+    let [(_sidecar, client), ..] = all_ways();
+    let mail = client.consumer("orders", "mail");
+    let dead_letters = DeadLetters { deliveries_max: 1, topic: "failed".to_owned() };
+    mail.declare_with(&GroupOptions::default().shared().dead_letters(dead_letters)).await.unwrap();
+    emit(&client, "a").await;
+    let options = ConsumeOptions::default().lease(HOUR);
+    let mut hung = mail.consume(&options.clone().job_timeout(Duration::from_secs(1))).unwrap();
+    let message = hung.next().await.unwrap().unwrap();
+    let mut other = mail.consume(&options.wait(Duration::from_millis(1_100))).unwrap();
+    assert_eq!(other.next().await.unwrap(), None);
+    assert_eq!(client.group_details(Some("orders")).await.unwrap()[0].overdue, 1);
+    let letter = mail.dead_letters(1).await.unwrap().remove(0);
+    assert_eq!([&message.idempotency_key, &letter.id], [&message.id; 2]);
+    assert_ne!(letter.idempotency_key, letter.id);
+}

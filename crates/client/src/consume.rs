@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::exchange::id_without_age;
 use crate::outage::{Outage, WAIT_MAX, alone, millis};
 use crate::pool::Pool;
-use crate::{Client, Consumer, Error, ErrorCode, Message};
+use crate::{Client, Consumer, Error, ErrorCode, Message, dead_letters};
 
 /// The most messages that a loop without `auto_ack` holds by default.
 const HELD: u32 = 100;
@@ -251,6 +251,7 @@ impl Messages {
             None
         };
         let mut message = Message::of(message, &self.step.topic, &self.step.group);
+        dead_letters::note_delivery(&message.id, &message.idempotency_key);
         let timed_pool = self.pool.as_mut().filter(|_| self.step.job_timeout_ms > 0);
         message.job = timed_pool.map(|pool| pool.begin_job(receipt.clone()));
         self.present = Some((receipt, renewals));
@@ -294,18 +295,21 @@ pub(crate) fn error_text(error: &dyn Display) -> String {
     kept.map(|(_, character)| character).collect()
 }
 
-/// Renews the lease of a message until the consumer has lost it.
+/// Renews the lease of a message until its job ends. A job that has lost its message keeps its place by these renewals.
 async fn renew(client: Client, step: v1::Consume) {
     let period = Duration::from_millis(step.lease_ms.into()) / 3;
     let mut outage = Outage::default();
+    let mut is_lost = false;
     sleep(period).await;
     let why = loop {
         match client.try_step(alone(Step::Consume(step.clone()))).await {
-            Ok(result) if result.lost.is_empty() => {
+            Ok(result) => {
+                if !result.lost.is_empty() && !std::mem::replace(&mut is_lost, true) {
+                    log_release(&step.topic, &"the message is handled, cancelled or taken over");
+                }
                 outage = Outage::default();
                 sleep(period).await;
             }
-            Ok(_) => break "the message is handled, cancelled or taken over".to_owned(),
             Err(refusal) if refusal.may_pass() => {
                 outage.pause("the renewal of a message's lease", &refusal, period / 2).await;
             }

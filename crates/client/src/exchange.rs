@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::trace::traceparent;
 use crate::transport::{Lost, lacks};
-use crate::{Client, Error, ErrorCode, SessionToken, features};
+use crate::{Client, Error, ErrorCode, SessionToken, dead_letters, features};
 
 /// The most session tokens that a sidecar takes in a request.
 const TOKENS_MAX: usize = 1_024;
@@ -73,6 +73,12 @@ impl Client {
         request.branch = self.branch;
         request.traceparent = traceparent();
         request.wants_limits |= self.learned.lock().limits.is_none();
+        let letter = request
+            .once
+            .as_ref()
+            .map(|once| &once.id)
+            .filter(|id| dead_letters::has_id(id))
+            .cloned();
         let mut reply = match &self.owner {
             None => self.transport.exchange(request).await?,
             Some(owner) => Box::pin(self.exchange_as(owner, request)).await?,
@@ -80,6 +86,9 @@ impl Client {
         // Attempt ids are the same on all transports, so they do not name their node.
         reply.attempt.truncate(reply.attempt.find('@').unwrap_or(reply.attempt.len()));
         self.learn(&mut reply);
+        if let Some(id) = letter.filter(|_| reply.replayed) {
+            dead_letters::warn_of_replay(&id);
+        }
         Ok(reply)
     }
 

@@ -43,9 +43,30 @@ impl GroupOptions {
     }
 }
 
+/// A group with all that the sidecar counts of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupDetails {
+    /// The group's settings and its backlog.
+    pub status: GroupStatus,
+    /// The jobs that still run, although they have timed out or have lost their messages. 0 from a sidecar before 0.7.0.
+    pub overdue: u64,
+}
+
+impl From<GroupStatus> for GroupDetails {
+    fn from(status: GroupStatus) -> Self {
+        Self { status, overdue: 0 }
+    }
+}
+
 impl Client {
     /// Lists the groups of a topic, or of all topics, with their backlogs.
     pub async fn groups(&self, topic: Option<&str>) -> Result<Vec<GroupStatus>, Error> {
+        Ok(self.group_details(topic).await?.into_iter().map(|group| group.status).collect())
+    }
+
+    /// As [`groups`](Self::groups), with the overdue jobs of each group.
+    pub async fn group_details(&self, topic: Option<&str>) -> Result<Vec<GroupDetails>, Error> {
         self.list_groups(topic, false).await
     }
 
@@ -54,7 +75,7 @@ impl Client {
         &self,
         topic: Option<&str>,
     ) -> Result<Vec<GroupStatus>, Error> {
-        self.list_groups(topic, true).await
+        Ok(self.list_groups(topic, true).await?.into_iter().map(|group| group.status).collect())
     }
 
     /// Drops the messages of a topic for all its groups, also if it has none. Returns their number.
@@ -83,13 +104,16 @@ impl Client {
         &self,
         topic: Option<&str>,
         without_group: bool,
-    ) -> Result<Vec<GroupStatus>, Error> {
+    ) -> Result<Vec<GroupDetails>, Error> {
         let (topic, mut start_after) = (topic.unwrap_or_default(), String::new());
         let mut groups = Vec::new();
         loop {
             let step = v1::Groups { topic: topic.to_owned(), start_after, without_group };
             let page = self.queue_step(Step::Groups(step)).await?;
-            groups.extend(page.groups);
+            for (place, status) in page.groups.into_iter().enumerate() {
+                let overdue = page.group_details.get(place).map_or(0, |details| details.overdue);
+                groups.push(GroupDetails { status, overdue });
+            }
             if page.next.is_empty() {
                 return Ok(groups);
             }

@@ -8,14 +8,16 @@ use bytes::Bytes;
 use crate::exchange::last_result;
 use crate::outage::alone;
 use crate::pool::Job;
-use crate::{Client, Error, PastDelivery};
+use crate::{Client, Error, PastDelivery, dead_letters};
 
 /// A message of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Message {
-    /// The id that the emit has returned, also after a redrive. As a transaction id, it lets the handling take effect once.
+    /// The id that the emit has returned, also for a dead letter and after a redrive.
     pub id: String,
+    /// The transaction id under which the handling takes effect once. It is `id`, but each dead letter has a key of its own.
+    pub idempotency_key: String,
     /// The bytes that were emitted.
     pub payload: Bytes,
     /// The key of the emit. Empty if the message has none, and after [`Consumer::receive`].
@@ -39,6 +41,7 @@ pub struct Message {
 
 impl Message {
     pub(crate) fn of(message: v1::QueuedMessage, topic: &str, group: &str) -> Self {
+        let idempotency_key = dead_letters::idempotency_key(&message);
         let v1::QueuedMessage {
             id,
             payload,
@@ -53,6 +56,7 @@ impl Message {
         let delivery = (!receipt.is_empty()).then(|| [topic.to_owned(), group.to_owned(), receipt]);
         Self {
             id,
+            idempotency_key,
             payload,
             key,
             deliveries,

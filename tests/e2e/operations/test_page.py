@@ -153,6 +153,34 @@ def test_the_page_shows_the_groups_of_the_queue(page: Page, daemon: Daemon) -> N
     assert page.locator("img").count() == 0
 
 
+def test_the_page_shows_what_keeps_jobs_from_running(page: Page, daemon: Daemon) -> None:
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        worker = aft.Worker(client, "shop")
+        worker.cron("@yearly", name="report")(print)
+        worker.on("failing", tries=1)(lambda message: {}["long " * 150 + "end"])
+        client.put("_aft.cron/shop/report", b'{"rule": "@yearly UTC", "last": 0}')
+        client.run(lambda txn: [txn.emit(topic, b"") for topic in ("typo", "idle", "slow", "failing")])
+        worker.drain()
+        client.declare_group("idle", "shop")
+        for _ in client.consume("slow", "shop", job_timeout=2):
+            show(page, daemon)
+            rows = panel(page, "Queue").get_by_role("row")
+            states = {
+                "typo": "no group",
+                "idle": "no job runs",
+                "slow": "1 overdue",
+                "cron": "-01-01T00:00:00Z",
+            }
+            for topic, state in states.items():
+                expect(rows.filter(has_text=topic)).to_contain_text(state)
+    rows.filter(has_text="failing").click()
+    whole = panel(page, "Dead letters").get_by_text("long end")
+    expect(whole).to_be_attached()
+    expect(whole).to_be_hidden()
+    page.locator("summary").click()
+    expect(whole).to_be_visible()
+
+
 def test_the_page_of_a_store_begins_with_the_queue_and_explains_dead_letters(
     page: Page, place: Path
 ) -> None:
@@ -197,7 +225,7 @@ def test_the_keyboard_pauses_the_page(page: Page, daemon: Daemon) -> None:
     show(page, daemon)
     for key in ("Tab", "Tab", "Enter"):
         page.keyboard.press(key)
-    expect(page.get_by_role("button", name="Pause")).to_have_attribute("aria-pressed", "true")
+    expect(page.get_by_role("button", name="Freeze view")).to_have_attribute("aria-pressed", "true")
     running = panel(page, "Oldest running transactions")
     with aft.Client(daemon.ipc, deadline=60) as client, client.transaction(id="order-17"):
         until(lambda: page.evaluate("data.overview.transactions.length"), 90)

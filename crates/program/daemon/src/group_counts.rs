@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::worker::Handle;
+use aft_api::ids::escaped;
 use aft_api::reserved::{GROUPS, MESSAGES};
 use aft_api::v1::{self, GroupStatus, step::Step};
 use aft_core::{Key, KeyRange};
@@ -45,8 +46,6 @@ pub(super) struct GroupCounter {
 struct Progress {
     /// The latest count with the time of its start. `None` before the first count, and after a failure.
     latest: Option<(QueueCounts, Instant)>,
-    /// The topics that had messages and no group in that count.
-    ungrouped: Vec<GroupRow>,
     /// Whether the groups may differ from those of the last overview.
     has_news: bool,
     /// The earliest start of the next count. `None` while a count runs.
@@ -77,13 +76,8 @@ pub(super) fn next_after(began: Instant) -> Instant {
 impl GroupCounter {
     pub(super) fn new(worker: Handle, store: Arc<dyn Storage>) -> Arc<Self> {
         let error_log = LogOnChange::new("cannot count the messages of the queue's groups");
-        let progress = Progress {
-            latest: None,
-            ungrouped: Vec::new(),
-            has_news: false,
-            next_at: Some(Instant::now()),
-            error_log,
-        };
+        let progress =
+            Progress { latest: None, has_news: false, next_at: Some(Instant::now()), error_log };
         Arc::new(Self { worker, store, progress: Mutex::new(progress) })
     }
 
@@ -93,12 +87,8 @@ impl GroupCounter {
         let (counts, began) = progress.latest.as_ref()?;
         let rows = counts.rows.iter().take(rows_max).cloned().collect();
         let age_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Some(QueueCounts { rows, age_ms, ..*counts })
-    }
-
-    /// The topics that had messages and no group in the latest count.
-    pub(super) fn ungrouped(&self) -> Vec<GroupRow> {
-        self.progress.lock().ungrouped.clone()
+        let ungrouped = counts.ungrouped.iter().take(rows_max).cloned().collect();
+        Some(QueueCounts { rows, ungrouped, age_ms, ..*counts })
     }
 
     /// The latest count for an overview.
@@ -123,10 +113,12 @@ impl GroupCounter {
     async fn count_and_keep(self: Arc<Self>) {
         let began = Instant::now();
         let counted = async {
-            let groups = self.count(began, false, self.may_have_groups().await?).await?;
+            let mut groups = self.count(began, false, self.may_have_groups().await?).await?;
+            self.add_schedules(&mut groups.rows).await?;
             let messages = KeyRange { prefix: MESSAGES.to_owned(), ..KeyRange::default() };
             let has_messages = self.first_key(messages).await?.is_some();
-            Ok((groups, self.count(began, true, has_messages).await?.rows))
+            groups.ungrouped = self.count(began, true, has_messages).await?.rows;
+            Ok(groups)
         };
         let counted = counted.await;
         let mut progress = self.progress.lock();
@@ -134,11 +126,12 @@ impl GroupCounter {
         if counted.as_ref().is_err_and(CountError::is_draining) {
             return;
         }
-        let (counts, ungrouped) = progress.error_log.note(counted).unzip();
-        progress.ungrouped = ungrouped.unwrap_or_default();
-        let latest = counts.map(|counts| (counts, began));
+        let latest = progress.error_log.note(counted).map(|counts| (counts, began));
         let before = std::mem::replace(&mut progress.latest, latest);
-        let has_groups = before.iter().chain(&progress.latest).any(|(counts, _)| counts.groups > 0);
+        let has_groups = before
+            .iter()
+            .chain(&progress.latest)
+            .any(|(counts, _)| counts.groups + counts.ungrouped.len() > 0);
         progress.has_news |= has_groups;
     }
 
@@ -156,12 +149,27 @@ impl GroupCounter {
             counts.groups += page.groups.len();
             counts.dead_letters +=
                 page.groups.iter().map(|status| status.dead_letters).sum::<u64>();
-            counts.rows.extend(page.groups.into_iter().map(row));
+            for (place, status) in page.groups.into_iter().enumerate() {
+                counts.rows.push(row(status, page.group_details.get(place)));
+            }
             keep_most_urgent(&mut counts.rows);
             has_more = !page.next.is_empty();
             start_after = page.next;
         }
         Ok(QueueCounts { is_partial: has_more, ..counts })
+    }
+
+    async fn add_schedules(&self, rows: &mut [GroupRow]) -> Result<(), CountError> {
+        let (keys, rows): (Vec<_>, Vec<_>) =
+            rows.iter_mut().filter_map(|row| Some((schedule_key(row)?, row))).unzip();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let records = self.ask(Step::Get(v1::Get { keys, ..v1::Get::default() })).await?.entries;
+        for (row, record) in rows.into_iter().zip(records) {
+            row.scheduled_ms = record.value.as_deref().and_then(scheduled_ms);
+        }
+        Ok(())
     }
 
     async fn page(
@@ -203,7 +211,21 @@ impl GroupCounter {
     }
 }
 
-fn row(status: GroupStatus) -> GroupRow {
+/// The key in which workers note the times of a schedule. `None` if the group's topic is not that of a schedule.
+fn schedule_key(row: &GroupRow) -> Option<String> {
+    let name = row.topic.strip_prefix(&format!("cron.{}.", row.group))?;
+    let key = format!("_aft.cron/{}/{}", escaped(&row.group), escaped(name));
+    Key::parse(&key).is_ok().then_some(key)
+}
+
+fn scheduled_ms(record: &[u8]) -> Option<u64> {
+    let record: serde_json::Value = serde_json::from_slice(record).ok()?;
+    // Workers of 0.6.0 note only `last`, which is their own start until the first message.
+    let seconds = record.get("fired").or_else(|| record.get("last"))?.as_f64()?;
+    u64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_millis()).ok()
+}
+
+fn row(status: GroupStatus, details: Option<&v1::GroupDetails>) -> GroupRow {
     GroupRow {
         topic: status.topic,
         group: status.group,
@@ -212,6 +234,8 @@ fn row(status: GroupStatus) -> GroupRow {
         dead_letters: status.dead_letters,
         delayed: status.delayed,
         held: status.held,
+        overdue: details.map_or(0, |details| details.overdue),
+        scheduled_ms: None,
         is_partial: status.is_partial,
         limit: status.limit,
         is_paused: status.is_paused,

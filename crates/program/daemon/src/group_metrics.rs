@@ -8,7 +8,7 @@ use aft_ops::admin::overview::{GroupRow, QueueCounts};
 /// A name, a help text, and the value for a group.
 type Gauge = (&'static str, &'static str, fn(&GroupRow) -> f64);
 
-const OF_EACH_GROUP: [Gauge; 5] = [
+const OF_EACH_GROUP: [Gauge; 6] = [
     (
         "aft_queue_backlog_messages",
         "Number of due messages that a group has not handled. A lower bound if the backlog is very long",
@@ -29,9 +29,16 @@ const OF_EACH_GROUP: [Gauge; 5] = [
         "Number of messages in a group's topic that are not due yet",
         |row| row.delayed as f64,
     ),
-    ("aft_queue_held_messages", "Number of messages that a group's consumers hold", |row| {
-        row.held as f64
-    }),
+    (
+        "aft_queue_held_messages",
+        "Number of messages that a group's consumers hold, and of its overdue jobs",
+        |row| row.held as f64,
+    ),
+    (
+        "aft_queue_overdue_jobs",
+        "Number of a group's jobs that still run, although they have timed out or have lost their messages",
+        |row| row.overdue as f64,
+    ),
 ];
 
 pub(super) fn render(counts: &QueueCounts) -> String {
@@ -40,6 +47,7 @@ pub(super) fn render(counts: &QueueCounts) -> String {
     let age = "Time since the latest count of the groups began, in seconds";
     let mut text = gauge("aft_queue_groups", groups, [("", counts.groups as f64)]);
     text += &gauge("aft_queue_count_age_seconds", age, [("", counts.age_ms as f64 / 1_000.0)]);
+    text += &render_ungrouped(&counts.ungrouped);
     if counts.rows.is_empty() {
         return text;
     }
@@ -52,7 +60,7 @@ pub(super) fn render(counts: &QueueCounts) -> String {
 }
 
 /// The gauge of the topics that have messages and no group.
-pub(super) fn render_ungrouped(topics: &[GroupRow]) -> String {
+fn render_ungrouped(topics: &[GroupRow]) -> String {
     if topics.is_empty() {
         return String::new();
     }

@@ -231,8 +231,6 @@ impl HealthSource for SidecarHealth {
         counters::publish(&node, &sockets);
         let channels = self.channels.as_ref().map(Channels::metrics);
         let groups = self.groups.latest(usize::MAX).as_ref().map(group_metrics::render);
-        let groups =
-            groups.map(|text| text + &group_metrics::render_ungrouped(&self.groups.ungrouped()));
         peer_health::render(&node) + &channels.unwrap_or_default() + &groups.unwrap_or_default()
     }
 }

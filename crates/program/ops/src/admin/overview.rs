@@ -156,6 +156,8 @@ pub struct NodeRow {
 pub struct QueueCounts {
     /// The most urgent groups: first by the age of the oldest message in minutes, then by dead letters, then by backlog.
     pub rows: Vec<GroupRow>,
+    /// The topics that have messages and no group, in the same order. Their `group` is empty.
+    pub ungrouped: Vec<GroupRow>,
     /// Number of the groups that were counted.
     pub groups: usize,
     /// Number of the dead letters of these groups.
@@ -182,8 +184,12 @@ pub struct GroupRow {
     pub dead_letters: u64,
     /// Number of the topic's messages that are not due yet.
     pub delayed: u64,
-    /// Number of messages that consumers hold.
+    /// Number of messages that consumers hold, and of overdue jobs.
     pub held: u64,
+    /// Number of jobs that still run, although they have timed out or have lost their messages.
+    pub overdue: u64,
+    /// Of a schedule: its last time that has had a message, in milliseconds since the Unix epoch. 0 before the first one.
+    pub scheduled_ms: Option<u64>,
     /// Whether the numbers of messages are lower bounds.
     pub is_partial: bool,
     /// The most messages that the consumers may hold together. 0 for no limit.

@@ -3,21 +3,38 @@
 const note = (text) => element("p", { class: "note" }, text);
 const clock = (ms) => new Date(ms).toISOString().replace(/\.\d+/, "");
 
+/** An idle worker leaves no trace in the store. So the state says only whether jobs run. */
+function stateOf(row) {
+  const warning = (text) => element("b", { "data-tone": "warn" }, text);
+  if (!row.group) return warning("no group");
+  const troubles = [row.is_paused && "paused", row.overdue && `${number(row.overdue)} overdue`].filter(Boolean);
+  if (troubles.length) return warning(troubles.join(", "));
+  if (row.held) return "working";
+  return row.backlog ? warning("no job runs") : "nothing due";
+}
+
+function scheduleOf({ scheduled_ms }) {
+  if (scheduled_ms === null) return "";
+  // Any client can write the record, so the time may be beyond those that a Date has.
+  const time = new Date(scheduled_ms).getTime();
+  return element("small", {}, `last time: ${time ? clock(time) : "none yet"}`);
+}
+
 function queueGroups(queue) {
   if (!queue) return note("The groups are not counted yet.");
   const count = (name) => (row) => `${number(row[name])}${row.is_partial && row[name] ? "+" : ""}`;
   const link = ({ topic, group }) => element("button", { type: "button", "data-topic": topic, "data-group": group }, group);
   const rest = `${queue.rows.length} of ${number(queue.groups)}${queue.is_partial ? "+" : ""} groups, counted ${ago(queue.age_ms)}`;
   return [
-    table(queue.rows, "No group consumes a topic.", [
-      ["Topic", "name", (row) => row.topic],
-      ["Group", "name", link],
+    table([...queue.rows, ...queue.ungrouped], "No group consumes a topic.", [
+      ["Topic", "name", (row) => [row.topic, scheduleOf(row)]],
+      ["Group", "name", (row) => (row.group ? link(row) : NOTHING)],
       ["Backlog", "number", count("backlog")],
       ["Oldest message", "number", (row) => (row.backlog ? millis(row.oldest_age_ms) : NOTHING)],
       ["Held", "number", (row) => `${count("held")(row)}${row.limit ? ` of ${number(row.limit)}` : ""}`],
       ["Delayed", "number", count("delayed")],
       ["Dead letters", "number", (row) => element("span", row.dead_letters ? { "data-tone": "bad" } : {}, count("dead_letters")(row))],
-      ["State", "", (row) => (row.is_paused ? element("b", { "data-tone": "warn" }, "paused") : "active")],
+      ["State", "", stateOf],
     ]),
     queue.rows.length ? element("small", {}, rest) : "",
   ];
@@ -43,12 +60,21 @@ function locksInUse(locks) {
   ];
 }
 
+/** The most characters of an error that the page shows before a click. */
+const SUMMARY_CHARS_MAX = 120;
+
+function folded(text) {
+  const summary = [...text.split("\n")[0]].slice(0, SUMMARY_CHARS_MAX).join("");
+  const whole = element("span", {}, text);
+  return summary === text ? whole : element("details", {}, element("summary", {}, `${summary}…`), whole);
+}
+
 /** The failed deliveries of a message, newest first. The daemon sends `null` for a text that this viewer may not see. */
 function failuresOf({ history }) {
   const failure = ({ host, began_ms, ended_ms, error }) => {
     const circumstances = [clock(ended_ms), host && `on ${host}`, began_ms && `after ${millis(Math.max(ended_ms - began_ms, 0))}`];
     const cause = error === null ? "The text needs a token." : error || "The consumer has named no cause.";
-    return element("li", {}, element("span", {}, cause), element("small", {}, circumstances.filter(Boolean).join(" ")));
+    return element("li", {}, folded(cause), element("small", {}, circumstances.filter(Boolean).join(" ")));
   };
   return history.length ? element("ul", { class: "history" }, ...history.map(failure).reverse()) : NOTHING;
 }

@@ -124,6 +124,10 @@ pub(crate) struct StepResult<'a> {
 #[derive(Serialize, ToSchema)]
 struct Message<'a> {
     id: &'a str,
+    /// The transaction id under which the handling takes effect once. It is `id`, but each dead letter has a key of its own
+    idempotency_key: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    must_run_alone: bool,
     #[serde(flatten)]
     payload: Payload<'a>,
     #[serde(skip_serializing_if = "is_default")]
@@ -167,6 +171,8 @@ struct Group<'a> {
     dead_letters: u64,
     delayed: u64,
     held: u64,
+    /// The jobs that still run, although they have timed out or have lost their messages
+    overdue: u64,
     is_partial: bool,
     is_declared: bool,
     shared: bool,
@@ -280,6 +286,8 @@ impl<'a> Warning<'a> {
 
 impl<'a> StepResult<'a> {
     pub(crate) fn new(result: &'a v1::StepResult, encoding: Encoding) -> Self {
+        let group =
+            |(place, status): (usize, _)| Group::new(status, result.group_details.get(place));
         Self {
             entries: result.entries.iter().map(|entry| Entry::new(entry, encoding)).collect(),
             next: &result.next,
@@ -291,7 +299,7 @@ impl<'a> StepResult<'a> {
             ended: result.ended.iter().map(String::as_str).collect(),
             is_held_up: result.is_held_up,
             locks: result.locks.iter().map(LockStatus::new).collect(),
-            groups: result.groups.iter().map(Group::new).collect(),
+            groups: result.groups.iter().enumerate().map(group).collect(),
             redriven: result.redriven,
             dropped: result.dropped,
             cursor: &result.cursor,
@@ -322,10 +330,22 @@ impl<'a> Message<'a> {
             Content::Text(text) => Payload::Text(text),
             Content::Json(json) => Payload::Json(json),
         };
-        let v1::QueuedMessage { id, key, receipt, consumer, .. } = message;
+        let v1::QueuedMessage { id, idempotency_key, key, receipt, consumer, .. } = message;
+        let must_run_alone = message.must_run_alone;
         let (deliveries, due_ms) = (message.deliveries, message.due_ms);
         let history = message.history.iter().map(PastDelivery::new).collect();
-        Self { id, payload, key, deliveries, receipt, due_ms, consumer, history }
+        Self {
+            id,
+            idempotency_key,
+            must_run_alone,
+            payload,
+            key,
+            deliveries,
+            receipt,
+            due_ms,
+            consumer,
+            history,
+        }
     }
 }
 
@@ -337,7 +357,7 @@ impl<'a> PastDelivery<'a> {
 }
 
 impl<'a> Group<'a> {
-    fn new(status: &'a v1::GroupStatus) -> Self {
+    fn new(status: &'a v1::GroupStatus, details: Option<&v1::GroupDetails>) -> Self {
         Self {
             topic: &status.topic,
             group: &status.group,
@@ -346,6 +366,7 @@ impl<'a> Group<'a> {
             dead_letters: status.dead_letters,
             delayed: status.delayed,
             held: status.held,
+            overdue: details.map_or(0, |details| details.overdue),
             is_partial: status.is_partial,
             is_declared: status.is_declared,
             shared: status.shared,
