@@ -34,6 +34,7 @@ _EXIT_S = 5.0
 """Longest wait for the end of the child, in seconds."""
 
 _READY = re.compile("ready ipc=(.*?) storage=")
+_DATABASE = re.compile(r"postgres(?:ql)?://[^/]*/([^?@/]+)(?:\?|$)")
 _EMBEDDED = ' storage="embedded '
 _INSTALL = (
     "install the program with `pip install .` at the root of the repository (docs/install.md), "
@@ -67,6 +68,9 @@ class Child:
     _ask: Callable[[], Address] | None = None
     """The user's function that gives the address. Pickles of earlier releases lack this attribute."""
 
+    database: str | None = None
+    """The database of PostgreSQL in the address of the last start."""
+
     def __init__(
         self,
         url: Address | Callable[[], Address],
@@ -99,6 +103,7 @@ class Child:
         if not os.path.isabs(self._program):
             self._program = _find_program(self._program)
         url = self._url if self._ask is None else _address_from(self._ask, is_first)
+        self.database = named[1] if (named := _DATABASE.match(url)) else None
         is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)
         place = [] if directory is None or is_named else ["--ipc-dir", directory]
         flags = [flag for flag in self._flags if is_first or not flag.startswith("--create")]

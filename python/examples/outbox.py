@@ -50,7 +50,7 @@ def forward(client: aft.Client, redis: Redis) -> int:
     """Forward all messages that wait. A service gives `wait=math.inf`, and runs for ever."""
     forwarded = 0
     for message in client.consume("orders", "redis"):
-        keys = ("orders", f"orders/seen/{message.id}")
+        keys = ("orders", f"orders/seen/{message.idempotency_key}")
         forwarded += redis.number("EVAL", APPEND_ONCE, "2", *keys, message.id, message.payload)
     return forwarded
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
+import json
+import time
 from datetime import datetime
 
 import pytest
@@ -98,3 +101,24 @@ def test_several_workers_run_each_time_once(world: World) -> None:
 def test_a_wrong_schedule_is_refused_with_its_cause(expression: str, zone: str, cause: str) -> None:
     with pytest.raises(aft.InvalidRequest, match=cause):
         worker_of(FakeAft().client(), expression, [], zone)
+
+
+@pytest.mark.parametrize("hours", [-8, 8])
+@pytest.mark.parametrize("world", ["call"], indirect=True)
+def test_a_schedule_follows_the_clock_of_the_sidecar(world: World, hours: int, caplog) -> None:
+    client, began_s = world.client_with(), time.time()
+    client._settings = dataclasses.replace(
+        client._settings, wall_clock=lambda: time.time() + hours * HOUR_S
+    )
+    worker_of(client, "* * * * * *", []).drain()
+    assert began_s <= json.loads(client.get("_aft.cron/shop/report"))["last"] <= time.time()
+    assert "clock differs" in caplog.text
+
+
+def test_a_noted_time_in_the_future_silences_no_schedule(caplog) -> None:
+    fake, times = fake_at("2027-01-01T00:30:00+00:00"), []
+    fake.client().put("_aft.cron/shop/report", b'{"rule": "@hourly UTC", "last": 4e9}')
+    for _ in range(2):
+        worker_of(fake.client(), "@hourly", times).drain()
+        fake.advance(HOUR_S)
+    assert (times, "begins anew" in caplog.text) == (["2027-01-01T01:00:00+00:00"], True)

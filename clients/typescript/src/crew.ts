@@ -6,7 +6,9 @@
 import { setMaxListeners } from "node:events";
 import { clearTimeout, setTimeout } from "node:timers";
 import type { Client } from "./client.js";
+import type { Deliveries } from "./deliveries.js";
 import { AftError, warn } from "./errors.js";
+import { Gate } from "./gate.js";
 import type { Consumer, Delivery, GroupOptions } from "./outbox.js";
 import type { Schedule } from "./schedule.js";
 import { ifRepeatable } from "./sidecar.js";
@@ -39,6 +41,7 @@ interface Slot {
 
 export class Crew {
   readonly #stop = new AbortController();
+  readonly #gate = new Gate(this.#stop.signal);
   readonly #slots: Slot[];
   readonly #errors: unknown[] = [];
   #hasBegunAJob = false;
@@ -74,7 +77,7 @@ export class Crew {
 
   async #run(schedules: Schedule[]): Promise<void> {
     const { signal } = this.#stop;
-    const clocks = schedules.map((schedule) => this.#guarded(() => schedule.run(Date.now() / 1000, signal)));
+    const clocks = schedules.map((schedule) => this.#guarded(() => schedule.run(signal)));
     this.#startLoops();
     await this.#until(() => signal.aborted && this.#isIdle());
     await Promise.all(clocks);
@@ -83,7 +86,7 @@ export class Crew {
   /** A job may emit to a topic whose loops have ended. */
   async #drain(schedules: Schedule[]): Promise<void> {
     const { signal } = this.#stop;
-    for (const schedule of schedules) await schedule.emitDue(Date.now() / 1000, signal);
+    for (const schedule of schedules) await schedule.emitDue(signal);
     do {
       this.#hasBegunAJob = false;
       this.#startLoops();
@@ -122,13 +125,28 @@ export class Crew {
   async #consume(slot: Slot): Promise<void> {
     const { consumer, leaseMs, timeoutMs } = slot.route;
     const options = { leaseMs, jobTimeoutMs: timeoutMs, signal: this.#stop.signal };
-    for await (const message of this.isDraining ? consumer.dueMessages(options) : consumer.messages(options)) {
+    const loop = consumer.workerLoop(options, this.isDraining);
+    for await (const message of loop.run()) {
       this.#hasBegunAJob = true;
-      // The handler may change its message.
-      await this.#runJob(slot, { ...message }).catch((error: unknown) => this.#fail(slot.route, message, error));
+      if (await this.#tryJob(slot, loop, message).finally(() => this.#gate.leave(slot))) continue;
+      await loop.report("returned");
+      await this.#gate.untilOpen();
     }
     // Only the close of the client ends a loop that waits for ever.
     if (!this.isDraining) this.stop();
+  }
+
+  /** Runs a job, if the gate lets it begin. */
+  async #tryJob(slot: Slot, loop: Deliveries, message: Delivery): Promise<boolean> {
+    const mayBegin = loop.mustRunAlone
+      ? (await this.#gate.enterAlone(slot)) && (await loop.beginAlone())
+      : this.#gate.enter(slot);
+    if (!mayBegin) return false;
+    // The handler may change its message.
+    await this.#runJob(slot, { ...message }).catch((error: unknown) => this.#fail(slot.route, message, error));
+    // The next job may kill the process, and this one would be blamed.
+    if (loop.mustRunAlone) await loop.report("handled");
+    return true;
   }
 
   async #runJob(slot: Slot, message: Delivery): Promise<void> {
@@ -140,6 +158,7 @@ export class Crew {
       // A handler that obeys the signal ends before this, so its failure is awaited.
       timer = setTimeout(() => {
         slot.isOverdue = true;
+        this.#gate.leave(slot);
         this.#wake();
       }, CANCELLATION_MS);
     };

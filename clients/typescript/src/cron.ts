@@ -1,9 +1,52 @@
 /** The times of a cron expression in a zone. They are those of Python's worker, so both kinds can share a schedule. */
 
 import { Cron } from "croner";
-import { invalid } from "./errors.js";
+import { invalid, warn } from "./errors.js";
 
 const DAY_S = 86_400;
+const NICKNAMES: Record<string, string> = {
+  "@YEARLY": "0 0 1 1 *",
+  "@ANNUALLY": "0 0 1 1 *",
+  "@MONTHLY": "0 0 1 * *",
+  "@WEEKLY": "0 0 * * 0",
+  "@DAILY": "0 0 * * *",
+  "@MIDNIGHT": "0 0 * * *",
+  "@HOURLY": "0 * * * *",
+};
+const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
+
+/** The fields of an expression with the same times. Warns if other crons read it otherwise. */
+function plainFields(expression: string): string[] {
+  const text = expression.trim().toUpperCase();
+  let fields = (NICKNAMES[text] ?? text).split(/\s+/);
+  if (![5, 6].includes(fields.length)) throw new Error("it needs five fields, or six with the seconds first");
+  const doubts = [];
+  // Only the day and the weekday take a question mark. So its place shows that the year comes last.
+  if (fields[5] === "*" && [fields[2], fields[4]].includes("?") && fields[3] !== "?") {
+    fields = [...fields.slice(0, 4), fields[4]!.replace(/(?<![/#\d])[1-7]/g, (day) => String(Number(day) - 1))];
+    doubts.push("it has the form of AWS, with the year last and Sunday as 1");
+  }
+  fields = fields.map((field) => (field === "?" ? "*" : field));
+  const weekdays = fields.pop()!;
+  fields.push(weekdays.split(",").map(endingOnSaturday).join());
+  if (fields.at(-1) !== weekdays) doubts.push("some crons let this step of weekdays reach Sunday");
+  if (doubts.length > 0) {
+    warn(`the cron expression "${expression}" is doubtful: ${doubts.join("; ")}. It runs as "${fields.join(" ")}"`);
+  }
+  return fields;
+}
+
+/** Gives a term such as `1/2` an end, if it would reach 7, the second number of Sunday. */
+function endingOnSaturday(term: string): string {
+  const [, start = "", step] = /^(\w+)\/([1-6])$/.exec(term) ?? [];
+  const day = WEEKDAYS.includes(start) ? WEEKDAYS.indexOf(start) : Number(start);
+  return day > 0 && day < 7 && (7 - day) % Number(step) === 0 ? `${day}-6/${step}` : term;
+}
+
+function hasAllHours(hours: string): boolean {
+  const times = new Cron(`0 ${hours} * * *`, { utcOffset: 0, sloppyRanges: true }).nextRuns(24);
+  return new Set(times.map((time) => time.getUTCHours())).size === 24;
+}
 
 /** Times are seconds since the Unix epoch. A wall time is what the zone's clocks show, read as if it were UTC. */
 export class CronTimes {
@@ -14,21 +57,20 @@ export class CronTimes {
   readonly #namesHours: boolean;
 
   constructor(expression: string, zone: string) {
-    const fields = String(expression).trim().split(/\s+/);
-    const [hours, days = "", , weekdays = ""] = fields.slice(-4);
-    this.rule = [...fields, zone].join(" ");
-    this.#namesHours = hours !== "*";
+    this.rule = [...expression.trim().split(/\s+/), zone].join(" ");
     try {
       this.#zone = new Intl.DateTimeFormat("en", { timeZone: zone, timeZoneName: "longOffset" });
     } catch {
       throw invalid("zone", `the time zone "${zone}" is not known: give a name such as Europe/Berlin`);
     }
     try {
-      if (![5, 6].includes(fields.length)) throw new Error("it needs five fields, or six with the seconds first");
+      const fields = plainFields(expression);
+      const [hours = "", days = "", , weekdays = ""] = fields.slice(-4);
       // As in Debian's cron, either the day or the weekday must match, unless one of them begins with a star.
       const domAndDow = days.startsWith("*") || weekdays.startsWith("*");
       this.#cron = new Cron(fields.join(" "), { utcOffset: 0, domAndDow, sloppyRanges: true });
       if (!this.#cron.nextRun()) throw new Error("no date matches");
+      this.#namesHours = !hasAllHours(hours);
     } catch (error) {
       throw invalid("expression", `the cron expression "${expression}" is wrong: ${(error as Error).message}`);
     }

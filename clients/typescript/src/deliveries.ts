@@ -3,6 +3,7 @@
 import { hostname } from "node:os";
 import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
+import { deliveryOf } from "./dead_letters.js";
 import { AftError, InvalidRequestError, invalid, warn } from "./errors.js";
 import { randomId } from "./ids.js";
 import type { Step, StepResult } from "./messages.js";
@@ -17,10 +18,14 @@ export const HOST = `${hostname()}:${process.pid}`;
 const RENEWAL_WITHIN_MS = 1000;
 /** How often a loop that waits for no paused message asks again, because the sidecar may not have looked at all messages. */
 const PENDING_REPLIES_MAX = 20;
+/** A short time-out makes a worker's renewals no more frequent than this, in milliseconds. */
+const RENEWAL_PAUSE_MIN_MS = 1000;
 
 const isOldSidecar = (error: unknown): boolean => error instanceof AftError && error.reason === "old_sidecar";
 
 export class Deliveries {
+  /** Whether the message of the body may have killed its last worker. */
+  mustRunAlone = false;
   readonly #activity: Activity;
   readonly #name: string;
   readonly #consumer = randomId();
@@ -43,7 +48,7 @@ export class Deliveries {
     private readonly sidecar: Sidecar,
     private readonly group: GroupName,
     private readonly options: MessagesOptions,
-    private readonly skipsPaused = false,
+    private readonly worker?: { isDraining: boolean },
   ) {
     const limit = whole("limit", options.limit, 1) ?? 1;
     // The messages behind a job that hangs would time out with it, although their jobs have not begun.
@@ -75,7 +80,9 @@ export class Deliveries {
   }
 
   async *#withLease(): AsyncGenerator<Delivery, void> {
-    const timer = setInterval(() => this.#renewIfDue(), this.#leaseMs / 3).unref();
+    // If all jobs of a worker hang, only renewals let them time out.
+    const timeoutMs = Math.max((this.worker && this.#jobTimeoutMs) ?? Infinity, RENEWAL_PAUSE_MIN_MS);
+    const timer = setInterval(() => this.#renewIfDue(), Math.min(this.#leaseMs / 3, timeoutMs)).unref();
     try {
       for (let message; (message = await this.#next());) {
         this.#activity.throwIfStopped();
@@ -91,6 +98,25 @@ export class Deliveries {
     }
   }
 
+  /** Says that the job of the body begins, alone. `false` if the message was lost while it waited. */
+  async beginAlone(): Promise<boolean> {
+    const begun = this.#activity.take(() => this.#step({ runsAlone: true }), this.#waitMs);
+    // An error here must not count as a failure of the job. The loop's next request meets it again.
+    return begun.then(
+      ({ lost }) => !lost,
+      () => false,
+    );
+  }
+
+  /** Ends the message of the body now, unless the program has. Its job is done, or has not begun. */
+  async report(end: "handled" | "returned"): Promise<void> {
+    if (this.#report) return;
+    if (end === "returned") this.#report = { hasFailed: false };
+    const step = this.#step({ [end]: [this.#held[0]!.receipt], holding: [] });
+    // The loop's next request makes up for a failure.
+    await this.#activity.takeLast(step);
+  }
+
   #endBody(): void {
     const { receipt } = this.#held.shift()!;
     if (!this.#report) this.#handled.push(receipt);
@@ -103,7 +129,7 @@ export class Deliveries {
   async #next(): Promise<Delivery | undefined> {
     const until = performance.now() + this.#waitMs;
     // With 0, the sidecar would wait for a paused message.
-    const waitMs = () => (this.skipsPaused ? 1 : waitUntil(until));
+    const waitMs = () => (this.worker?.isDraining ? 1 : waitUntil(until));
     const step = () => this.#step(this.#held.length > 0 ? {} : { limit: this.#limit, waitMs: waitMs() });
     let hasAskedAgain = false;
     for (let replies = 1; ; replies++) {
@@ -121,7 +147,7 @@ export class Deliveries {
         continue;
       }
       if (this.#held.length > 0) return this.#held[0];
-      const mustWait = result.isPending && !(this.skipsPaused && replies >= PENDING_REPLIES_MAX);
+      const mustWait = result.isPending && !(this.worker?.isDraining && replies >= PENDING_REPLIES_MAX);
       if (hasAsked && !mustWait && performance.now() >= until) return undefined;
     }
   }
@@ -132,9 +158,8 @@ export class Deliveries {
     }
     [this.#handled, this.#returned] = [[], []];
     this.#held = this.#held.filter(({ receipt }) => !lost.includes(receipt));
-    for (const { id = "", payload = Buffer.of(), key, deliveries = 0, receipt = "" } of messages) {
-      this.#held.push({ ...this.group, id, payload, key, deliveries, receipt });
-    }
+    this.#held.push(...messages.map((message) => deliveryOf(this.group, message)));
+    this.mustRunAlone = messages[0]?.mustRunAlone ?? false;
   }
 
   #step(more: Step["consume"]): Step {
@@ -146,6 +171,8 @@ export class Deliveries {
       jobTimeoutMs: this.#jobTimeoutMs,
       // The body surely runs until the loop's next request.
       countsOverdue: this.#jobTimeoutMs === undefined ? undefined : true,
+      isWorker: this.worker && true,
+      skipsTimeoutPause: this.worker?.isDraining || undefined,
       handled: this.#handled,
       returned: this.#returned,
       holding: this.#held.map(({ receipt }) => receipt),
@@ -196,7 +223,7 @@ export class Deliveries {
       if (entries.length === 0 && !next && performance.now() >= until) return;
       startAfter = next;
       for (const { key: id = "", value: payload = Buffer.of() } of entries) {
-        yield { ...this.group, id, payload, key: undefined, deliveries: 0, receipt: "" };
+        yield { ...this.group, id, idempotencyKey: id, payload, key: undefined, deliveries: 0, receipt: "" };
         // The message is handled, also if the signal has come meanwhile.
         const receive = { ...this.group, acknowledge: [id] };
         await this.sidecar.take({ receive }, { deadlineMs: this.options.deadlineMs });

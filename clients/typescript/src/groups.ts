@@ -40,8 +40,10 @@ export interface GroupStatus extends GroupName {
   deadLetters: number;
   /** The messages of the topic that are not due yet. */
   delayed: number;
-  /** The messages that consumers hold. */
+  /** The messages that consumers hold, and the overdue jobs. */
   held: number;
+  /** The jobs that still run, although they have timed out or have lost their messages. Absent if there is none. */
+  overdue?: number;
   /** The counts are lower bounds, because the sidecar has stopped counting. */
   isPartial: boolean;
   shared: boolean;
@@ -92,9 +94,21 @@ export async function listGroups(sidecar: Sidecar, options: GroupsOptions): Prom
   const { topic } = options;
   if (topic === "") throw invalid("topic", "the topic is empty: leave it out to list all groups");
   const found: GroupStatus[] = [];
-  for await (const { groups = [] } of pages(sidecar, (startAfter) => ({ groups: { topic, startAfter } }), options)) {
-    for (const told of groups)
-      found.push({ topic: "", group: "", ...NO_COUNTS, isPartial: false, shared: false, ...told });
+  for await (const { groups = [], groupDetails = [] } of pages(
+    sidecar,
+    (startAfter) => ({ groups: { topic, startAfter } }),
+    options,
+  )) {
+    for (const [place, told] of groups.entries())
+      found.push({
+        topic: "",
+        group: "",
+        ...NO_COUNTS,
+        isPartial: false,
+        shared: false,
+        ...told,
+        ...groupDetails[place],
+      });
   }
   return found;
 }

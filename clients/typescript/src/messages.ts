@@ -21,7 +21,8 @@ const Step = {
     leaseMs: [6, "uint"], handled: [7, "string", "repeated"], failed: [8, "string", "repeated"],
     holding: [10, "string", "repeated"], closes: [11, "bool"], endsWithConnection: [12, "bool"],
     returned: [9, "string", "repeated"], heldMax: [13, "uint"], jobTimeoutMs: [14, "uint"], delayMs: [15, "uint"],
-    error: [16, "string"], host: [17, "string"], countsOverdue: [18, "bool"] }],
+    error: [16, "string"], host: [17, "string"], countsOverdue: [18, "bool"], isWorker: [20, "bool"],
+    runsAlone: [21, "bool"], skipsTimeoutPause: [22, "bool"] }],
   groups: [10, { topic: [1, "string"], startAfter: [2, "string"] }],
   peek: [11, { topic: [1, "string"], group: [2, "string"], deadLetters: [3, "bool"], startAfter: [5, "string"],
     messageId: [6, "string"] }],
@@ -44,7 +45,8 @@ const Lease = { token: [1, "uint64"], validMs: [2, "uint"], renewMs: [3, "uint"]
 const PastDelivery = { host: [1, "string"], beganMs: [2, "uint"], endedMs: [3, "uint"], error: [4, "string"] } as const;
 // prettier-ignore
 const QueuedMessage = { id: [1, "string"], payload: [2, "bytes"], key: [3, "string"], deliveries: [4, "uint"],
-  receipt: [5, "string"], dueMs: [6, "uint"], history: [8, PastDelivery, "repeated"] } as const;
+  receipt: [5, "string"], dueMs: [6, "uint"], history: [8, PastDelivery, "repeated"], idempotencyKey: [9, "string"],
+  mustRunAlone: [10, "bool"] } as const;
 // prettier-ignore
 const GroupStatus = { topic: [1, "string"], group: [2, "string"], backlog: [3, "uint"], oldestAgeMs: [4, "uint"],
   deadLetters: [5, "uint"], delayed: [6, "uint"], held: [7, "uint"], isPartial: [8, "bool"], shared: [10, "bool"],
@@ -55,7 +57,7 @@ const StepResult = {
   messages: [5, QueuedMessage, "repeated"], isPending: [6, "bool"], lost: [7, "string", "repeated"],
   groups: [8, GroupStatus, "repeated"], redriven: [9, "uint"], cursor: [10, "string"], resets: [11, "bool"],
   isComplete: [12, "bool"], lease: [15, Lease], ended: [13, "string", "repeated"], isHeldUp: [14, "bool"],
-  dropped: [17, "uint"],
+  dropped: [17, "uint"], groupDetails: [20, { overdue: [1, "uint"] }, "repeated"],
   locks: [16, { name: [1, "string"], token: [2, "uint64"], leaseLeftMs: [3, "uint"], waiters: [4, "uint"] }, "repeated"],
 } as const;
 

@@ -6,10 +6,10 @@ import type { PeekOptions, PurgeOptions, QueuedMessage, RedriveOptions } from ".
 import { drop, explain, manage, peek, redrive } from "./groups.js";
 import { type CallOptions, whole } from "./options.js";
 import { Pool } from "./pool.js";
-import type { Sidecar } from "./sidecar.js";
+import { Call, type Sidecar } from "./sidecar.js";
 
 export interface Message {
-  /** The same text in each delivery, also after a redrive. As a transaction id, it lets the handling take effect once. */
+  /** The same text in each delivery, also for a dead letter and after a redrive. */
   id: string;
   payload: Buffer;
 }
@@ -21,6 +21,11 @@ export interface GroupName {
 
 /** A message that a loop holds. */
 export interface Delivery extends Message, GroupName {
+  /**
+   * The transaction id under which the handling takes effect once. It is `id`, but each dead letter has a key of its own. The client
+   * always sets it: it is optional only for the messages that programs build themselves.
+   */
+  idempotencyKey?: string;
   /** The `key` of the emit. */
   key: string | undefined;
   /** How often the group has got the message, including this time. 0 with a sidecar before 0.4.0. */
@@ -138,9 +143,20 @@ export class Consumer {
     yield* new Loop(this.#sidecar, this.#name, options).run();
   }
 
-  /** @internal A loop that waits for no message, also not for one that is paused. */
-  dueMessages(options: MessagesOptions): AsyncGenerator<Delivery, void> {
-    return new Deliveries(this.#sidecar, this.#name, { ...options, waitMs: 0 }, true).run();
+  /** @internal A loop of a worker. One that drains waits for no message, also not for one that is paused. */
+  workerLoop(options: MessagesOptions, isDraining: boolean): Deliveries {
+    const waitMs = isDraining ? 0 : undefined;
+    return new Deliveries(this.#sidecar, this.#name, { ...options, waitMs }, { isDraining });
+  }
+
+  /** @internal The sidecar's time in seconds, which is the timestamp of a write that has not committed. */
+  async sidecarTime(key: string, signal: AbortSignal): Promise<number> {
+    const call = new Call({ signal });
+    const steps = [{ put: { changes: [{ key, value: Buffer.of(0) }] } }, { get: { keys: [key] } }];
+    const { results } = await call.retrying(() =>
+      this.#sidecar.ask({ begin: {}, steps, abort: {}, keepOpen: true }, call),
+    );
+    return Number(results?.[1]?.entries?.[0]?.timestampNs) / 1e9;
   }
 
   /** Shows the messages that the group has not handled, delayed ones last, or its dead letters. This changes nothing. */

@@ -2,9 +2,10 @@
 
 import { clearInterval, setInterval } from "node:timers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { inspect } from "node:util";
 import { Activity, waitUntil } from "./activity.js";
 import { HOST, LEASE_MS } from "./deliveries.js";
+import { deliveryOf } from "./dead_letters.js";
+import { errorText } from "./error_text.js";
 import { AftError, InvalidRequestError, OutcomeUnknownError, invalid, isRetryable, warn } from "./errors.js";
 import { randomId } from "./ids.js";
 import type { Step, StepResult } from "./messages.js";
@@ -14,8 +15,6 @@ import { PoolJobs } from "./pool_jobs.js";
 import type { Sidecar } from "./sidecar.js";
 
 const HELD = 100;
-/** The sidecar keeps at most this many characters of an error's text. */
-const ERROR_CHARS_MAX = 1000;
 /** The longest pause between two renewals after the loop's end, in milliseconds. They tell when its last job is done. */
 const ENDED_PAUSE_MS = 1000;
 /** The pause between two looks for room, and the shortest one between two looks for late jobs, in milliseconds. */
@@ -112,8 +111,7 @@ export class Pool {
       if (message) this.#receipts.add(message.receipt ?? "");
       this.#note(result);
       if (message) {
-        const { id = "", payload = Buffer.of(), key, deliveries = 0, receipt = "" } = message;
-        const delivery = { ...this.group, id, payload, key, deliveries, receipt };
+        const delivery = deliveryOf(this.group, message);
         return this.#jobs?.add(delivery) ?? delivery;
       }
       const mustWait = result.isPending || (result.isHeldUp && this.#waitMs === 0);
@@ -191,15 +189,6 @@ export class Pool {
     clearInterval(this.#lateTimer);
     if (this.#mayBeKnown) await this.#activity.takeLast(this.#step({ closes: true }));
   }
-}
-
-/** Any thrown value as valid text, because the report of a failure must not fail itself. */
-function errorText(error: unknown): string | undefined {
-  if (error === undefined) return undefined;
-  const { name, message } = Object(error) as Partial<Error>;
-  const ofObject = typeof name === "string" && typeof message === "string" ? `${name}: ${message}` : undefined;
-  const text = typeof error === "string" ? error : (ofObject ?? inspect(error));
-  return Buffer.from(text.slice(0, ERROR_CHARS_MAX)).toString();
 }
 
 /** @internal Acknowledges a message, or gives it back, and tells the loop that holds it. */

@@ -2,6 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Activity } from "./activity.js";
+import { noteReplay } from "./dead_letters.js";
 import { AftError, ConflictError, InvalidRequestError, OutcomeUnknownError } from "./errors.js";
 import { errorIn, invalid, isRetryable, lost, unsupported } from "./errors.js";
 import { randomId, timedId } from "./ids.js";
@@ -244,6 +245,7 @@ export class Sidecar {
     if (reply instanceof Error) return reply;
     this.limits = reply.limits ?? this.limits;
     if (reply.error?.code === "LOCK_LOST") options.lock?.noteRefusal?.(errorIn(reply)!);
+    if (reply.replayed) noteReplay(request.once?.id ?? "");
     if (reply.token) this.#session.add(reply.token);
     if (reply.nextId) this.#nextId = { id: reply.nextId, at: Date.now() };
     return reply;

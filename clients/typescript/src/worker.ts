@@ -69,8 +69,8 @@ export class Worker {
 
   /**
    * Adds a handler that gets one message for each time of a schedule, among all workers. `expression` has the five fields of a
-   * crontab, or six with the seconds first. The topic is `cron.GROUP.NAME`, and the payload is the time in ISO 8601. The times
-   * that have passed while no worker ran give one message, for the last of them.
+   * crontab, or six with the seconds first, or is a name such as `@daily`. The topic is `cron.GROUP.NAME`, and the payload is the
+   * time in ISO 8601. The times that have passed while no worker ran give one message, for the last of them.
    */
   cron(expression: string, handler: Handler, options: CronOptions = {}): this {
     checkNoMore("cron", arguments, 3);

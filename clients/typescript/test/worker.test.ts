@@ -3,11 +3,12 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { CronTimes } from "../src/cron.js";
 import { Client, type Delivery, Worker } from "../src/index.js";
-import { Sidecar, all, onBoth, until } from "./sidecar.js";
+import { ROOT, Sidecar, all, onBoth, until } from "./sidecar.js";
 
 // Failed jobs are warnings, which would fill the report.
 process.removeAllListeners("warning");
@@ -125,6 +126,80 @@ test("a schedule keeps to its zone when the clocks change", () => {
   assert.equal(next("30 2 * * *", "2027-10-30T00:00Z"), "30T02:30:00+02:00 31T02:30:00+02:00 01T02:30:00+01:00");
   assert.equal(next("30 * * * *", "2027-03-28T00:00Z"), "28T01:30:00+01:00 28T03:30:00+02:00 28T04:30:00+02:00");
   assert.equal(next("30 * * * *", "2027-10-31T00:00Z"), "31T02:30:00+02:00 31T02:30:00+01:00 31T03:30:00+01:00");
+});
+
+test("expressions have the times and the warnings of Python's worker", (context) => {
+  const { defaults, rows, refused } = JSON.parse(readFileSync(`${ROOT}/tests/schedules.json`, "utf8"));
+  const warnings = context.mock.method(process, "emitWarning").mock;
+  for (const row of rows) {
+    const { expressions, zone, after, times, doubt = "^$" } = { ...defaults, ...row };
+    for (const expression of expressions) {
+      warnings.resetCalls();
+      const schedule = new CronTimes(expression, zone);
+      let timeS = Date.parse(after) / 1000;
+      for (const time of times) assert.equal((timeS = schedule.after(timeS)), Date.parse(time) / 1000, expression);
+      assert.match(warnings.calls.map((call) => call.arguments[0]).join(), new RegExp(doubt), expression);
+    }
+  }
+  for (const expression of refused) assert.throws(() => new CronTimes(expression, "UTC"), /is wrong/, expression);
+});
+
+test("a wrong clock silences no schedule", async (context) => {
+  const client = new Client((await new Sidecar(context).start()).directory);
+  const now = Date.now;
+  await client.put("_aft.cron/shop/tick", JSON.stringify({ rule: "@daily UTC", last: 4e9 }));
+  context.mock.method(Date, "now", () => now() + 8 * 3_600_000);
+  await new Worker(client, "shop").cron("@daily", () => {}, { name: "tick" }).drain();
+  assert.ok(JSON.parse(String(await client.get("_aft.cron/shop/tick"))).last <= now() / 1000 + 1);
+});
+
+test("a dead letter has its causes, an idempotency key, and a warning for its id", async (context) => {
+  const client = new Client((await new Sidecar(context).start()).directory);
+  const warnings = context.mock.method(process, "emitWarning").mock;
+  const count = async (id?: string) => (await client.run((txn) => txn.increment("count"), { id })).replayed;
+  const pay = async ({ idempotencyKey }: Delivery) => {
+    await count(idempotencyKey);
+    throw new TypeError("é".repeat(2000), { cause: new AggregateError([new Error("refused")]) });
+  };
+  await emit(client, "pay", "a");
+  await new Worker(client, "shop").on("pay", pay, { tries: 1 }).drain();
+  const [dead] = await all(client.consumer("pay", "shop").peek({ deadLetters: true }));
+  assert.match(dead!.history[0]!.error, /^TypeError: é+; .*caused by Error: refused$/);
+  const [letter] = await all(client.consumer("pay.dead", "shop").messages({ waitMs: 0 }));
+  assert.deepEqual([await count(letter!.idempotencyKey), await count(letter!.id)], [false, true]);
+  assert.match(String(warnings.calls.at(-1)?.arguments[0]), /idempotencyKey/);
+});
+
+test("a message whose two copies fill the worker becomes a dead letter", async (context) => {
+  const client = new Client((await new Sidecar(context).start()).directory);
+  const { opened, open } = gate();
+  const options = { concurrency: 2, timeoutMs: 300, tries: 3, pauseMs: 1 };
+  await emit(client, "pay", "a");
+  const run = new Worker(client, "shop").on("pay", () => opened, options).run();
+  await until(async () => (await client.groups())[0]?.deadLetters);
+  const [status] = await client.groups();
+  open();
+  await Promise.all([client.close(), run]);
+  assert.deepEqual([status?.held, status?.overdue], [2, 2]);
+});
+
+test("a job that kills its worker is the only dead letter", async (context) => {
+  const { directory } = await new Sidecar(context).start();
+  const client = new Client(directory);
+  await emit(client, "pay", "axb");
+  const script = `const { Client, Worker } = require("${__dirname}/../src");
+    let begun = 0;
+    const job = ({ payload, deliveries }) => {
+      if (deliveries === 1 ? ++begun === 3 : String(payload) === "x") process.exit(9);
+      return new Promise((done) => setTimeout(done, deliveries === 1 ? 60000 : 100));
+    };
+    new Worker(new Client("${directory}"), "shop").on("pay", job, { concurrency: 3, tries: 2 }).drain()`;
+  for (const status of [9, 9, 0]) {
+    assert.deepEqual(await once(spawn(process.execPath, ["-e", script]), "exit"), [status, null]);
+    await until(async () => (await client.groups())[0]?.held === 0);
+  }
+  const dead = await all(client.consumer("pay", "shop").peek({ deadLetters: true }));
+  assert.deepEqual([dead.map(({ payload }) => String(payload)), (await client.groups())[0]?.backlog], [["x"], 0]);
 });
 
 test("a worker refuses what it would misread", async () => {

@@ -6,7 +6,7 @@ import functools
 from typing import NamedTuple
 
 from aft import _telemetry, results
-from aft._flows import outcomes, retries
+from aft._flows import dead_letters, outcomes, retries
 from aft._flows.options import Options
 from aft._flows.retries import advised_pause_s, count_tries, pause_s, require
 from aft._flows.settings import Settings, checked_deadline
@@ -223,6 +223,8 @@ def _repeat(
         commit_until = max(until, sent_s + settings.commit_deadline_s)
         reply = yield from outcomes.decide(settings, request, id, commit_until, answer)
         sidecar.keep_id(reply.next_id)
+        if reply.replayed:
+            dead_letters.note_replay(request.once.id)
         if not reply.HasField("error"):
             return reply
         error = error_of(reply, reply.id or id)

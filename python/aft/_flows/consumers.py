@@ -12,8 +12,8 @@ import time
 import weakref
 from collections.abc import Callable, Iterable
 
-from aft import _telemetry
-from aft._flows import retries
+from aft import _django, _telemetry
+from aft._flows import dead_letters, retries
 from aft._flows.messages import Message, error_text, message_of
 from aft._flows.renewals import SidecarRenewals
 from aft._flows.settings import Settings
@@ -43,9 +43,6 @@ JOB_TIMEOUT_BOUNDS_S = (0.001, 30 * 86_400)
 
 HELD = 100
 HELD_MAX = 1000
-
-DRAIN_LOOKS = 20
-"""How often a draining consumer asks a sidecar that says only that a message is pending."""
 
 LEFT = "the loop was left before it had handled the message"
 """The cause of a failure if the loop has not seen an exception. A ``for`` statement shows it none."""
@@ -132,6 +129,7 @@ class Consumer:
     """Takes one message at a time. Each request acknowledges the last message."""
 
     def __init__(self, loop: Loop, line: Line) -> None:
+        _django.refuse_real_database(line.transport)
         self._loop = loop
         self._line = line
         self._lease_s = loop.lease_s or LEASE_S
@@ -253,6 +251,7 @@ class Consumer:
                 has_asked_again = True
                 continue
             if result.messages:
+                dead_letters.note_delivery(result.messages[0])
                 message = self._accept(message_of(loop.topic, loop.group, result.messages[0]))
                 self._stop = self._stop or self._repeat(self._renew, self._renewal_pause_s())
                 return message
@@ -395,27 +394,6 @@ class Consumer:
         if self._held:
             self._exit_cause = exit_cause()
             Driver(self._line.transport).drive(self.leave())
-
-
-class DrainingConsumer(Consumer):
-    """Takes the messages that are there now, and waits for none that is paused."""
-
-    _pending_replies = 0
-
-    def _prepare(self, step: v1.Step, wait: Wait) -> Flow[bool]:
-        # With 0, the sidecar would wait for a paused message.
-        wait.request_ms_min = 1
-        return super()._prepare(step, wait)
-
-    def _accept(self, message: Message) -> Message:
-        self._pending_replies = 0
-        return super()._accept(message)
-
-    def _goes_on_after(self, result: v1.StepResult, wait: Wait) -> Flow[bool]:
-        # A real sidecar also says `is_pending` while it has not looked at all messages.
-        self._pending_replies += 1
-        may_find_more = result.is_pending and not self._line.transport.is_in_memory
-        return known(may_find_more and self._pending_replies < DRAIN_LOOKS)
 
 
 def exit_cause() -> str:

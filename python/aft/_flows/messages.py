@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
+from aft import _django
 from aft._flows import autocommit, retries
+from aft._flows.dead_letters import own_key
 from aft._flows.settings import Settings
 from aft._flows.waiting import checked_seconds, is_passing
 from aft._protocol.arguments import checked_name, checked_time
@@ -32,6 +35,9 @@ LIMIT_MAX = 4096
 
 ERROR_BYTES_MAX = 1000
 """The sidecar keeps this much of an error's text."""
+
+CAUSES_MAX = 5
+"""The text of an exception names this number of its innermost causes."""
 
 
 @dataclass(frozen=True)
@@ -74,6 +80,14 @@ class Message:
     history: tuple[PastDelivery, ...] = field(default=(), compare=False, repr=False)
     """The last five failed deliveries, oldest first. Only `Client.peek` and `Client.explain` fill it."""
 
+    dead_letter_key: str | None = field(default=None, compare=False, repr=False)
+    """The `idempotency_key` of a dead letter. ``None`` for other messages."""
+
+    @property
+    def idempotency_key(self) -> str:
+        """The id under which the handling takes effect once: `id`, but a dead letter has its own."""
+        return self.dead_letter_key or self.id
+
 
 @dataclass(frozen=True)
 class GroupStatus:
@@ -95,7 +109,7 @@ class GroupStatus:
     """The messages of the topic that are not due yet."""
 
     held: int
-    """The messages that consumers hold."""
+    """The messages that consumers hold, and the overdue jobs."""
 
     is_partial: bool
     """Whether the counts are lower bounds, because the sidecar has stopped counting."""
@@ -108,12 +122,25 @@ class GroupStatus:
     is_paused: bool = False
     """Whether `Client.pause_group` has paused the group."""
 
+    overdue: int = 0
+    """The jobs that still run, although they have timed out or have lost their messages."""
+
 
 def message_of(topic: str, group: str, queued: v1.QueuedMessage) -> Message:
     """Give a message as users see it."""
     key = queued.key or None
     past = tuple(map(_past_delivery_of, queued.history)) if queued.history else ()
-    return Message(queued.id, topic, queued.payload, key, queued.deliveries, group, queued.receipt, past)
+    return Message(
+        queued.id,
+        topic,
+        queued.payload,
+        key,
+        queued.deliveries,
+        group,
+        queued.receipt,
+        past,
+        own_key(queued),
+    )
 
 
 def _past_delivery_of(told: v1.PastDelivery) -> PastDelivery:
@@ -126,16 +153,49 @@ def _past_delivery_of(told: v1.PastDelivery) -> PastDelivery:
 def error_text(error: str | BaseException) -> str:
     """Give the cause of a failure as a request can carry it."""
     if isinstance(error, BaseException):
-        try:
-            detail = str(error)
-        except Exception:
-            detail = "(its text cannot be made)"
-        error = f"{type(error).__name__}: {detail}" if detail else type(error).__name__
+        error = _with_causes(error)
     if not isinstance(error, str):
         raise WrongType(f"error must be a str or an exception, not {type(error).__name__}")
+    return _shortened(error, ERROR_BYTES_MAX)
+
+
+def _shortened(text: str, bytes_max: int) -> str:
     # The name of a file, for example, can hold surrogates, which protobuf refuses.
-    data = error[:ERROR_BYTES_MAX].encode(errors="backslashreplace")
-    return data[:ERROR_BYTES_MAX].decode(errors="ignore")
+    return text[:bytes_max].encode(errors="backslashreplace")[:bytes_max].decode(errors="ignore")
+
+
+def _with_causes(error: BaseException) -> str:
+    """Name an exception and its causes. Long texts share the room, so that none hides the next one."""
+    outermost, *causes = dict.fromkeys(map(_line_of, _chain_of(error)))
+    lines = [outermost, *(f"; caused by {cause}" for cause in causes[-CAUSES_MAX:])]
+    room = ERROR_BYTES_MAX
+    for done, place in enumerate(sorted(range(len(lines)), key=lambda place: len(lines[place]))):
+        lines[place] = _shortened(lines[place], room // (len(lines) - done))
+        room -= len(lines[place].encode())
+    return "".join(lines)
+
+
+def _chain_of(error: BaseException) -> list[BaseException]:
+    """List an exception, the members of its group, and their causes, the outermost first."""
+    chain = [error]
+    seen = {id(error)}
+    for outer in chain:
+        members = getattr(outer, "exceptions", ())
+        cause = outer.__cause__ if outer.__suppress_context__ else outer.__context__
+        for inner in (*(members if isinstance(members, tuple) else ()), cause):
+            # A cancellation and the end of a generator explain nothing.
+            if isinstance(inner, Exception) and id(inner) not in seen:
+                seen.add(id(inner))
+                chain.append(inner)
+    return chain
+
+
+def _line_of(error: BaseException) -> str:
+    try:
+        detail = str(error)
+    except Exception:
+        detail = "(its text cannot be made)"
+    return f"{type(error).__name__}: {detail}" if detail else type(error).__name__
 
 
 def checked_count(count: int, name: str, most: int) -> int:
@@ -303,16 +363,16 @@ def groups(settings: Settings, sidecar: Sidecar, topic: str | None) -> Flow[list
     found: list[GroupStatus] = []
     while True:
         page = yield from _page(settings, sidecar, step)
-        found += map(_status_of, page.groups)
+        found += map(_status_of, page.groups, page.group_details or itertools.repeat(v1.GroupDetails()))
         if not page.next:
             return found
         step.groups.start_after = page.next
 
 
-def _status_of(told: v1.GroupStatus) -> GroupStatus:
+def _status_of(told: v1.GroupStatus, details: v1.GroupDetails) -> GroupStatus:
     counts = (told.backlog, told.oldest_age_ms / 1000, told.dead_letters, told.delayed, told.held)
     options = (told.shared, told.limit or None, told.is_paused)
-    return GroupStatus(told.topic, told.group, *counts, told.is_partial, *options)
+    return GroupStatus(told.topic, told.group, *counts, told.is_partial, *options, details.overdue)
 
 
 class Peeker:
@@ -403,6 +463,7 @@ def _batches(ids: Iterable[str]) -> list[list[str]]:
 
 
 def _manage(settings: Settings, sidecar: Sidecar, manage: v1.Manage, call: str) -> Flow[int]:
+    _django.refuse_real_database(sidecar)
     yield from retries.require(settings, sidecar, "jobs", call)
     step = v1.Step(manage=manage)
     return (yield from _count_in_pages(settings, sidecar, step, step.manage))
@@ -412,6 +473,8 @@ def _count_in_pages(
     settings: Settings, sidecar: Sidecar, step: v1.Step, paged: v1.Redrive | v1.Manage
 ) -> Flow[int]:
     """Repeat a step until its last page. Gives the number of messages that it has moved or dropped."""
+    # Such a request reads many messages, and commits. A late reply would be lost with its count.
+    settings = replace(settings, deadline_s=settings.deadline_s + settings.commit_deadline_s)
     count = 0
     while True:
         page = yield from _page(settings, sidecar, step)

@@ -17,7 +17,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from aft import _telemetry
-from aft._flows import outcomes, retries
+from aft._flows import dead_letters, outcomes, retries
 from aft._flows.key_uses import KeyUses
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
@@ -493,6 +493,7 @@ class Sender:
     def _failure_in(self, reply: Reply) -> AftError:
         if not reply.replayed or reply.error.code == "ID_REUSED":
             return self._error_of(reply, reply.id or self.id or (self.once.id if self.once else None))
+        dead_letters.note_replay(self.once.id if self.once else reply.id)
         self.id, self.replay = reply.id or self.id, None if reply.HasField("error") else reply
         return outcomes.already_committed(self.settings, reply, self.id)
 

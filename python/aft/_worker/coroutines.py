@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import weakref
 from collections.abc import Awaitable
+
+from aft import _django
 
 PAUSE_WAIT_S = 1.0
 """The longest wait for an event loop to stop, in seconds. A job that has timed out may block it."""
@@ -69,8 +72,20 @@ async def _within(job: Awaitable[object], timeout_s: float | None) -> BaseExcept
 
 async def _caught(job: Awaitable[object]) -> BaseException | None:
     try:
-        await job
+        await (_with_django(job) if _django.is_used() else job)
     except BaseException as error:
         # A `SystemExit` that left its task would end the loop, and with it all other jobs.
         return error
     return None
+
+
+async def _with_django(job: Awaitable[object]) -> None:
+    """Check the connections of the one thread in which Django runs the queries of all coroutines."""
+    in_that_thread = sys.modules["asgiref.sync"].sync_to_async
+    check = asyncio.ensure_future(in_that_thread(_django.close_dead_connections)())
+    try:
+        # The job's queries line up behind the check. A job without queries need not wait for it.
+        await asyncio.sleep(0)
+        await job
+    finally:
+        check.cancel()

@@ -18,15 +18,17 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from aft import _telemetry
+from aft import _django, _telemetry
 from aft._flows import retries
-from aft._flows.consumers import Consumer, DrainingConsumer, Loop
+from aft._flows.consumers import Loop
 from aft._flows.messages import Message, declare
 from aft._flows.waiting import LAST_WORD_S, Line, check_is_open
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
 from aft._worker import coroutines
+from aft._worker.consumers import DrainingConsumer, WorkerConsumer
+from aft._worker.gate import Gate
 from aft._worker.schedules import Schedule, Scheduler
 from aft.client import Client
 from aft.codecs import BYTES
@@ -68,7 +70,7 @@ class _TimedJob:
     is_overdue: bool = False
 
 
-@dataclass
+@dataclass(eq=False)
 class _Slot:
     """The place of one thread."""
 
@@ -103,6 +105,7 @@ class Crew:
         self._lease_s = lease_s
         self._event_loop = event_loop
         self._slots = [_Slot(route) for route in routes for _ in range(route.threads)]
+        self._gate = Gate(lambda: self._waits.is_closed)
         #: Wakes the caller's thread. A signal handler may use this kind of queue.
         self._wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._errors: list[BaseException] = []
@@ -149,6 +152,7 @@ class Crew:
         try:
             with self._client_waits.interrupted_by(self.stop):
                 check_is_open(self._client_waits)
+                _django.refuse_real_database(driver.transport)
                 driver.drive(retries.require(settings, driver.transport, "workers", "a worker"))
                 for route in self._routes:
                     driver.drive(declare(settings, driver.transport, route.group))
@@ -182,6 +186,7 @@ class Crew:
                     # The fake's clock has stood still while the job ran.
                     transport.sleep(max(job.ends_by_client_s - self._settings.clock(), 0) + 0.002)
                 job.is_overdue = True
+                self._gate.leave(slot)
 
     def _guarded(self, work: Callable[..., None], *arguments: object) -> None:
         """Let an error of a thread end the run. A worker that served only some topics would hide it."""
@@ -196,12 +201,13 @@ class Crew:
 
     def _run_slot(self, slot: _Slot) -> None:
         self._guarded(self._consume, slot)
+        self._guarded(_django.close_connections)
         slot.is_running = False
         self._wake_ups.put(None)
 
     def _consume(self, slot: _Slot) -> None:
         route = slot.route
-        wait_s, kind = (0, DrainingConsumer) if self._is_draining else (math.inf, Consumer)
+        wait_s, kind = (0, DrainingConsumer) if self._is_draining else (math.inf, WorkerConsumer)
         names = route.group.topic, route.group.group
         loop = Loop(*names, None, wait_s, self._lease_s, True, None, route.timeout_s)
         loop.has_jobs_elsewhere = True
@@ -211,11 +217,29 @@ class Crew:
             try:
                 while (message := own.drive(consumer.take())) is not None:
                     self._has_begun_a_job = True
-                    if (error := self._failure_of(slot, message)) is not None:
-                        _log_failure(route, message, error)
-                        consumer.note_failure(error, self._pause_ms(route, message))
+                    if not self._try_job(slot, own, consumer, message):
+                        own.drive(consumer.give_back())
+                        self._gate.wait_until_open()
             finally:
                 own.drive(consumer.leave())
+
+    def _try_job(self, slot: _Slot, own: Driver, consumer: WorkerConsumer, message: Message) -> bool:
+        """Run a job, if the gate lets it begin."""
+        try:
+            if consumer.must_run_alone:
+                if not (self._gate.enter_alone(slot) and own.drive(consumer.begin_alone())):
+                    return False
+            elif not self._gate.enter(slot):
+                return False
+            if (error := self._failure_of(slot, message)) is not None:
+                _log_failure(slot.route, message, error)
+                consumer.note_failure(error, self._pause_ms(slot.route, message))
+            # The next job may kill the process, and this one would be blamed.
+            if consumer.must_run_alone:
+                own.drive(consumer.report())
+            return True
+        finally:
+            self._gate.leave(slot)
 
     def _failure_of(self, slot: _Slot, message: Message) -> BaseException | None:
         """Run a job. Gives its exception."""
@@ -225,6 +249,7 @@ class Crew:
                 message, time.monotonic() + timeout_s, self._settings.clock() + timeout_s
             )
         try:
+            _django.close_dead_connections()
             result = slot.route.handler(message)
             if result is None or not inspect.isawaitable(result):
                 return None

@@ -10,14 +10,19 @@ import functools
 import itertools
 import json
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone, tzinfo
 from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from aft import _telemetry
+from aft._flows import retries
 from aft._flows.waiting import is_passing
 from aft._protocol.arguments import checked_name
+from aft._protocol.flow import Request
+from aft._wire import v1_pb2 as v1
+from aft._worker.expressions import plain_fields
 from aft.errors import AftError, InvalidRequest, quoted
 from aft.ids import escaped
 
@@ -27,6 +32,9 @@ if TYPE_CHECKING:
 
 LATE_TIMES_MAX = 100
 """A running worker that is behind by more times than this treats them as missed."""
+
+AHEAD_MAX_S = 60.0
+"""Two clocks that differ by more than this number of seconds are not both right."""
 
 LOOK_S = 1.0
 """The longest pause between two looks at the clock, in seconds. The clock may be set meanwhile."""
@@ -47,16 +55,26 @@ class Schedule:
 
         self.topic = f"cron.{group}.{name}"
         self._key = f"_aft.cron/{escaped(group)}/{escaped(name)}"
-        fields = checked_name(expression, "expression").split()
+        fields = plain_fields(checked_name(expression, "expression"))
         self._zone = _zone_named(zone)
-        self._matches = functools.partial(CronSim, expression)
-        self._rule = " ".join([*fields, zone])
+        self._rule = " ".join([*expression.split(), zone])
         try:
-            next(self._matches(datetime.now()))
+            matches = CronSim(" ".join(fields), datetime.now())
+            next(matches)
         except (CronSimError, StopIteration) as error:
             why = str(error) or "No date matches"
             raise InvalidRequest(f"the cron expression {quoted(expression)} is wrong: {why}") from None
-        self._names_hours = fields[-4] != "*"
+        self._names_hours = len(matches.hours) < 24
+        if not self._names_hours:
+            # cronsim keeps the intervals of five fields only for a star.
+            fields[-4] = "*"
+        self._matches = functools.partial(CronSim, " ".join(fields))
+
+    def clock_request(self) -> Request:
+        """Ask for the sidecar's time, which is the timestamp of a write that has not committed."""
+        write = v1.Step(put=v1.Put(changes=[v1.Change(key=self._key, value=b"0")]))
+        read = v1.Step(get=v1.Get(keys=[self._key]))
+        return Request(begin=v1.Begin(), steps=[write, read], abort=v1.Mark(), keep_open=True)
 
     def times_after(self, after_s: float) -> Iterator[float]:
         """Give the later times, in order."""
@@ -95,23 +113,36 @@ class Schedule:
             return self._last_time_in(last_s, now_s)
         return self._last_time_in(last_s, running_s) + since
 
-    def emit_due(self, new_s: float, running_s: float, now_s: float, txn: Transaction[bytes]) -> None:
-        """Emit the due messages. A new or changed expression counts from ``new_s``."""
-        rule, last_s = self._noted(txn)
+    def emit_due(
+        self, new_s: float, running_s: float, clock: Callable[[], float], txn: Transaction[bytes]
+    ) -> float:
+        """Emit what is due, and give the time. A new or changed expression counts from ``new_s``."""
+        rule, last_s, fired_s = self._noted(txn)
+        # In this order, so that a right record is never ahead, however long this process has stalled.
+        now_s = clock()
+        running_s = min(running_s, now_s)
+        # Such a time comes from a wrong clock, and would silence the schedule until then.
+        if last_s > now_s + AHEAD_MAX_S:
+            warning = "the schedule of %s has noted a time %.0f s ahead, and begins anew"
+            _telemetry.logger().warning(warning, quoted(self.topic), last_s - now_s)
+            rule, last_s, fired_s = "", now_s - LOOK_S, 0.0
         if rule != self._rule:
-            last_s = max(last_s, new_s)
+            last_s = max(last_s, min(new_s, now_s))
         times = self._due(last_s, running_s, now_s)
         for time_s in times:
             txn.emit(self.topic, datetime.fromtimestamp(time_s, self._zone).isoformat().encode())
         if times or rule != self._rule:
-            txn.put(self._key, json.dumps({"rule": self._rule, "last": max([last_s, *times])}).encode())
+            record = {"rule": self._rule, "last": max([last_s, *times]), "fired": max([fired_s, *times])}
+            txn.put(self._key, json.dumps(record).encode())
+        return now_s
 
-    def _noted(self, txn: Transaction[bytes]) -> tuple[str, float]:
+    def _noted(self, txn: Transaction[bytes]) -> tuple[str, float, float]:
+        """Give the rule, the time up to which it is served, and the last time with a message."""
         if (value := txn.get(self._key)) is None:
-            return "", 0.0
+            return "", 0.0, 0.0
         try:
             noted = json.loads(value)
-            return noted["rule"], float(noted["last"])
+            return noted["rule"], float(noted["last"]), float(noted.get("fired", 0))
         except (ValueError, TypeError, KeyError):
             why = f"the key {quoted(self._key)} holds no record of a schedule: delete it"
             raise InvalidRequest(why) from None
@@ -132,33 +163,61 @@ def _zone_named(zone: str) -> tzinfo:
 
 
 class Scheduler:
-    """Emits the messages of a worker's schedules."""
+    """Emits the messages of a worker's schedules. The sidecar's clock says which times have come."""
 
     def __init__(self, client: Client[bytes], schedules: list[Schedule]) -> None:
         self._client = client
-        self._clock = client._settings.wall_clock
         self._transport = client._driver.transport
-        self._running_s = self._clock()
+        self._own_clock = client._settings.wall_clock
+        #: How far the sidecar's clock was ahead of the worker's at the last look.
+        self._offset_s = 0.0
+        #: The worker's clock minus the monotonic one. It changes when the clock is set.
+        self._epoch_s = self._own_clock() - time.monotonic()
+        self._running_s = self._own_clock() if self._transport.is_in_memory else None
         #: When each schedule needs its next transaction. The first one finds the missed times.
         self._next_s = dict.fromkeys(schedules, 0.0)
 
+    def _clock(self) -> float:
+        """Estimate the sidecar's time."""
+        return self._own_clock() + self._offset_s
+
+    def _sidecar_time(self, schedule: Schedule) -> float:
+        if self._transport.is_in_memory:
+            return self._own_clock()
+        reply = self._client._driver.drive(
+            retries.ask_patiently(self._client._settings, schedule.clock_request())
+        )
+        now_s = reply.results[1].entries[0].timestamp_ns / 1e9
+        offset_s = now_s - self._own_clock()
+        if abs(offset_s) > AHEAD_MAX_S >= abs(self._offset_s):
+            warning = "this clock differs by %.0f s from the sidecar's, which the schedules follow"
+            _telemetry.logger().warning(warning, abs(offset_s))
+        self._offset_s = offset_s
+        return now_s
+
     def emit_due(self) -> None:
         """Emit the messages of the times that have come."""
+        epoch_s = self._own_clock() - time.monotonic()
+        # After the clock was set, neither the offset nor the next times hold.
+        if abs(epoch_s - self._epoch_s) > LOOK_S:
+            self._epoch_s = epoch_s
+            self._next_s = dict.fromkeys(self._next_s, 0.0)
         for schedule, next_s in self._next_s.items():
-            now_s = self._clock()
-            if next_s <= now_s:
-                emit = functools.partial(
-                    schedule.emit_due, self._new_s(schedule), self._running_s, now_s
-                )
-                self._client.run(emit, isolation="update-atomic", nested="separate")
+            clock = functools.partial(self._sidecar_time, schedule)
+            if self._running_s is None:
+                self._running_s = clock()
+            if next_s <= self._clock():
+                new_s = self._new_s(schedule, self._running_s)
+                emit = functools.partial(schedule.emit_due, new_s, self._running_s, clock)
+                done = self._client.run(emit, isolation="update-atomic", nested="separate")
+                now_s = done.value or self._clock()
+                self._running_s = min(self._running_s, now_s)
                 self._next_s[schedule] = next(schedule.times_after(now_s), float("inf"))
 
-    def _new_s(self, schedule: Schedule) -> float:
+    def _new_s(self, schedule: Schedule, running_s: float) -> float:
         # A test may advance the fake before the worker's first run.
         began_s = self._transport.clock_began_s
-        return (
-            self._running_s if began_s is None else min(max(schedule.added_s, began_s), self._running_s)
-        )
+        return running_s if began_s is None else min(max(schedule.added_s, began_s), running_s)
 
     def run(self, stopped: threading.Event) -> None:
         """Emit each message at its time, also through outages."""

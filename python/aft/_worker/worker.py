@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import signal
 import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -14,6 +13,7 @@ from aft._flows.consumers import JOB_TIMEOUT_BOUNDS_S, LEASE_BOUNDS_S
 from aft._flows.messages import Message, checked_count, declaration
 from aft._flows.waiting import checked_seconds
 from aft._protocol.arguments import checked_name
+from aft._worker import signals
 from aft._worker.coroutines import OwnLoop
 from aft._worker.crew import Crew, Route
 from aft._worker.schedules import Schedule
@@ -71,6 +71,7 @@ class Worker:
         This worker runs up to ``threads`` jobs of the topic at once, and all workers of the group run up
         to ``limit``. After ``timeout`` seconds, a job has failed. A coroutine is cancelled then. A
         function cannot be stopped, so it keeps its thread and its place in ``limit`` until it ends.
+        The next message of its key waits as long. At most two copies of a message run at once.
 
         After ``tries`` failed deliveries, a message becomes a dead letter in ``dead_letter_topic``, by
         default ``TOPIC.dead``. Without ``tries``, it comes again without end. ``pause`` and
@@ -103,9 +104,9 @@ class Worker:
     ) -> Callable[[H], H]:
         """Decorate a handler that gets one message for each time of a schedule, among all workers.
 
-        ``expression`` has the five fields of a crontab, or six with the seconds first. ``zone`` is a
-        name such as ``"Europe/Berlin"``. The payload is the time in ISO 8601. The times that have passed
-        while no worker ran give one message, for the last of them.
+        ``expression`` has the five fields of a crontab, or six with the seconds first, or is a name
+        such as ``@daily``. ``zone`` is a name such as ``"Europe/Berlin"``. The payload is the time in
+        ISO 8601. The times that have passed while no worker ran give one message, for the last of them.
 
         ``name`` tells the schedules of a group apart; the default is the handler's name. The topic is
         ``cron.GROUP.NAME``. The further options are those of `on`.
@@ -132,7 +133,7 @@ class Worker:
         The worker outlasts outages of the sidecar and the store. It raises other errors of the queue,
         such as a missing right.
         """
-        with self._new_crew(None) as crew, self._stopped_by_signals():
+        with self._new_crew(None) as crew, signals.calling(self.stop):
             self._run(crew)
 
     async def run_async(self) -> None:
@@ -185,21 +186,6 @@ class Worker:
             self._crew, self._stops_next_run = None, False
             self._own_loop.pause()
             self._is_busy.release()
-
-    @contextlib.contextmanager
-    def _stopped_by_signals(self) -> Iterator[None]:
-        def stop(number: int, _: object) -> None:
-            self.stop()
-            # Only Ctrl-C gets harder: a supervisor and a wrapper may both send SIGTERM.
-            if number == signal.SIGINT:
-                signal.signal(number, signal.default_int_handler)
-
-        with contextlib.ExitStack() as stack:
-            if threading.current_thread() is threading.main_thread():
-                for number in (signal.SIGTERM, signal.SIGINT):
-                    earlier = signal.signal(number, stop)
-                    stack.callback(signal.signal, number, signal.SIG_DFL if earlier is None else earlier)
-            yield
 
 
 def _check_handler(handler: object) -> None:

@@ -25,6 +25,11 @@ PAUSE_MAX_MS = 300_000
 HISTORY_MAX = 5
 """The failed deliveries that a message's history keeps."""
 
+COPIES_MAX = 2
+"""The most jobs of one message that run at once."""
+
+BLOCKED = "the try has timed out before it began, because earlier ones still run"
+
 _DELAYED = "-delayed"
 """The id of a message that can be cancelled ends so."""
 
@@ -39,6 +44,8 @@ class _Message:
     number: int
     #: The id that the emit has returned. A dead letter and a redriven message have another `id`.
     first_id: str
+    #: The idempotency keys that it has got as a dead letter. A redrive takes the last one away.
+    own_keys: tuple[str, ...] = ()
     #: Of a message that was sent again: the only group that gets it.
     only_for: str = ""
     #: Of a dead letter: the topic and the group in which it has failed.
@@ -60,6 +67,9 @@ class _Delivery:
     host: str = ""
     began_ms: int = 0
     counts_overdue: bool = False
+    skips_timeout_pause: bool = False
+    #: The id that the emit has returned.
+    first_id: str = ""
     history: list[v1.PastDelivery] = field(default_factory=list)
     #: Of a message that comes again: takes the place of its due time and number in a shared group.
     place: tuple[int, int] | None = None
@@ -79,7 +89,7 @@ class _Group:
     leases: dict[str, int] = field(default_factory=dict)
     #: The consumers that acknowledge nothing, each with whether its loop has ended.
     pools: dict[str, bool] = field(default_factory=dict)
-    #: The consumer of each delivery that has timed out while its job goes on, by receipt.
+    #: The consumer of each delivery that has ended while its job goes on, by receipt.
     overdue: dict[str, str] = field(default_factory=dict)
     #: For each consumer that has found only paused messages: the end of the first pause.
     awaited_ms: dict[str, int] = field(default_factory=dict)
@@ -87,6 +97,24 @@ class _Group:
 
     def lane_of(self, message: _Message) -> str:
         return (message.key or message.id) if self.settings.shared else ""
+
+    def overdue_in(self, message: _Message) -> tuple[int, bool]:
+        """Count the overdue copies of a message, and tell whether its key has another overdue job."""
+        jobs = [self.deliveries[_id_in(receipt)] for receipt in self.overdue if self.settings.shared]
+        others = [job for job in jobs if job.first_id != message.first_id]
+        return len(jobs) - len(others), any(job.lane == self.lane_of(message) for job in others)
+
+    def blocked_try_ends_ms(self, message: _Message) -> int | None:
+        """Give the time-out of a try that the message's own overdue copies keep from beginning."""
+        delivery = self.deliveries[message.id]
+        copies, _ = self.overdue_in(message)
+        is_blocked = copies >= min(COPIES_MAX, self.settings.limit or COPIES_MAX)
+        counts_tries = self.settings.deliveries_max and delivery.ends_ms and not self.is_paused
+        if not (is_blocked and counts_tries and self.wants(message)) or message.id in self.holders:
+            return None
+        if copies >= COPIES_MAX and delivery.skips_timeout_pause:
+            return delivery.ends_ms
+        return delivery.paused_until_ms + delivery.ends_ms - delivery.began_ms
 
     def wants(self, message: _Message) -> bool:
         return message.id not in self.acknowledged and message.only_for in ("", self.settings.group)
@@ -204,6 +232,8 @@ class Outbox:
         if consume.limit:
             self._end_leases(group, now_ms)
             self._deliver(group, consume, result)
+        elif consume.is_worker and consume.holding:
+            self._time_out(group, consume.consumer)
         result.ended[:] = [one for one in consume.holding if not self._holds(group, consume, one)]
         self._remove_handled(consume.topic, reported if result.messages else None)
         return result
@@ -320,24 +350,52 @@ class Outbox:
         group.holders = {one: by for one, by in group.holders.items() if by != consumer or one in kept}
         return messages
 
-    def _end_leases(self, group: _Group, now_ms: int) -> None:
-        for held in [one for one in group.holders if 0 < group.deliveries[one].ends_ms <= now_ms]:
-            consumer = group.holders.pop(held)
+    def _time_out(self, group: _Group, only: str = "") -> None:
+        """End the deliveries that have timed out: those of one consumer, or of all."""
+        now_ms = self._cluster.now_ms()
+        for held, consumer in list(group.holders.items()):
+            delivery = group.deliveries[held]
+            if not 0 < delivery.ends_ms <= now_ms or only not in ("", consumer):
+                continue
+            del group.holders[held]
             if (message := self._unhandled_with(group, held)) is not None:
-                self._fail(group, message, 0, "the job has timed out")
-            if group.deliveries[held].counts_overdue:
-                group.overdue[group.deliveries[held].receipt] = consumer
+                if consumer in group.pools or delivery.skips_timeout_pause:
+                    self._fail(group, message, 0, "the job has timed out")
+                else:
+                    self._fail(group, message, None, "the job has timed out", delivery.ends_ms)
+            if delivery.counts_overdue:
+                group.overdue[delivery.receipt] = consumer
             elif consumer not in group.holders.values():
                 group.leases.pop(consumer, None)
+        for receipt in group.overdue:
+            if (message := self._unhandled_with(group, _id_in(receipt))) is not None:
+                self._fail_blocked_tries(group, message)
+
+    def _fail_blocked_tries(self, group: _Group, message: _Message) -> None:
+        delivery = group.deliveries[message.id]
+        while (ends_ms := group.blocked_try_ends_ms(message)) and ends_ms <= self._cluster.now_ms():
+            delivery.count += 1
+            delivery.host = ""
+            delivery.history = [past for past in delivery.history if past.error != BLOCKED]
+            self._fail(group, message, None, BLOCKED, ends_ms)
+
+    def _end_leases(self, group: _Group, now_ms: int) -> None:
+        self._time_out(group)
         for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
             del group.leases[consumer]
             group.overdue = {receipt: by for receipt, by in group.overdue.items() if by != consumer}
             for message in self._take_from(group, consumer):
                 self._fail(group, message, 0, "the lease has ended")
 
-    def _fail(self, group: _Group, message: _Message, pause_ms: int | None, error: str) -> None:
+    def _fail(
+        self, group: _Group, message: _Message, pause_ms: int | None, error: str, at_ms: int = 0
+    ) -> None:
         """End a delivery without an acknowledgement. After the last one, make a dead letter."""
-        settings, delivery, now_ms = group.settings, group.deliveries[message.id], self._cluster.now_ms()
+        settings, delivery, now_ms = (
+            group.settings,
+            group.deliveries[message.id],
+            at_ms or self._cluster.now_ms(),
+        )
         past = v1.PastDelivery(
             host=delivery.host, began_ms=delivery.began_ms, ended_ms=now_ms, error=error
         )
@@ -346,6 +404,7 @@ class Outbox:
             dead = self._add_copy(settings.dead_letter_topic, message)
             dead.failed_in = settings.topic, settings.group
             dead.failed_deliveries = delivery.count
+            dead.own_keys = (*message.own_keys, dead.id)
             dead.history = delivery.history
             group.acknowledged.add(message.id)
         elif pause_ms is not None:
@@ -403,6 +462,10 @@ class Outbox:
             if delivery.paused_until_ms > now_ms:
                 pause_ends_ms.append(delivery.paused_until_ms)
                 continue
+            copies, is_behind_key = group.overdue_in(message)
+            if copies >= COPIES_MAX or is_behind_key:
+                pause_ends_ms += filter(None, [group.blocked_try_ends_ms(message)])
+                continue
             places[delivery.place or (message.due_ms, message.number)] = message
             # No later message has an earlier place than one that comes for the first time.
             if delivery.place is None:
@@ -424,6 +487,8 @@ class Outbox:
         delivery.began_ms = now_ms
         delivery.ends_ms = now_ms + consume.job_timeout_ms if consume.job_timeout_ms else 0
         delivery.counts_overdue = consume.counts_overdue
+        delivery.skips_timeout_pause = consume.skips_timeout_pause
+        delivery.first_id = message.first_id
 
     def acknowledged_by(self, ack: v1.Ack) -> tuple[set[str], str] | None:
         """Give a group's acknowledged ids, and the id to add. ``None`` if the message is lost."""
@@ -445,6 +510,9 @@ class Outbox:
             for group in sorted(self._living(topic), key=lambda one: one.settings.group):
                 unhandled = list(self._unhandled(group))
                 due = [message for message in unhandled if message.due_ms <= now_ms]
+                overdue = len(group.overdue) if group.settings.shared else 0
+                late = sum(0 < group.deliveries[held].ends_ms <= now_ms for held in group.holders)
+                result.group_details.add(overdue=overdue + late)
                 result.groups.add(
                     topic=topic,
                     group=group.settings.group,
@@ -452,7 +520,7 @@ class Outbox:
                     oldest_age_ms=now_ms - due[0].due_ms if due else 0,
                     dead_letters=len(self._dead_letters(group)),
                     delayed=len(unhandled) - len(due),
-                    held=sum(message.id in group.holders for message in due),
+                    held=sum(message.id in group.holders for message in due) + overdue,
                     shared=group.settings.shared,
                     limit=group.settings.limit,
                     is_paused=group.is_paused,
@@ -480,7 +548,9 @@ class Outbox:
             for dead in self._dead_letters(group):
                 if not redrive.message_ids or dead.first_id in redrive.message_ids:
                     self._remove(group.settings.dead_letter_topic, dead)
-                    self._add_copy(redrive.topic, dead).only_for = redrive.group
+                    again = self._add_copy(redrive.topic, dead)
+                    again.only_for = redrive.group
+                    again.own_keys = dead.own_keys[:-1]
                     result.redriven += 1
         return result
 
@@ -509,7 +579,9 @@ class Outbox:
             dead = self._dead_letters(group) if manage.dead_letters else []
         for message in waiting:
             group.acknowledged.add(message.id)
-            group.holders.pop(message.id, None)
+            consumer = group.holders.pop(message.id, None)
+            if consumer is not None and group.settings.shared and consumer not in group.pools:
+                group.overdue[group.deliveries[message.id].receipt] = consumer
         for message in dead:
             self._remove(group.settings.dead_letter_topic, message)
         return len(waiting) + len(dead)
@@ -518,6 +590,7 @@ class Outbox:
 def _shown(message: _Message, delivery: _Delivery) -> v1.QueuedMessage:
     return v1.QueuedMessage(
         id=message.first_id,
+        idempotency_key=(message.first_id, *message.own_keys)[-1],
         payload=message.payload,
         key=message.key,
         deliveries=delivery.count,

@@ -52,7 +52,7 @@ def end_reservations(client: aft.Client, wait: float = math.inf) -> None:
 def send_mails(client: aft.Client, send: Callable[[str, str], None], wait: float = math.inf) -> None:
     for message in client.consume("mails", "mailer", wait=wait):
         # A mail is outside of the transaction and can come again, so the mail server gets its id.
-        send(message.id, message.payload.decode())
+        send(message.idempotency_key, message.payload.decode())
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ ROWS = [line.strip("| ").split(" | ") for line in TABLE.splitlines() if "| `" in
 
 def of_python(client: type, transaction: type) -> set[str]:
     methods = {f"client.{name}" for name in dir(client)} | {f"txn.{name}" for name in dir(transaction)}
+    methods |= {f"aft.{name}" for name in aft.__all__}
     functions = (client.run, transaction.put)
     return methods | {f"{name}=" for one in functions for name in inspect.signature(one).parameters}
 
@@ -34,6 +35,7 @@ def of_typescript() -> set[str]:
     return {
         *(f"client.{name}" for name in found("client.ts", method)),
         *(f"txn.{name}" for name in found("transaction.ts", method)),
+        *re.findall(r"\w+", " ".join(found("index.ts", r"^export \{([^}]*)"))),
         *(f"{name}:" for name in found("options.ts", r"^  (\w+)\?:")),
     }
 

@@ -39,6 +39,26 @@ AGAIN = """
         seen.append(message.payload)
     assert seen == [b"5"]
 """
+#: Further methods of the manual's class of tests.
+MORE_DJANGO_TESTS = """
+    def test_the_worker_of_the_real_database_is_refused(self):
+        import jobs
+        self.assertRaisesRegex(aft.InvalidRequest, "real database", jobs.worker.drain)
+
+    def test_jobs_get_new_connections_for_dead_ones(self):
+        from asgiref.sync import sync_to_async
+        from jobs import sql
+
+        def lose_connection(message):
+            Total.objects.create(sum=1)
+            sql("SELECT pg_terminate_backend(pg_backend_pid())")
+
+        self.worker.on("plain", tries=2)(lose_connection)
+        self.worker.on("async", tries=2)(sync_to_async(lose_connection))
+        sql("SELECT aft.emit('plain', 1), aft.emit('async', 1)")
+        self.worker.drain()
+        self.assertEqual(Total.objects.count(), 4)
+"""
 #: Runs the shop with a short lease and short pauses, so that the test does not wait for them.
 QUICK_SHOP = """
 import functools, runpy, aft
@@ -97,6 +117,13 @@ def test_the_manual_with_django(server: Postgres, place: Path) -> None:
     (place / "settings.py").write_text(f"INSTALLED_APPS = ['shop']\nDATABASES = {databases}")
     total = "    assert Total.objects.get().sum == 35\n"
     run_manual(place, "jobs", total, environment(server), "-p", "pytest_django.plugin", "--ds=settings")
+    (tests,) = (block.text for block in blocks_of("docs/sql.md") if block.file_name == "tests.py")
+    (place / "tests.py").write_text(tests + MORE_DJANGO_TESTS)
+    command = [sys.executable, "-m", "django", "test", "tests", "--noinput", "--settings=settings"]
+    done = subprocess.run(
+        command, cwd=place, env=environment(server), capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, "Ran 3 tests" in done.stderr) == (0, True), done.stderr
     # The module's own client has opened the real database, and no test has used it.
     assert server.sql("SELECT count(*) FROM aft.versions") == "0"
 

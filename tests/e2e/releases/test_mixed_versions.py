@@ -18,7 +18,7 @@ from children import SHARED, Stores, options_of
 from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, Served, until
 from redis_server import Redis
-from releases import RELEASES, extract, start_program
+from releases import RELEASES, ROOT, extract, start_program
 from restarts import PATIENCE_S, Load, Site, sites_on
 
 OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
@@ -283,3 +283,37 @@ def test_old_and_new_consumers_handle_each_message_once(
         sending.result()
     until(has_handled_all, 120)
     assert dict(new[1].items("done/")) == {f"done/{number}": b"1" for number in range(150)}
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_old_and_new_workers_share_jobs_and_a_schedule(
+    launch: Callable[..., Daemon], stores: Stores, place: Path, kind: str
+) -> None:
+    options = (*options_of(stores.url(kind)), "--ephemeral", "--create")
+    old = launch(*options, name="old", program=OLD).wait_until_ready()
+    new = launch(*options, name="new", program=NEW).wait_until_ready()
+    trees = [extract(list(RELEASES)[-1], place / "release", "python"), ROOT]
+    with contextlib.ExitStack() as stack, aft.Client(new.ipc, deadline=PATIENCE_S) as client:
+        pairs = itertools.product(trees, (old.ipc, new.ipc))
+        workers = [stack.enter_context(start_program(tree, "worker.py", ipc)) for tree, ipc in pairs]
+        until(lambda: len(list(client.items("ticks/"))) >= 3, PATIENCE_S)
+        payloads = [b"no number", *(b"%d" % number for number in range(40))]
+        client.run(lambda txn: [txn.emit("pay", data, key=chr(data[-1])) for data in payloads])
+        until(lambda: not client.groups("pay")[0].backlog, 120)
+        assert [count for _, count in client.items("done/")] == [b"1"] * 40
+        assert {count for _, count in client.items("ticks/")} == {b"1"}
+        (letter,) = client.peek("pay", "shop", dead_letters=True)
+    assert [worker.returncode for worker in workers] == [0] * 4
+    with aft.Client(old.ipc, deadline=PATIENCE_S) as client:
+        (delivered,) = client.consume("pay.dead", "shop")
+    assert delivered.idempotency_key == letter.idempotency_key != letter.id
+
+
+def test_an_old_worker_on_a_new_sidecar_runs_two_copies_of_a_hung_message(
+    launch: Callable[..., Daemon], place: Path
+) -> None:
+    site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
+    with site.client() as client, start_program(tree, "worker.py", site.daemon.ipc):
+        client.run(lambda txn: txn.emit("call", b""))
+        until(lambda: any(group.dead_letters for group in client.groups("call")), 120)
+        assert (client.get("copies"), client.groups("call")[0].overdue) == (b"2", 2)

@@ -1,0 +1,32 @@
+/** A dead letter has the id of the job that has failed. Work under that id is a replay of the job, and does not run. */
+
+import { warn } from "./errors.js";
+import type { StepResult } from "./messages.js";
+import type { Delivery, GroupName } from "./outbox.js";
+
+/** As many as one pool can hold. */
+const REMEMBERED_MAX = 1000;
+/** The receipt of a dead letter, with the parts of its stored id from which sidecars make its key. */
+const RECEIPT = /^\w+\.\d+\.([\d-]+)~.*~n\d+~i[^~]+~(\w+)$/;
+
+/** The ids of the last dead letters in this process. A handler may use another client than its loop. */
+const delivered = new Set<string>();
+
+/** Gives a message as the program gets it, and remembers a dead letter. */
+export function deliveryOf(group: GroupName, message: NonNullable<StepResult["messages"]>[number]): Delivery {
+  const { id = "", payload = Buffer.of(), key, deliveries = 0, receipt = "" } = message;
+  // A sidecar of 0.6.0 sends no key.
+  const idempotencyKey = message.idempotencyKey ?? RECEIPT.exec(receipt)?.slice(1).join("-") ?? id;
+  // After a redrive, a replay under the id is right again.
+  delivered.delete(id);
+  if (idempotencyKey !== id) delivered.add(id);
+  if (delivered.size > REMEMBERED_MAX) delivered.delete(delivered.values().next().value!);
+  return { ...group, id, idempotencyKey, payload, key, deliveries, receipt };
+}
+
+/** Warns if the id is that of a dead letter, or is made from one. */
+export function noteReplay(id: string): void {
+  if (![...delivered].some((letter) => id.includes(letter))) return;
+  const advice = "A dead letter shares that id with its failed job: use message.idempotencyKey";
+  warn(`the work under the id ${JSON.stringify(id)} is a replay, and does not run. ${advice}`);
+}

@@ -1,0 +1,49 @@
+/** Lets a job run alone. If the process then dies, that job has killed it. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+/** How long such a job waits for the ordinary ones, and they for it. Either kind may never end. */
+const PATIENCE_MS = 30_000;
+const POLL_MS = 20;
+
+/** Knows the running jobs of a worker, each by its slot. */
+export class Gate {
+  readonly #running = new Set<object>();
+  /** The jobs that run alone or wait for that, each with the end of its patience. */
+  readonly #lone = new Map<object, number>();
+
+  constructor(private readonly stop: AbortSignal) {}
+
+  /** Lets an ordinary job begin, unless another one must run alone. */
+  enter(slot: object): boolean {
+    if (!this.#isOpen()) return false;
+    this.#running.add(slot);
+    return true;
+  }
+
+  /** Waits until no other job runs. `false` if the worker stops first. */
+  async enterAlone(slot: object): Promise<boolean> {
+    const patienceEnd = performance.now() + PATIENCE_MS;
+    const isInTheWay = (other: object) => performance.now() < patienceEnd || this.#lone.has(other);
+    this.#lone.set(slot, patienceEnd);
+    while ([...this.#running].some(isInTheWay) && !this.stop.aborted) await sleep(POLL_MS);
+    this.#running.add(slot);
+    this.#lone.set(slot, performance.now() + PATIENCE_MS);
+    return !this.stop.aborted;
+  }
+
+  /** Waits until ordinary jobs may begin, or the worker stops. */
+  async untilOpen(): Promise<void> {
+    while (!this.#isOpen() && !this.stop.aborted) await sleep(POLL_MS);
+  }
+
+  /** Notes that a job has ended or is overdue. */
+  leave(slot: object): void {
+    this.#running.delete(slot);
+    this.#lone.delete(slot);
+  }
+
+  #isOpen(): boolean {
+    return [...this.#lone.values()].every((patienceEnd) => patienceEnd <= performance.now());
+  }
+}

@@ -1,0 +1,60 @@
+"""What the queue does for programs that use Django. It never imports Django for the others."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from aft.errors import InvalidRequest, quoted
+
+
+def is_used() -> bool:
+    """Whether the program has loaded Django's databases."""
+    return (
+        "django.db.backends.base.base" in sys.modules and sys.modules["django.conf"].settings.configured
+    )
+
+
+def _connections() -> list[Any]:
+    """List the connections of this thread, one for each database."""
+    return list(sys.modules["django.db"].connections.all()) if is_used() else []
+
+
+def _idle_connections() -> list[Any]:
+    opened = [database for database in _connections() if database.connection is not None]
+    return [database for database in opened if not database.in_atomic_block]
+
+
+def close_dead_connections() -> None:
+    """Let this thread's next query connect again after a restart. Django does so only for requests."""
+    for database in _idle_connections():
+        if not database.is_usable():
+            database.close()
+
+
+def close_connections() -> None:
+    """Close the connections of a thread that ends. They would keep Django from dropping a database."""
+    for database in _idle_connections():
+        database.close()
+
+
+def refuse_real_database(transport: object) -> None:
+    """Keep a test from taking the messages of a database that Django has replaced for the test."""
+    name = getattr(getattr(transport, "child", None), "database", None)
+    if not name or "django.test.utils" not in sys.modules:
+        return
+    databases = [
+        database.settings_dict for database in _connections() if database.vendor == "postgresql"
+    ]
+    if any(settings["NAME"] == name for settings in databases):
+        return
+    for settings in databases:
+        # Django forgets the real name. Each process of a parallel run appends its number to the new one.
+        test_name = settings["TEST"].get("NAME") or f"test_{name}"
+        if test_name in (settings["NAME"], str(settings["NAME"]).rpartition("_")[0]):
+            error = InvalidRequest(
+                f"Django's tests use the database {quoted(settings['NAME'])}, but this client would "
+                f"take the messages of the real database {quoted(name)}"
+            )
+            error.hint = "call aft.start in the test, with the test's database: see Tests in docs/sql.md"
+            raise error

@@ -1,0 +1,66 @@
+"""Lets a job run alone. If the process then dies, that job has killed it."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+
+PATIENCE_S = 30.0
+"""How long such a job waits for the ordinary ones, and they for it. Either kind may never end."""
+
+POLL_S = 0.02
+
+
+class Gate:
+    """Knows the running jobs of a worker, each by the slot of its thread."""
+
+    def __init__(self, is_stopped: Callable[[], bool]) -> None:
+        self._is_stopped = is_stopped
+        self._lock = threading.Lock()
+        self._running: set[object] = set()
+        #: The jobs that run alone or wait for that, each with the end of its patience.
+        self._lone: dict[object, float] = {}
+
+    def enter(self, slot: object) -> bool:
+        """Let an ordinary job begin, unless another one must run alone."""
+        with self._lock:
+            is_open = self._is_open()
+            if is_open:
+                self._running.add(slot)
+            return is_open
+
+    def enter_alone(self, slot: object) -> bool:
+        """Wait until no other job runs. ``False`` if the worker stops first."""
+        with self._lock:
+            self._lone[slot] = time.monotonic() + PATIENCE_S
+        return self._wait_for(lambda: self._try_alone(slot))
+
+    def wait_until_open(self) -> None:
+        """Wait until ordinary jobs may begin, or the worker stops."""
+        self._wait_for(self._is_open)
+
+    def leave(self, slot: object) -> None:
+        """Note that a job has ended or is overdue."""
+        with self._lock:
+            self._running.discard(slot)
+            self._lone.pop(slot, None)
+
+    def _is_open(self) -> bool:
+        return not self._lone or max(self._lone.values()) <= time.monotonic()
+
+    def _try_alone(self, slot: object) -> bool:
+        is_patient = time.monotonic() < self._lone.get(slot, 0)
+        if any(is_patient or other in self._lone for other in self._running):
+            return False
+        self._running.add(slot)
+        self._lone[slot] = time.monotonic() + PATIENCE_S
+        return True
+
+    def _wait_for(self, condition: Callable[[], bool]) -> bool:
+        while not self._is_stopped():
+            with self._lock:
+                if condition():
+                    return True
+            time.sleep(POLL_S)
+        return False

@@ -1,0 +1,133 @@
+"""Jobs that hang or fail: their places, their causes, and their dead letters."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+
+import pytest
+
+import aft
+from aft.testing import FakeAft
+from tests.responder import until
+from tests.test_worker import PATIENCE_S, emit, running, status, takes_any
+from tests.world import ON_ONE_WAY, World
+
+
+@pytest.fixture
+def may_end(world: World):
+    event = threading.Event()
+    yield event
+    event.set()
+
+
+@pytest.mark.parametrize("is_draining", [False, True])
+@ON_ONE_WAY
+def test_a_hung_message_takes_two_places_and_its_key(world: World, may_end, is_draining) -> None:
+    client, seen = world.client, []
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay", threads=4, limit=3, timeout=0.3, tries=4, pause=3600 if is_draining else 0.01)
+    def pay(message):
+        seen.append(message.payload)
+        if message.payload == b"hangs":
+            may_end.wait(PATIENCE_S)
+
+    def wait_for(condition):
+        until(lambda: (is_draining and worker.drain()) or condition())
+
+    client.run(lambda txn: [txn.emit("pay", payload, key="a") for payload in (b"hangs", b"next")])
+    with contextlib.nullcontext() if is_draining else running(worker):
+        wait_for(lambda: seen and status(client).dead_letters)
+        assert (status(client).held, status(client).overdue, seen) == (2, 2, [b"hangs"] * 2)
+        emit(client, "pay", b"other")
+        wait_for(lambda: b"other" in seen)
+        assert b"next" not in seen
+        may_end.set()
+        wait_for(lambda: b"next" in seen)
+
+
+@ON_ONE_WAY
+def test_a_time_out_pauses_its_message(world: World, may_end) -> None:
+    client, begun = world.client, threading.Event()
+    worker = aft.Worker(client, "shop")
+    worker.on("pay", timeout=0.3, pause=3600)(lambda message: (begun.set(), may_end.wait(PATIENCE_S)))
+    (sent,) = emit(client, "pay", b"1")
+    with running(worker):
+        until(lambda: begun.is_set() and client.explain("pay", "shop", sent).history)
+    assert not takes_any(client, pause=3600)
+
+
+@pytest.mark.parametrize(("key", "limit"), [("a", None), (None, 1)])
+@ON_ONE_WAY
+def test_the_job_of_a_purged_message_keeps_its_key_and_its_place(world: World, key, limit) -> None:
+    client = world.client
+    client.declare_group("pay", "shop", shared=True, limit=limit)
+    client.run(lambda txn: txn.emit("pay", b"1", key=key))
+    with contextlib.closing(client.consume("pay", "shop")) as loop:
+        next(loop)
+        assert client.purge("pay", "shop") == 1
+        client.run(lambda txn: txn.emit("pay", b"2", key=key))
+        assert (takes_any(client, limit=limit), status(client).overdue) == (False, 1)
+    until(lambda: takes_any(client, limit=limit))
+
+
+@ON_ONE_WAY
+def test_each_dead_letter_has_an_idempotency_key_that_a_redrive_keeps(world: World) -> None:
+    client, seen = world.client, {"pay": [], "pay.dead": []}
+    worker = aft.Worker(client, "shop")
+    for topic in seen:
+        worker.on(topic, tries=1)(lambda message: seen[message.topic].append(message) or 1 / 0)
+    # This group keeps the first dead letter for its redrive.
+    client.declare_group("pay.dead", "archive")
+    sent = client.run(lambda txn: txn.emit("pay", b"1", key="k" * 128)).value
+    worker.drain()
+    for topic in ("pay.dead", "pay"):
+        assert client.redrive(topic, "shop") == 1
+        worker.drain()
+    first, redriven, second = (letter.idempotency_key for letter in seen["pay.dead"])
+    assert [message.idempotency_key for message in seen["pay"]] == [sent, sent]
+    assert {letter.id for letter in seen["pay.dead"]} == {sent}
+    assert (redriven, len({sent, first, second})) == (first, 3)
+
+
+def count_in_block(client: aft.Client, key: str) -> None:
+    with contextlib.suppress(aft.AlreadyCommitted), client.transaction(id=key) as txn:
+        txn.increment("count")
+
+
+@pytest.mark.parametrize(
+    "count",
+    [
+        lambda client, key: client.run(lambda txn: txn.increment("count"), id=key),
+        lambda client, key: client.run(lambda txn: txn.increment("count"), id=f"x-{key}", scope="stock"),
+        lambda client, key: client.increment("count", id=key),
+        count_in_block,
+    ],
+)
+def test_a_replay_under_the_id_of_a_dead_letter_is_a_warning(count, caplog) -> None:
+    client = FakeAft().client()
+    client.declare_group("pay", "shop", deliveries_max=2, dead_letter_topic="failed")
+    emit(client, "pay", b"1")
+    for message in client.consume("pay", "shop"):
+        count(client, message.id)
+        client.fail(message)
+    (letter,) = client.consume("failed", "shop")
+    for _ in range(2):
+        count(client, letter.idempotency_key)
+    assert (client.get("count"), caplog.text) == (b"2", "")
+    count(client, letter.id)
+    assert caplog.text.count("idempotency_key") == 1
+
+
+def test_the_history_names_the_cause_behind_a_long_error() -> None:
+    client = FakeAft().client()
+    group, wrapper = Exception("é" * 2000), RuntimeError()
+    group.exceptions, wrapper.__cause__ = (wrapper, group), ValueError("card expired")
+    client.declare_group("pay", "shop", deliveries_max=1, dead_letter_topic="failed")
+    (sent,) = emit(client, "pay", b"1")
+    for message in client.consume("pay", "shop"):
+        client.fail(message, error=group)
+    text = client.explain("pay", "shop", sent).history[0].error
+    assert text.endswith("é; caused by RuntimeError; caused by ValueError: card expired")
+    assert len(text.encode()) <= 1000

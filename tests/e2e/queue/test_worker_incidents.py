@@ -1,0 +1,134 @@
+"""Workers beside jobs that kill or fork, a distant operator, and a store that goes away."""
+
+import contextlib
+import os
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import aft
+import pytest
+
+from children import SHARED, relay
+from daemon import BINARY, until
+
+#: In the first run, the killer waits until all other jobs have begun.
+KILLER = """
+import os, sys, threading, time, aft
+client, together = aft.Client(sys.argv[1]), threading.Barrier(4)
+worker = aft.Worker(client, "shop")
+
+def job(message):
+    if message.deliveries == 1:
+        together.wait(60)
+    if message.payload == b"kills":
+        os._exit(9)
+    time.sleep(60 if message.deliveries == 1 else 0.1)
+    client.increment("done")
+
+for topic in ("render", "mail"):
+    worker.on(topic, threads=2, tries=2)(job)
+worker.drain()
+"""
+FORKER = """
+import multiprocessing, time, aft, aft.testing
+client = aft.testing.FakeAft().client()
+worker = aft.Worker(client, "shop")
+
+@worker.on("render")
+def render(message):
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[30])
+    child.start()
+    child.terminate()
+    child.join()
+    print(child.exitcode)
+    worker.stop()
+
+client.run(lambda txn: txn.emit("render", b""))
+worker.run()
+"""
+
+
+@contextlib.contextmanager
+def running(worker):
+    with ThreadPoolExecutor(1) as thread:
+        run = thread.submit(worker.run)
+        try:
+            yield
+        finally:
+            worker.stop()
+        run.result()
+
+
+def test_a_job_that_kills_its_worker_is_the_only_dead_letter(daemon):
+    messages = [("render", b"kills"), ("render", b"1"), ("mail", b"2"), ("mail", b"3")]
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.run(lambda txn: [txn.emit(*message) for message in messages])
+        for status in (9, 9, 0):
+            assert subprocess.call([sys.executable, "-c", KILLER, os.fspath(daemon.ipc)]) == status
+            until(lambda: not any(group.held for group in client.groups()), 60)
+        assert [(group.backlog, group.dead_letters) for group in client.groups()] == [(0, 0), (0, 1)]
+        assert client.get("done") == b"3"
+
+
+def test_the_child_of_a_job_ends_at_sigterm():
+    assert subprocess.check_output([sys.executable, "-c", FORKER], text=True) == "-15\n"
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_distant_purge_beside_a_busy_worker_counts_what_it_drops(stores, kind):
+    url = stores.url(kind)
+    with (
+        relay(url, before_reply=lambda _: time.sleep(0.02)) as distant,
+        aft.start(url, program=BINARY) as client,
+        aft.start(distant, program=BINARY) as operator,
+    ):
+        worker, sent = aft.Worker(client, "shop"), []
+
+        @worker.on("mail", threads=4)
+        def mail(message):
+            time.sleep(0.05)
+            with contextlib.suppress(aft.UnexpectedValue):
+                client.run(lambda txn: txn.ack(message))
+                sent.append(message.payload)
+
+        client.run(lambda txn: [txn.emit("mail", b"old") for _ in range(400)])
+        with running(worker):
+            until(lambda: sent, 60)
+            dropped = operator.purge("mail", "shop")
+            client.run(lambda txn: txn.emit("mail", b"new"))
+            until(lambda: b"new" in sent, 60)
+        assert dropped == 400 - sent.count(b"old") > 0
+
+
+def test_a_purge_keeps_the_pause_of_an_operator(stores):
+    with aft.start(stores.url("redis"), program=BINARY) as client:
+        client.declare_group("mail", "shop")
+        client.run(lambda txn: txn.emit("mail", b""))
+        client.pause_group("mail", "shop")
+        assert (client.purge("mail", "shop"), client.groups()[0].is_paused) == (1, True)
+
+
+def test_a_running_job_keeps_its_message_through_an_outage(stores):
+    url, begun, may_end = stores.url("postgres"), [], threading.Event()
+    with contextlib.ExitStack() as stack:
+        for _ in range(4):
+            client = stack.enter_context(aft.start(url, program=BINARY))
+            worker = aft.Worker(client, "shop", lease=4)
+            worker.on("bill")(lambda message: (begun.append(message.deliveries), may_end.wait(120)))
+            stack.enter_context(running(worker))
+        stack.callback(may_end.set)
+        client.run(lambda txn: txn.emit("bill", b"January"))
+        until(lambda: begun, 60)
+        stores.postgres.kill()
+        time.sleep(5)
+        stores.postgres.start()
+
+        def is_held():
+            with contextlib.suppress(aft.RetryableError):
+                return client.groups()[0].held
+
+        until(is_held, 60)
+        assert [message.deliveries for message in client.peek("bill", "shop")] == [1]
