@@ -21,7 +21,7 @@ worker = aft.Worker(aft.start(URL), "shop")
 def call(path: str, message: aft.Message, body: bytes) -> None:
     """The provider ignores a key that it has seen, and a message keeps its id for its whole life."""
     url = os.environ["PROVIDER_URL"] + path
-    request = urllib.request.Request(url, body, {"Idempotency-Key": message.id})
+    request = urllib.request.Request(url, body, {"Idempotency-Key": message.idempotency_key})
     urllib.request.urlopen(request, timeout=20).close()
 
 
@@ -36,7 +36,7 @@ def place_order(order: str, customer: str, amount: int) -> None:
 def pay(message: aft.Message) -> None:
     call("/charge", message, message.payload)
     with psycopg.connect(URL) as db:
-        if db.execute("SELECT aft.once(%s)", [message.id]).fetchone() == (True,):
+        if db.execute("SELECT aft.once(%s)", [message.idempotency_key]).fetchone() == (True,):
             db.execute("INSERT INTO payments VALUES (%s, %s)", [message.key, int(message.payload)])
             db.execute("SELECT aft.emit('mail', %s)", [f"{message.key} has paid"])
 

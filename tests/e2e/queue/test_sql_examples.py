@@ -69,7 +69,7 @@ runpy.run_module("shop", run_name="__main__")
 #: The nightly job alone. The worker's own tests cover schedules.
 NIGHT = """
 import shop, types
-shop.report(types.SimpleNamespace(id="night"))
+shop.report(types.SimpleNamespace(idempotency_key="night"))
 """
 
 

@@ -112,23 +112,25 @@ def test_a_purge_keeps_the_pause_of_an_operator(stores):
 
 
 def test_a_running_job_keeps_its_message_through_an_outage(stores):
-    url, begun, may_end = stores.url("postgres"), [], threading.Event()
-    with contextlib.ExitStack() as stack:
-        for _ in range(4):
-            client = stack.enter_context(aft.start(url, program=BINARY))
-            worker = aft.Worker(client, "shop", lease=4)
-            worker.on("bill")(lambda message: (begun.append(message.deliveries), may_end.wait(120)))
+    url, begun, may_end = stores.url("redis"), [], threading.Event()
+    holder_is_up, rival_is_up = threading.Event(), threading.Event()
+    with aft.start(url, program=BINARY) as shop, contextlib.ExitStack() as stack:
+        shop.run(lambda txn: txn.emit("bill", b"January"))
+        for is_up in (holder_is_up, rival_is_up):
+            is_up.set()
+            way = stack.enter_context(relay(url, before_reply=lambda _, is_up=is_up: is_up.wait(60)))
+            worker = aft.Worker(stack.enter_context(aft.start(way, program=BINARY)), "shop", lease=4)
+            worker.on("bill")(lambda message: (begun.append(message.id), may_end.wait(120)))
             stack.enter_context(running(worker))
+            until(lambda: begun, 60)
         stack.callback(may_end.set)
-        client.run(lambda txn: txn.emit("bill", b"January"))
-        until(lambda: begun, 60)
-        stores.postgres.kill()
-        time.sleep(5)
-        stores.postgres.start()
-
-        def is_held():
-            with contextlib.suppress(aft.RetryableError):
-                return client.groups()[0].held
-
-        until(is_held, 60)
-        assert [message.deliveries for message in client.peek("bill", "shop")] == [1]
+        time.sleep(1)
+        holder_is_up.clear()
+        rival_is_up.clear()
+        until(lambda: not shop.groups()[0].held, 60)
+        # The rival comes back first.
+        for is_up in (rival_is_up, holder_is_up):
+            time.sleep(1.5)
+            is_up.set()
+        until(lambda: shop.groups()[0].held, 60)
+        assert [message.deliveries for message in shop.peek("bill", "shop")] == [1]

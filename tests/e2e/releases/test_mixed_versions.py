@@ -289,7 +289,7 @@ def test_old_and_new_consumers_handle_each_message_once(
 def test_old_and_new_workers_share_jobs_and_a_schedule(
     launch: Callable[..., Daemon], stores: Stores, place: Path, kind: str
 ) -> None:
-    options = (*options_of(stores.url(kind)), "--ephemeral", "--create")
+    options = (*options_of(stores.url(kind)), "--ephemeral")
     old = launch(*options, name="old", program=OLD).wait_until_ready()
     new = launch(*options, name="new", program=NEW).wait_until_ready()
     trees = [extract(list(RELEASES)[-1], place / "release", "python"), ROOT]
