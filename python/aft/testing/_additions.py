@@ -63,6 +63,6 @@ class Addition:
         """Refuse a final value outside of the bounds."""
         if self.at_least <= total <= self.at_most:
             return
-        bound = f"at least {self.at_least}" if total < self.at_least else f"at most {self.at_most}"
-        why = f"the value of {quoted(key)} would be {total}, and must be {bound}"
+        bound = f"fall below {self.at_least}" if total < self.at_least else f"rise above {self.at_most}"
+        why = f"the value of {quoted(key)} would {bound}; the transaction was not committed"
         raise Refusal("PRECONDITION_FAILED", "out_of_range", why, key)

@@ -169,7 +169,7 @@ def _check_addition(step: v1.Accumulate) -> None:
     for number in (step.amount, step.at_least, step.at_most):
         _check_digits(number)
     if step.at_least and step.at_most and int(step.at_least) > int(step.at_most):
-        raise Refusal("INVALID", "amount", "at_least is greater than at_most", step.key)
+        raise Refusal("INVALID", "bounds", "at_least is greater than at_most", step.key)
 
 
 def _check_guards(what: str, told: v1.LimitsResponse) -> None:

@@ -394,7 +394,7 @@ class _Served:
             refusal.state = v1.STATE_ABORTED
             # The caller of a chain hears "sold out", so no late duplicate may commit.
             if refusal.failure.reason == "out_of_range" and view.run.parents:
-                tries.end(cluster, self._name, refusal.caused_by(None))
+                tries.end(cluster, self._name, tries.blame_adder(view, refusal))
             raise
         finally:
             cluster.end(self._attempt)

@@ -40,7 +40,8 @@ class _Overlap:
 
     def refusal(self) -> Refusal:
         reason = "needs_row" if self.verdict is _Verdict.ROW else "parallel_writes"
-        return Refusal("CONFLICT", reason, str(self), self.key, v1.STATE_ABORTED).caused_by(None)
+        refusal = Refusal("CONFLICT", reason, str(self), self.key, v1.STATE_ABORTED)
+        return refusal.caused_by(max(self.later, self.earlier, key=lambda run: run.kind).function)
 
 
 def check(runs: Sequence[Run], level: Level) -> list[v1.Warning]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence
+import hashlib
+import itertools
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -98,20 +100,30 @@ def in_order(last: Iterable[Run]) -> list[Run]:
                 unvisited.append(parent)
             children.setdefault(parent, []).append(run)
     awaited = {run: len(run.parents) for run in children}
-    ready = [run for run in children if not run.parents]
-    ordered = []
-    while ready:
-        ordered.append(run := ready.pop())
-        for child in children[run]:
+    groups = [[run for run in children if not run.parents]]
+    ordered: list[Run] = []
+    while groups:
+        ordered += (group := groups.pop())
+        ready = []
+        for child in (child for run in group for child in children[run]):
             awaited[child] -= 1
-        ready += sorted(
-            (child for child in children[run] if not awaited[child]), key=_rank, reverse=True
-        )
+            if not awaited[child]:
+                ready.append(child)
+        # Siblings of one rank go together, so that their children decide, and not the order of tokens.
+        ready.sort(key=_rank, reverse=True)
+        groups += (list(equals) for _, equals in itertools.groupby(ready, _rank))
     return ordered
 
 
-def _rank(run: Run) -> tuple[int, str, Sequence[tuple[bytes, str]]]:
+def _rank(run: Run) -> tuple[int, str, bytes]:
     """Order siblings by what is the same in each try. Without names, that is only their writes."""
-    stored = ((key, run.effects[key].stored) for key in sorted(run.effects) if not is_reserved(key))
-    values = [(write.value or b"", key) for key, write in stored if write]
-    return run.function.call, run.function.name, values
+    if run.kind is not Kind.UNNAMED:
+        return run.function.call, run.function.name, b""
+    digest = hashlib.sha256()
+    values = []
+    for key, effect in sorted(run.effects.items()):
+        if effect.stored and not is_reserved(key):
+            values.append(effect.stored.value or b"")
+            head = f"{len(key.encode())} {len(values[-1])} {effect.stored.value is None:d} {key}"
+            digest.update(head.encode() + values[-1])
+    return 0, "", values[0][:8].ljust(8, b"\0") + digest.digest() if values else b""

@@ -117,6 +117,8 @@ class Work:
     def add(self, step: v1.Accumulate) -> None:
         """Note an addition for the commit."""
         view = self._view
+        keys = len(view.additions) + (step.key not in view.additions)
+        check_amount("the transaction would add to {} keys", keys, limits.GUARDS_MAX, "too_many_keys")
         addition = Addition.of(step)
         apply(view, step.key, Effect(addition=addition))
         before = view.run.effect_on(step.key)

@@ -38,9 +38,10 @@ def opened(cluster: Cluster, texts: Sequence[str]) -> list[View]:
     """Give a copy of the view of each token."""
     views = [_copy(_view_in(cluster, text)) for text in texts]
     age_s = max((cluster.now_ms() - view.began_ms for view in views), default=0) / 1000
-    if age_s > limits.RETRY_WINDOW:
+    remembered_s = (view.to_remember[1] / 1000 for view in views if view.to_remember)
+    if age_s >= max([limits.RETRY_WINDOW, *remembered_s]):
         why = "the token is older than the store's memory of ids, so its transaction may have committed"
-        raise Refusal("INVALID", "token_expired", why).caused_by(None)
+        raise Refusal("INVALID", "token_expired", why)
     if age_s >= limits.TXN_LIFETIME:
         why = f"the transaction ran for more than {limits.TXN_LIFETIME}s (txn-lifetime)"
         raise Refusal("ABORTED", "lifetime", why, state=v1.STATE_ABORTED).caused_by(None)
@@ -94,6 +95,8 @@ def joined(cluster: Cluster, views: list[View], level: Level, function: v1.Funct
         why = "these tokens are of two transactions; join only the branches of one try"
         raise Refusal("INVALID", "token", why)
     overlaps.check(runs, view.isolation)
+    if _disagree_on_birth(views):
+        raise tries.disagreement(cluster, view, runs)
     try:
         for other in others:
             _merge(view, other)
@@ -105,6 +108,15 @@ def joined(cluster: Cluster, views: list[View], level: Level, function: v1.Funct
         for key, effect in run.effects.items():
             apply(view, key, effect)
     return view
+
+
+def _disagree_on_birth(views: Sequence[View]) -> bool:
+    """Whether one branch has found a key that another has missed, and no function has asked again."""
+    read = {key: version.stored for view in views for key, version in view.reads.versions.items()}
+    found = {key for key, stored in read.items() if stored.at(views[0].began_ms) is not None}
+    found.difference_update(*(view.reads.appeared for view in views))
+    missing = (view.reads for view in views if view.reads.missing or view.reads.ranges)
+    return any(key in reads and key not in reads.versions for reads in missing for key in found)
 
 
 def _merge(view: View, other: View) -> None:

@@ -67,10 +67,10 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
     """Refuse an attempt whose keys have changed. Its own reads leave the tokens good."""
     runs = in_order([view.run, *view.joined_runs])
     reads = ((run, key) for run in runs if run is not view.run for key in changed if run.has_read(key))
-    reader, key = next(reads, (view.run, changed[0]))
+    reader, key = next(reads, None) or (_binding_reader(cluster, view, runs, changed[0]), changed[0])
     why = f"another transaction has written the key {key!r}"
     if reader.function.name:
-        why += f", which {reader} has read"
+        why += f" (in the reads of {reader})"
     refusal = Refusal("CONFLICT", "conflict", why, key, v1.STATE_ABORTED)
     if view.passed_over.intersection(changed):
         _change_way(cluster, view, runs, to_moment=False)
@@ -79,11 +79,31 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
     return refusal.caused_by(reader.function)
 
 
+def _binding_reader(cluster: Cluster, view: View, runs: list[Run], key: str) -> Run:
+    """Find the run that rules the newest version of a key out, by an older read from the same commit."""
+    newest = cluster.versions.latest_version(key)
+    older = [other for other in (newest.write_set if newest else ()) if other in view.reads]
+    return next((run for run in runs if any(map(run.has_read, older))), view.run)
+
+
+def blame_adder(view: View, refusal: Refusal) -> Refusal:
+    """Name the step whose addition has left its bounds."""
+    earlier = reversed(in_order([*view.run.parents, *view.joined_runs]))
+    adder = next((run for run in earlier if run.effect_on(refusal.failure.key).addition), view.run)
+    if adder.function.name:
+        refusal.failure.detail += f" (in the additions of {adder})"
+    return refusal.caused_by(adder.function)
+
+
 def check_outdated_updates(view: View) -> None:
     """Refuse a plan that would overwrite a version which it has passed over. No guard would notice."""
     outdated = view.passed_over & view.writes.keys()
     if not outdated or view.isolation > Level.READ_ATOMIC:
         return
-    if any(run.kind is Kind.PLANNED for run in in_order([view.run, *view.joined_runs])):
-        why = f"the plan writes the key {quoted(min(outdated))}, and has read an outdated version of it"
-        raise Refusal("CONFLICT", "needs_row", why, min(outdated)).caused_by(None)
+    read: set[str] = set()
+    for run in in_order([view.run, *view.joined_runs]):
+        if run.kind is Kind.PLANNED:
+            read.update(filter(run.has_read, outdated))
+        if written := read & run.effects.keys():
+            why = f"{run} has written {quoted(min(written))}, whose newest value the plan has not read"
+            raise Refusal("CONFLICT", "needs_row", why, min(written)).caused_by(run.function)
