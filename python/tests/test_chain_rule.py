@@ -1,0 +1,121 @@
+"""Random DAGs mean what the plain model says, on the fake and on the sidecar.
+
+`AFT_TEST_DAGS` sets the number of seeds, and `AFT_TEST_FIRST_DAG` the first one.
+"""
+
+import collections
+import os
+
+import pytest
+
+from aft.testing import FakeAft
+from tests.chain_model import Judge
+from tests.random_dags import START, TRIES, NamedSteps, Plan, UnnamedSteps, draw
+from tests.world import ON_ONE_WAY
+
+USUAL_DAGS = 300
+FIRST = int(os.environ.get("AFT_TEST_FIRST_DAG", "0"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("AFT_TEST_DAGS", USUAL_DAGS)))
+
+
+def fake_clients():
+    """Each DAG gets a new fake, whose scans then have few keys to go through."""
+    fake = FakeAft(nodes=3)
+    return [fake.client(node) for node in range(3)]
+
+
+@pytest.fixture
+def get_clients(request, world):
+    clients = [world.client_with() for _ in range(3)]
+    return fake_clients if request.node.callspec.params["world"] == "fake" else lambda: clients
+
+
+def judged(platform, caplog):
+    """Run and judge all tries of a DAG, and give their ends."""
+    is_named = type(platform) is NamedSteps
+    level = platform.program.level
+    ends = []
+    caplog.clear()
+    for record in platform.tries():
+        warnings = [message for message in caplog.messages if "parallel_writes" in message]
+        may_use_moment = bool(ends) or not is_named
+        judge = Judge(record, level, is_named=is_named, may_use_moment=may_use_moment, warnings=warnings)
+        try:
+            ends.append(judge.judge())
+            assert ends != ["fractured"] * TRIES or not must_agree(platform, judge), "they never agree"
+        except AssertionError as error:
+            raise AssertionError(
+                f"{error}\nin {platform.prefix} at {level}, after {ends}: {record}"
+            ) from error
+    return ends
+
+
+def must_agree(platform, judge):
+    """Whether no promise has made a branch of this try read past the moment."""
+    if judge.is_serializable or platform.writers != [None]:
+        return False
+    reads = judge.reads_up_to(judge.last)
+    for read in reads:
+        kind = read.run.answers[read.at].call.kind
+        is_again = any(early.key == read.key and early.precedes(read) for early in reads)
+        awaits_key = kind == "get" and read.key not in START and (is_again or not judge.is_named)
+        if kind == "increment" or awaits_key:
+            return False
+    return True
+
+
+def assert_rule(platforms, caplog, expected_ends):
+    ends = collections.Counter(end for platform in platforms for end in judged(platform, caplog))
+    if len(SEEDS) >= USUAL_DAGS:
+        assert ends.keys() >= {"committed", "joined", "parallel_writes", *expected_ends}
+
+
+@ON_ONE_WAY
+def test_named_steps_keep_the_rule(get_clients, caplog):
+    platforms = (NamedSteps(get_clients(), draw(seed), seed) for seed in SEEDS)
+    ends = {"conflict", "duplicate_step", "fractured", "out_of_range", "settled_aborted"}
+    assert_rule(platforms, caplog, ends)
+
+
+@ON_ONE_WAY
+def test_steps_without_names_keep_the_rule_or_warn(get_clients, caplog):
+    platforms = (UnnamedSteps(get_clients(), draw(seed), seed) for seed in SEEDS[::3])
+    assert_rule(platforms, caplog, {"warned", "conflict"})
+
+
+@ON_ONE_WAY
+def test_plans_keep_the_rule_or_warn(get_clients, caplog):
+    platforms = (Plan(get_clients(), draw(seed), seed, is_calm=True) for seed in SEEDS[::5])
+    assert_rule(platforms, caplog, ())
+
+
+@pytest.mark.parametrize("world", ["call"], indirect=True)
+@pytest.mark.parametrize("kind", [NamedSteps, UnnamedSteps, Plan])
+def test_the_fake_picks_the_winners_of_the_sidecar(get_clients, kind):
+    def seen(clients, program, seed):
+        (record,) = kind(clients, program, seed, is_calm=True).tries()
+        if record.error:
+            return type(record.error), record.error.reason
+        return record.stored, [run.answers for run in record.runs]
+
+    for seed in SEEDS[::7]:
+        program = draw(seed)
+        # Another seed of the platform gives the tokens in another order.
+        assert seen(fake_clients(), program, seed + 1) == seen(get_clients(), program, seed), seed
+
+
+@pytest.mark.parametrize("world", ["call"], indirect=True)
+def test_the_fake_picks_the_same_among_values_that_begin_alike(world):
+    def winner(client, key):
+        with client.step() as first:
+            pass
+        tokens = []
+        for number in range(4):
+            with client.step(first.token) as txn:
+                txn.put(key, b'{"state": %d}' % number)
+            tokens.append(txn.token)
+        with client.join(tokens) as txn:
+            return txn.get(key)
+
+    for key in ("order", "cart", "café"):
+        assert winner(FakeAft().client(), key) == winner(world.client, key)
