@@ -127,7 +127,7 @@ impl Client {
     }
 
     /// Reads a key from one replica after the other until one has a value. Returns `None` only if no replica has a
-    /// value. Replicas that have not answered for a long time are left out.
+    /// value. A set, or another value that grows by merges, is read from all replicas. Replicas that have not answered for a long time are left out.
     pub async fn get_until_found(&self, key: &str) -> Result<Option<Lattice>, ClientError> {
         Ok(self.get_or_deletion(key).await?.filter(|value| !is_deletion(value)))
     }

@@ -70,7 +70,7 @@ mod start;
 mod status;
 mod store;
 mod thread;
-mod value;
+pub(crate) mod value;
 
 pub use self::cluster::{ClusterError, ClusterOptions, InvalidMember, Member};
 pub use self::faults::{Misbehaviour, MisbehaviourError};

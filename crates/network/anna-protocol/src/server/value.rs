@@ -23,7 +23,7 @@ const PRIORITY_BOTTOM: f64 = i32::MAX as f64;
 
 /// Value of a key. The first write of the key sets the lattice type.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value {
+pub(crate) enum Value {
     /// The greater timestamp wins. On a tie, the later write wins.
     Lww { timestamp: u64, value: Bytes },
     /// Two sets merge into their union. Anna returns the elements in any order, this store returns them sorted.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::OpId;
 use super::addresses::Addr;
@@ -59,7 +60,7 @@ impl Routing {
         now: Duration,
         admitted: Targets,
         is_retry: bool,
-        rng: &mut fastrand::Rng,
+        key: &str,
     ) -> Targets {
         let mut alive = admitted.clone();
         alive.retain(|(number, _)| self.is_alive(*number));
@@ -74,8 +75,10 @@ impl Routing {
         if alive.iter().any(|(_, standing)| *standing == Standing::Served) {
             alive.retain(|(_, standing)| *standing == Standing::Served);
         }
-        let one = rng.usize(..alive.len());
-        alive.drain(..).skip(one).take(1).collect()
+        // For the same reason, all clients choose the same thread for a key (rendezvous hashing).
+        let seed = xxh3_64(key.as_bytes());
+        let rank = |number| self.addr(number).map(|addr| xxh3_64_with_seed(addr.as_bytes(), seed));
+        alive.into_iter().max_by_key(|(number, _)| rank(*number)).into_iter().collect()
     }
 
     pub(super) fn addr(&self, number: usize) -> Option<&Addr> {

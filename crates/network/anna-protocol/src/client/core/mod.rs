@@ -14,6 +14,7 @@ mod addresses;
 mod answer;
 mod batch;
 mod lookups;
+mod merge;
 mod op;
 mod operations;
 mod peers;

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use super::addresses::{Addr, Addrs};
 use super::batch::Kind;
+use super::merge::merged;
 use super::peers::Peers;
 use crate::client::{Acks, ClientError, NoServers, Unresponsive};
 use aft_core::timers::TimerId;
@@ -19,7 +20,7 @@ use aft_wire::lattice::Lattice;
 pub enum ReadPolicy {
     /// One replica.
     Any,
-    /// One replica after the other, until one has a value. If none has, the result is the newest deletion.
+    /// One replica after the other, until one has a last-writer-wins value. If none has, the result is the merge of all answers.
     UntilFound,
     /// All replicas at once.
     All,
@@ -178,7 +179,7 @@ impl PendingOperation {
     /// Merges the value of one more replica into the result.
     pub(super) fn merge(&mut self, value: Lattice) {
         self.found = Some(match self.found.take() {
-            Some(found) => found.merge(value),
+            Some(found) => merged(found, value),
             None => value,
         });
     }

@@ -13,7 +13,7 @@ use foldhash::fast::FixedState;
 use super::addresses::{Addr, Addrs};
 use super::answer::ReplyOutcome;
 use super::op::{Operation, PendingOperation, ReadPolicy};
-use super::{Core, Effect, OpId};
+use super::{Core, Effect, OpId, merge};
 use crate::client::Acks;
 use crate::metadata::is_metadata;
 use aft_wire::lattice::Lattice;
@@ -162,7 +162,7 @@ impl Core {
         let is_unreplicated = read.replicas.len() < 2 && !is_metadata(&read.key);
         self.counters.unreplicated_reads += u64::from(is_thorough && is_unreplicated);
         let values = read.answers.iter().filter_map(|(_, value)| value.clone());
-        let Some(value) = values.reduce(Lattice::merge) else { return false };
+        let Some(value) = values.reduce(merge::merged) else { return false };
         let mut current = Addrs::new();
         for (thread, held) in &read.answers {
             let has_forgotten = held.is_none() && read.stored_before.contains(thread);
@@ -214,11 +214,7 @@ impl Core {
 
 /// Whether a replica has no object, or only a part of a set.
 fn lacks(held: Option<&Lattice>, merged: &Lattice) -> bool {
-    match (held, merged) {
-        (None, _) => true,
-        (Some(Lattice::Set(some)), Lattice::Set(all)) => some.len() < all.len(),
-        _ => false,
-    }
+    held.is_none_or(|held| merge::is_part(held, merged))
 }
 
 fn is_older(held: Option<&Lattice>, merged: &Lattice) -> bool {

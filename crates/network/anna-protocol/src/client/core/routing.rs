@@ -93,7 +93,7 @@ impl Core {
             self.parked.push_back(key.clone());
         }
         lookup.is_parked = room.is_busy;
-        let targets = self.routing.choose(now, room.admitted, lookup.tries > 0, &mut self.rng);
+        let targets = self.routing.choose(now, room.admitted, lookup.tries > 0, &key);
         self.begin_try(now, &key, &targets, effects);
         if !room.jammed.is_empty() {
             self.vet(now, &key, effects);

@@ -11,7 +11,7 @@ use super::batch::{self, Item, Kind};
 use super::op::Operation;
 use super::windows::Outgoing;
 use super::{Core, Effect, OpId, Request, Tuple};
-use aft_wire::anna::{AnnaError, KeyResponse, KeyTuple};
+use aft_wire::anna::{AnnaError, KeyResponse, KeyTuple, LatticeType};
 
 impl Core {
     /// The tuple for an operation's request. Returns `None` if the operation has ended or begun another try since
@@ -147,10 +147,10 @@ impl Core {
         if op.replicas.len() > 1 {
             self.repairs.note_reply(from, op, &outcome);
         }
-        if let ReplyOutcome::Missing(Some(deletion)) = &outcome
+        if let ReplyOutcome::Missing(Some(value)) | ReplyOutcome::Found(value) = &outcome
             && !op.operation.is_broadcast()
         {
-            op.merge(deletion.clone());
+            op.merge(value.clone());
         }
         match outcome {
             ReplyOutcome::Found(value) | ReplyOutcome::Missing(Some(value))
@@ -160,7 +160,10 @@ impl Core {
                 op.merge(value);
                 self.replica_answered(now, id, is_outdated, effects);
             }
-            ReplyOutcome::Found(value) => self.done(id, Ok(Some(value)), effects),
+            // Of a set, a replica that has restarted has only the latest additions. So such a read goes on.
+            ReplyOutcome::Found(value) if value.kind() == LatticeType::Lww => {
+                self.done(id, Ok(Some(value)), effects)
+            }
             // Wait for all replicas: another one may have stored the value.
             ReplyOutcome::Failed(error) if op.operation.kind() == Kind::Put => {
                 op.refusals += usize::from(!op.responded.contains(from));
@@ -172,7 +175,7 @@ impl Core {
                 }
             }
             ReplyOutcome::Failed(error) => self.done(id, Err(error), effects),
-            ReplyOutcome::Missing(_) | ReplyOutcome::Stored
+            ReplyOutcome::Found(_) | ReplyOutcome::Missing(_) | ReplyOutcome::Stored
                 if op.operation.needs_all_replicas() =>
             {
                 op.mark_responded(from);
@@ -187,6 +190,7 @@ impl Core {
                 }
                 self.replica_answered(now, id, is_outdated, effects);
             }
+            ReplyOutcome::Found(value) => self.done(id, Ok(Some(value)), effects),
             ReplyOutcome::Missing(_) | ReplyOutcome::Stored => self.done(id, Ok(None), effects),
             ReplyOutcome::Retry { wrong_thread } => {
                 self.counters.wrong_threads += u64::from(wrong_thread);

@@ -184,6 +184,8 @@ fn the_addresses_with_a_replica_are_dropped_each_time_that_it_is_given_up() {
             bench.answer(&request, vec![stored("cached")]);
         }
         assert_eq!(bench.result(), Ok(None));
+        // An answer at the very time of the next request would show that B lives.
+        bench.pass(Duration::from_millis(1));
         with_b_dead(&mut bench, "other", NEWEST, &value("", "v"));
         bench.result().unwrap();
     }
