@@ -45,7 +45,6 @@ pub(crate) fn refused(why: &Refusal) -> Failure {
         | R::Collected(key)
         | R::ValueLost(key)
         | R::ForeignChanged(key)
-        | R::ForeignNotGuarded(key)
         | R::Conflict(key)
         | R::LostUpdate(key)
         | R::ParallelWrites(key)

@@ -170,11 +170,6 @@ pub enum Refusal {
         "this store cannot check whether listed ranges have changed, so a transaction that lists keys cannot be serializable; read the keys by name"
     )]
     RangeNotGuarded,
-    /// The transaction relies on a foreign value, which no commit protects.
-    #[error(
-        "{key} is written without the sidecar, so no isolation level but read-atomic can protect it", key = .0.abbreviated()
-    )]
-    ForeignNotGuarded(Key),
     /// The transaction relies on too many keys.
     #[error(
         "the transaction relies on {found} keys, at most {max} can be checked; choose a lower isolation level, or read fewer keys"
@@ -397,7 +392,6 @@ impl Refusal {
             Self::Sibling
             | Self::NotGuarded(_)
             | Self::RangeNotGuarded
-            | Self::ForeignNotGuarded(_)
             | Self::TooManyGuards { .. }
             | Self::NotListed
             | Self::AlreadyCommitted
@@ -438,7 +432,6 @@ impl Refusal {
             | Self::Collected(key)
             | Self::ValueLost(key)
             | Self::ForeignChanged(key)
-            | Self::ForeignNotGuarded(key)
             | Self::Conflict(key)
             | Self::LostUpdate(key)
             | Self::ParallelWrites(key)
@@ -469,7 +462,6 @@ impl Refusal {
             Self::NotStored(_) => "not_stored",
             Self::Conflict(_) | Self::LostUpdate(_) => "conflict",
             Self::NotGuarded(_) | Self::RangeNotGuarded => "not_guarded",
-            Self::ForeignNotGuarded(_) => "foreign_not_guarded",
             Self::TooManyGuards { .. } => "too_many_guards",
             Self::NotListed => "not_listed",
             Self::Restarted(_) => "restarted",

@@ -10,7 +10,7 @@ use super::attempt_probe::SettleReason;
 use super::chains::Fate;
 use super::commit::Draft;
 use super::store_continuation::StoreContinuation;
-use crate::attempts::Attempt;
+use crate::attempts::{Attempt, FastBallotRight};
 use crate::event::{Isolation, OpId};
 use crate::store_ops::StoreOp;
 use crate::{Now, Refusal, StoreRequest, Turn};
@@ -56,7 +56,8 @@ impl Attempt {
             match pinned {
                 _ if self.is_presumed_forgotten(key) => keys.push((key.clone(), None)),
                 Pinned::Committed(commit) => keys.push((key.clone(), Some(commit.version.clone()))),
-                Pinned::Foreign(_) => return Err(Refusal::ForeignNotGuarded(key.clone())),
+                // A foreign value is older than all versions, so it holds while the key has none.
+                Pinned::Foreign(_) => keys.push((key.clone(), None)),
             }
         }
         if let Some(key) = reads.appeared().find(|key| is_checked(key)) {
@@ -159,6 +160,11 @@ impl Transactions {
     /// Only for a commit that was never sent: otherwise the newer version may be that of the commit itself.
     fn overtaken(&self, txn: &AttemptId, guards: &Guards) -> Option<Key> {
         let attempt = self.attempts.get(txn)?;
+        // If Anna itself refuses the commit, it keeps the right to the fast ballot, and the next attempt takes no new names.
+        let claims_plain_keys = self.config.plain_keys && self.config.guards == GuardSupport::Keys;
+        if claims_plain_keys && attempt.fast_ballot_right == FastBallotRight::Here {
+            return None;
+        }
         let is_old = |(key, expected): &&(Key, Option<aft_core::Version>)| {
             let newest = self.replication.newest_confirmed(key);
             let newest = newest.filter(|_| !attempt.is_presumed_forgotten(key));
