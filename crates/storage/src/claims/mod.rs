@@ -11,7 +11,7 @@
 //! an older commit that is not decided yet. If the sender of that commit has died, or is slow, the waiting commit makes ABORTED
 //! the outcome of that transaction id. ALGORITHM.md says why this is enough.
 //!
-//! All commits of a store must claim their keys, so a store either has claims from its first commit on, or never.
+//! All commits of a store must claim their keys, so a store gets claims only while no commit without them can arrive.
 
 mod attempts;
 mod key_claims;
@@ -38,6 +38,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Most keys that one commit claims at the same time.
 const KEYS_AT_ONCE: usize = 32;
+/// The same for a store whose reads preempt. Each further group of keys would cost it four trips.
+const PREEMPTING_KEYS_AT_ONCE: usize = 256;
 
 /// The older commit that a commit waits for.
 #[derive(Debug, Default)]
@@ -136,12 +138,17 @@ impl Claimant {
         let need =
             |key, is_written| Need { key, version: &commit.version, read: read(key), is_written };
         let written = commit.keys.iter().map(|written| need(&written.key, true));
-        self.claim_keys(store, written.collect()).await?;
-        // A commit that has its claims gets no `Stale` any more. If two commits raised floors first, each could make the
-        // other one start again.
+        let written: Vec<_> = written.collect();
         let checked = batch.guards.iter().flat_map(|guards| &guards.keys).map(|(key, _)| key);
         let only_read = checked.filter(|key| commit.written(key).is_none());
-        self.claim_keys(store, only_read.map(|key| need(key, false)).collect()).await
+        let only_read: Vec<_> = only_read.map(|key| need(key, false)).collect();
+        if store.raises_floors_at_once() {
+            return self.claim_keys(store, [written, only_read].concat()).await;
+        }
+        // A commit that has its claims gets no `Stale` any more. If two commits raised floors first, each could make the
+        // other one start again.
+        self.claim_keys(store, written).await?;
+        self.claim_keys(store, only_read).await
     }
 
     async fn claim_keys(
@@ -153,25 +160,32 @@ impl Claimant {
             return Ok(());
         }
         let keys: Vec<_> = needs.iter().map(|need| need.key).collect();
-        let found = store.read_claims(&keys).await?;
+        // A read before the key's turn would preempt the commit that has the turn.
+        let (found, at_once) = match store.reads_preempt() {
+            true => (vec![None; keys.len()], PREEMPTING_KEYS_AT_ONCE),
+            false => {
+                (store.read_claims(&keys).await?.into_iter().map(Some).collect(), KEYS_AT_ONCE)
+            }
+        };
         let claims = needs.iter().zip(found);
         let claims = claims.map(async |(need, found)| Ok(self.claim_key(store, need, found).await));
-        summary(together(KEYS_AT_ONCE, claims).await?)
+        summary(together(at_once, claims).await?)
     }
 
-    /// Stores what the commit needs in the claims on a key. `found` are the claims as they were read.
+    /// Stores what the commit needs in the claims on a key. `read_ahead` are the claims, if they were read.
     async fn claim_key<S: ClaimStore>(
         &self,
         store: &S,
         need: &Need<'_>,
-        mut found: StoredClaims<S::Tag>,
+        mut read_ahead: Option<StoredClaims<S::Tag>>,
     ) -> Result<(), StorageError> {
         let mut waiting = Waiting::default();
         loop {
             let (turn, was_changed) = self.turns.enter(need.key).await;
-            if was_changed {
-                found = read_one(store, need.key).await?;
-            }
+            let found = match read_ahead.take().filter(|_| !was_changed) {
+                Some(found) => found,
+                None => read_one(store, need.key).await?,
+            };
             let admission = change_claims(store, need, found).await?;
             drop(turn);
             match admission {
@@ -180,7 +194,9 @@ impl Claimant {
                 Admission::Overtaken(_) => return Err(StorageError::Conflict(Vec::new())),
                 Admission::Waits(claim) => self.wait_for(store, claim, &mut waiting).await?,
             }
-            found = read_one(store, need.key).await?;
+            if !store.reads_preempt() {
+                read_ahead = Some(read_one(store, need.key).await?);
+            }
         }
     }
 
@@ -225,10 +241,14 @@ impl Claimant {
         key: &Key,
         version: &Version,
     ) -> Result<(), StorageError> {
+        if !store.needs_release(key) {
+            return Ok(());
+        }
         let _turn = self.turns.enter(key).await;
         let mut found = Some(read_one(store, key).await?);
         while let Some(StoredClaims { mut claims, tag }) = found.take() {
-            if claims.release(version) {
+            // Only a successful replacement keeps a preempted one from bringing the claim back.
+            if claims.release(version) || store.reads_preempt() {
                 found = store.replace_claims(key, &claims, tag).await?;
             }
         }

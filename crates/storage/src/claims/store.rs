@@ -54,6 +54,24 @@ pub trait ClaimStore: Sync {
         false
     }
 
+    /// Whether a read of claims makes the replacements fail that rest on earlier reads, and a failed replacement may still show.
+    #[doc(hidden)]
+    fn reads_preempt(&self) -> bool {
+        false
+    }
+
+    /// Whether the commit raises floors while it claims its keys. That saves trips, but must end after a stale timestamp.
+    #[doc(hidden)]
+    fn raises_floors_at_once(&self) -> bool {
+        false
+    }
+
+    /// Whether a commit that has failed tries to remove its claim on a key.
+    #[doc(hidden)]
+    fn needs_release(&self, _key: &Key) -> bool {
+        true
+    }
+
     /// Tells what became of claimed versions, in their order.
     async fn fates(&self, claims: &[Version]) -> Result<Vec<Fate>, StorageError>;
 

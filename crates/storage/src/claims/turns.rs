@@ -1,32 +1,50 @@
 //! Lets the commits of this process change the claims on the same key one after the other. Each change makes all changes fail that
 //! are based on an earlier state. So without turns, few of many commits on one key would get on.
 
-use tokio::sync::{Mutex, MutexGuard};
-use xxhash_rust::xxh3::xxh3_64;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use aft_core::Key;
 
-/// Number of locks. Keys with equal hashes share a lock, which costs a little time only.
-const LOCKS: u64 = 256;
+/// Number of locks below which the unused ones stay.
+const LOCKS_KEPT: usize = 64;
 
-/// The locks of all keys.
-#[derive(Debug)]
-pub(super) struct Turns(Vec<Mutex<()>>);
+/// A lock for each key in use. If keys shared a lock, the keys of one commit would wait for each other.
+#[derive(Debug, Default)]
+pub(super) struct Turns(parking_lot::Mutex<Locks>);
 
-impl Default for Turns {
-    fn default() -> Self {
-        Self((0..LOCKS).map(|_| Mutex::default()).collect())
+#[derive(Debug, Default)]
+struct Locks {
+    by_key: BTreeMap<Key, Weak<Mutex<()>>>,
+    /// Number of locks after the last removal of the unused ones.
+    in_use: usize,
+}
+
+impl Locks {
+    fn of(&mut self, key: &Key) -> Arc<Mutex<()>> {
+        if let Some(lock) = self.by_key.get(key).and_then(Weak::upgrade) {
+            return lock;
+        }
+        if self.by_key.len() > LOCKS_KEPT + 2 * self.in_use {
+            self.by_key.retain(|_, lock| lock.strong_count() > 0);
+            self.in_use = self.by_key.len();
+        }
+        let lock = Arc::default();
+        self.by_key.insert(key.clone(), Arc::downgrade(&lock));
+        lock
     }
 }
 
 impl Turns {
     /// Waits until no other commit of this process changes the claims on the key. Also returns whether there was one: the claims
     /// must then be read again.
-    pub(super) async fn enter(&self, key: &Key) -> (MutexGuard<'_, ()>, bool) {
-        let lock = usize::try_from(xxh3_64(key.as_str().as_bytes()) % LOCKS).unwrap_or_default();
-        match self.0[lock].try_lock() {
+    pub(super) async fn enter(&self, key: &Key) -> (OwnedMutexGuard<()>, bool) {
+        let lock = self.0.lock().of(key);
+        match lock.clone().try_lock_owned() {
             Ok(turn) => (turn, false),
-            Err(_) => (self.0[lock].lock().await, true),
+            Err(_) => (lock.lock_owned().await, true),
         }
     }
 }
