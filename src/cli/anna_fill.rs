@@ -17,8 +17,8 @@ use super::store::{self, StoreArgs};
 /// and writes the name again where it is missing or older. It repeats that until no name is missing. Calls may go on
 /// meanwhile, if the sidecars have --anna-durability living or all.
 ///
-/// aft knows its own objects, each key with a commit, and the functions of Cloudburst. Anna cannot list the other keys,
-/// such as registered DAGs and values that only other programs have written. Name these in --keys.
+/// aft knows its own objects, each key that was read or written through a sidecar, and the functions and DAGs of Cloudburst.
+/// Anna cannot list the other keys. So if other programs are known to write to Anna, the command needs --keys or --no-other-keys.
 ///
 /// The exit status is 0 if the next storage node may restart, and otherwise 1.
 #[derive(Args)]
@@ -30,6 +30,9 @@ pub struct AnnaFillArgs {
     /// File with more keys to fill, one on each line
     #[arg(long, value_name = "FILE", help_heading = "Work")]
     keys: Option<PathBuf>,
+    /// Confirm that Anna has no keys to keep beside those that aft knows
+    #[arg(long, conflicts_with = "keys", help_heading = "Work")]
+    no_other_keys: bool,
     /// How long the command tries again while a storage node does not answer
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = seconds(0.0..=1e6), help_heading = "Work")]
     wait: Duration,
@@ -57,7 +60,7 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
     let keys = match args.keys.as_deref().map(read_keys).transpose() {
-        Ok(keys) => keys.unwrap_or_default(),
+        Ok(keys) => keys.or(args.no_other_keys.then(Vec::new)),
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().build() {
@@ -65,8 +68,19 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
         Err(error) => return super::fail(&error, 1),
     };
     let print = |pass: &FillReport| output::print_line(summary(pass, args.check));
-    match runtime.block_on(fill_anna(&config.store_config(), &keys, args.check, args.wait, print)) {
+    match runtime.block_on(fill_anna(
+        &config.store_config(),
+        keys.as_deref(),
+        args.check,
+        args.wait,
+        print,
+    )) {
         Ok(()) => {
+            if keys.is_none() {
+                output::print_line(
+                    "No sidecar has met a value of another program. If Anna has such values, first run the command with --keys.",
+                );
+            }
             output::print_line(
                 "Each replica has all that aft knows. The next storage node may restart.",
             );

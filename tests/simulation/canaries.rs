@@ -47,6 +47,13 @@ fn overwritten_values_that_read_as_missing_are_caught() {
     assert_caught("no value is only for a key that had none", &options);
 }
 
+#[test]
+fn commits_that_miss_claims_on_anna_are_caught() {
+    let flaw = Some(Flaw::MissesClaims);
+    let options = Options { nodes: 3, keys: 2, flaw, ..on(StoreKind::AnnaIsolation) };
+    assert_caught("guarded commits", &options);
+}
+
 /// Only a node that lags behind a commit reads the plain value of that commit.
 #[test]
 fn published_values_that_look_foreign_are_caught() {

@@ -52,6 +52,13 @@ fn nothing_that_is_needed_is_deleted_in_fair_runs() {
 }
 
 #[test]
+fn no_promise_is_broken_on_a_simulated_anna_with_isolation() {
+    let options =
+        |seed| Options { store: StoreKind::AnnaIsolation, ..cluster(seed % 3, seed % 2 == 0) };
+    unbroken(seeds() / 20, options);
+}
+
+#[test]
 fn no_promise_is_broken_in_a_cluster_on_a_simulated_anna() {
     let options = |seed| Options { store: StoreKind::Anna, ..cluster(seed % 3, true) };
     unbroken_and(seeds() / 20, options, has_spread_commits);

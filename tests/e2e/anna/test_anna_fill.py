@@ -12,7 +12,9 @@ from aft._wire import anna_pb2
 
 from anna import IP, Reader, ReaderAt, Server, ours
 from daemon import BINARY, Daemon, until
-from test_anna_replicas import Replicas
+from test_anna_lattices import elements, put
+from test_anna_replicas import NEVER_S, Replicas, replicas_with
+from wire import Raw
 
 pytestmark = ours
 
@@ -68,7 +70,7 @@ def test_a_rolling_restart_with_fills_loses_nothing(
         assert "a replica lacks names" in checked.stderr
         filled = fill(replicas.routing, "--keys", str(tmp_path / "keys"))
         assert (filled.returncode, MAY_RESTART in filled.stdout) == (0, True), filled.stderr
-        assert fill(replicas.routing, "--check").returncode == 0
+        assert fill(replicas.routing, "--check", "--no-other-keys").returncode == 0
 
     with ReaderAt(replicas.one) as store:
         store.until_published(values)
@@ -78,6 +80,46 @@ def test_a_rolling_restart_with_fills_loses_nothing(
         client.run(lambda txn: txn.put("once", b"again"), id="order-17")
         assert client.get("once") == b"first"
     assert node.counter("aft_store_data_lost") == node.counter("aft_store_values_salvaged_total") == 0
+
+
+def test_a_fill_finds_used_keys_and_dags_and_asks_for_the_rest(replicas, start):
+    used = {f"account {number}": b"100" for number in range(100)}
+    dags = {f"dag {number}": b"graph" for number in range(100)}
+    assert fill(replicas.routing).returncode == 0
+    with Reader(replicas.one.routing) as store:
+        for key, value in (used | dags).items():
+            store.put_object(key, value)
+        store.put("aft-cloudburst/dags", anna_pb2.SET, elements(*map(str.encode, dags)))
+    replicas.until_told()
+    node = start(*options(replicas.routing))
+    with aft.Client(node.ipc) as client:
+        assert client.get_many(list(used)) == used
+    assert node.terminate() == 0
+
+    for server in replicas.servers:
+        restart(server)
+        unsure = fill(replicas.routing)
+        assert (unsure.returncode, MAY_RESTART in unsure.stdout) == (1, False)
+        assert "--keys" in unsure.stderr
+        assert MAY_RESTART in fill(replicas.routing, "--no-other-keys").stdout
+    with aft.Client(start(*options(replicas.routing)).ipc) as client:
+        assert client.get_many(list(used | dags)) == used | dags
+
+
+def test_a_read_unites_the_parts_of_a_set_and_repairs_the_replicas(start):
+    kinds = {"set": anna_pb2.SET, "ordered set": anna_pb2.ORDERED_SET}
+    with (
+        replicas_with(NEVER_S) as replicas,
+        ReaderAt(replicas.one) as whole,
+        ReaderAt(replicas.two) as returned,
+        Raw(start(*options(replicas.routing)).ipc) as raw,
+    ):
+        for key, kind in kinds.items():
+            whole.put(key, kind, elements(b"old"))
+            put(raw, [(key, kind, elements(b"new"))])
+            both = elements(b"new", b"old")
+            assert {raw.get_response([key]).tuples[0].payload for _ in range(20)} == {both}
+            until(lambda key=key, both=both: returned.get(key).payload == both)
 
 
 def test_a_sidecar_names_a_returned_replica_and_repairs_what_it_reads(

@@ -132,8 +132,8 @@ def test_anna(place: Path, launch: Callable[..., Daemon]) -> None:
         found = reader.lww("aft~format")
         assert found
         assert found.timestamp == 2
-        reader.put_lww("aft~format", 3, b"1")
-        check.refuses(found=3, reads=2)
+        reader.put_lww("aft~format", 4, b"1")
+        check.refuses(found=4, reads=3)
         inspected = run("inspect", *storage(server))
         assert inspected.returncode != 0
         assert "upgrade this aft" in inspected.stderr

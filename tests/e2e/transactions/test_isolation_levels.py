@@ -15,6 +15,7 @@ import aft
 import pytest
 
 import hermitage
+from anna import EXTERNAL, Server, storage
 from daemon import Daemon, until
 from ministack import CREDENTIALS, DynamoDb
 from ports import free_offset
@@ -132,16 +133,29 @@ def on_dynamodb(
         server.kill()
 
 
+@pytest.fixture
+def on_anna(start: Callable[..., Daemon], nodes: int) -> Iterator[Sidecars]:
+    if EXTERNAL:
+        pytest.skip("the store would keep its isolation levels")
+    server = Server()
+    try:
+        with contextlib.closing(Sidecars(storage(server, "--anna-isolation"), start, nodes)) as made:
+            yield made
+    finally:
+        server.kill()
+
+
 @pytest.mark.parametrize(
     ("store", "nodes"),
     [
         ("on_embedded", 1),
+        ("on_anna", 2),
         *itertools.product(["on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb"], [1, 2]),
     ],
 )
 def test_each_level_allows_exactly_its_anomalies(store, nodes, request):
     clients = request.getfixturevalue(store).clients[:nodes]
-    guards_ranges = store not in ("on_redis_cluster", "on_dynamodb")
+    guards_ranges = store not in ("on_redis_cluster", "on_dynamodb", "on_anna")
     schedules = hermitage.SCHEDULES
 
     def levels_that_allow(schedule):
@@ -155,7 +169,7 @@ def test_each_level_allows_exactly_its_anomalies(store, nodes, request):
 
 @pytest.mark.parametrize("counters", [1, 10])
 @pytest.mark.parametrize(
-    "store", ["on_embedded", "on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb"]
+    "store", ["on_embedded", "on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb", "on_anna"]
 )
 def test_no_increment_of_a_contended_counter_is_lost(
     store: str, counters: int, request: pytest.FixtureRequest

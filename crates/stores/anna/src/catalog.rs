@@ -161,6 +161,11 @@ impl Catalog {
         }
     }
 
+    /// The logs that this process knows of.
+    pub(super) fn chains(&self) -> Vec<Chain> {
+        self.logs.lock().values().map(|known| known.chain.clone()).collect()
+    }
+
     /// Whether an entry of the id was seen that is `holding` its outcome, or one that is not.
     pub(super) fn has_seen(&self, id: &TransactionId, holding: bool) -> bool {
         let logs = self.logs.lock();

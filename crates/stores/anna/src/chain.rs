@@ -71,8 +71,12 @@ impl Chain {
 
     /// The names that the next buckets take in turn.
     pub(super) fn names_of_last_ring(&self) -> impl Iterator<Item = String> {
+        self.indexes_of_last_ring().map(|index| self.name.bucket(index))
+    }
+
+    pub(super) fn indexes_of_last_ring(&self) -> Range<u64> {
         let Ring { start, size } = self.last_ring();
-        (start..start.saturating_add(size)).map(|index| self.name.bucket(index))
+        start..start.saturating_add(size)
     }
 
     fn last_ring(&self) -> Ring {
@@ -207,6 +211,23 @@ impl OwnChain {
         }
         self.state.lock().awaits_names = false;
         self.store_new_rings(kv).await
+    }
+
+    /// Reads the names of the first ring, before any bucket has a name. After a failure, the next call goes on there.
+    pub(super) async fn serve_first_ring(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+        let name = self.view().name;
+        let mut next = self.state.lock().served;
+        let mut at_once = 1;
+        while next < self.first_size {
+            let end = self.first_size.min(next + at_once);
+            let names: Vec<_> = (next..end).map(|index| name.bucket(index)).collect();
+            super::together(names.iter().map(|name| kv.get_newest(name))).await?;
+            let state = &mut *self.state.lock();
+            state.served = state.served.max(end);
+            next = state.served;
+            at_once = LOOKED_UP_AT_ONCE.min(2 * at_once);
+        }
+        Ok(())
     }
 
     /// The next names to look up, and the index behind them. If there are none, begins the larger ring that is due.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aft_core::{Commit, Outcome, Timestamp, TransactionId};
+use aft_core::{AttemptId, Commit, Outcome, Timestamp, TransactionId};
 use aft_storage::{CommitBatch, StorageError, codec};
 use aft_wire::LogState;
 use aft_wire::lattice::Lattice;
@@ -16,8 +16,8 @@ use super::kv::KeyValue;
 use super::log::FlushPoint;
 use super::pack::{self, DecodedOutcome};
 use super::paxos::{self, ConsensusState, ProposeError};
+use super::publish;
 use super::tombstones::tombstone;
-use super::{held, publish};
 
 /// Maximum number of concurrent writes of out-of-line values for one commit.
 const LARGE_VALUES_AT_ONCE: usize = 8;
@@ -25,13 +25,19 @@ const LARGE_VALUES_AT_ONCE: usize = 8;
 impl<K: KeyValue> AnnaStore<K> {
     pub(super) async fn commit_batch(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
-        if let Some(why) = self.name_conflict() {
+        if let Some(why) = self.exclusion() {
             return Err(StorageError::Refused(why));
         }
         let writer = &batch.commit.version.writer;
         let id = writer.transaction_id();
         let _turn = self.ids.lock(&id).await;
-        if batch.commit.keys.is_empty() {
+        let is_reader = batch.commit.keys.is_empty();
+        // Each serializable reader has an outcome. In the log, that outcome takes no new name.
+        let is_held = || {
+            self.log.holder(writer).is_some()
+                || self.ids.is_unproposed(&id) && self.may_hold(&batch)
+        };
+        if is_reader && !is_held() {
             let (own, at) = (pack::read_only(&batch.commit), batch.commit.version.timestamp);
             return self.settle(&id, &own, Some(at)).await;
         }
@@ -47,6 +53,10 @@ impl<K: KeyValue> AnnaStore<K> {
         let is_own = |commit: &Commit| commit.version.writer == *writer && is_there(commit);
         let took_effect = matches!(&outcome, Outcome::Committed(commit) if is_own(commit));
         self.log.mark_decided(writer, took_effect);
+        // Like the remains of a collected commit, the entry of a reader only waits for its tombstone.
+        if is_reader && let Some(bucket) = self.log.holder(writer) {
+            self.log.forget(writer, bucket);
+        }
         if took_effect && publish::is_urgent(&batch) {
             // After a failure, the node's own request publishes the commit, and reports what is wrong.
             let _ = self.publish_urgent(&batch).await;
@@ -68,6 +78,10 @@ impl<K: KeyValue> AnnaStore<K> {
     ) -> Result<Option<Outcome>, StorageError> {
         if let Some(KnownOutcome::Decided(outcome)) = self.ids.known(id) {
             return Ok(Some(outcome));
+        }
+        // Each ballot but the fast one begins with a promise.
+        if self.ids.is_unproposed(id) && self.proposer.promised_if_marked(id).await? == 0 {
+            return Ok(None);
         }
         match self.proposer.state_of(id).await? {
             ConsensusState::Decided(stored) => self.record_decided(id, stored).await.map(Some),
@@ -132,7 +146,8 @@ impl<K: KeyValue> AnnaStore<K> {
         let commit = &batch.commit;
         let writer = &commit.version.writer;
         let id = writer.transaction_id();
-        let was_sent = self.ids.known(&id).is_some();
+        let was_sent = !matches!(self.ids.known(&id), None | Some(KnownOutcome::Unproposed));
+        let has_fast_ballot = self.has_fast_ballot(batch);
         let pack = pack::pack(batch);
         let own = Bytes::from(pack.outcome.encode_to_vec());
         let is_held = match was_sent {
@@ -149,7 +164,7 @@ impl<K: KeyValue> AnnaStore<K> {
         }
         let decide = async {
             let sending = || self.ids.note(&id, KnownOutcome::Sent);
-            match batch.fast_ballot && !was_sent {
+            match has_fast_ballot && !was_sent {
                 true => self.proposer.propose_fast(&id, &own, sending).await,
                 false => self.proposer.propose(&id, &own, sending).await,
             }
@@ -175,11 +190,23 @@ impl<K: KeyValue> AnnaStore<K> {
         }
     }
 
+    /// A commit that did not get its claims leaves its right to the next commit of the id.
+    fn has_fast_ballot(&self, batch: &CommitBatch) -> bool {
+        batch.fast_ballot || self.ids.is_unproposed(&batch.commit.version.writer.transaction_id())
+    }
+
+    /// Whether a log may hold the commit of this attempt.
+    pub(super) fn may_be_held(&self, writer: &AttemptId) -> bool {
+        // A process that only reads has no option that tells of claims.
+        let may_have_claims = self.isolation.is_some() || self.duties.is_none();
+        (writer.is_first() || may_have_claims) && writer.transaction_id().is_generated()
+    }
+
     /// Whether the log may hold the first proposal of a commit.
     fn may_hold(&self, batch: &CommitBatch) -> bool {
         let version = &batch.commit.version;
         let id = version.writer.transaction_id();
-        let has_fast_ballot = batch.fast_ballot && held::may_be_held(&version.writer);
+        let has_fast_ballot = self.has_fast_ballot(batch) && self.may_be_held(&version.writer);
         // A reader may decide the entry as soon as any write has it, so each search must find this log before.
         has_fast_ballot
             && self.is_registered()

@@ -11,7 +11,7 @@ use super::log::BUCKETS_AT_ONCE;
 use super::objects::{delete, lww, write_max};
 use super::pack::{CompactedOutcome, DecodedOutcome};
 use super::tombstones::{remains_of, tombstone};
-use super::{AnnaStore, held, latest_versions, names, together};
+use super::{AnnaStore, latest_versions, names, together};
 use aft_core::{AttemptId, Commit, Outcome, Version};
 use aft_storage::{Garbage, StorageError, Superseded, remains};
 use aft_wire::LogEntry;
@@ -77,7 +77,7 @@ impl<K: KeyValue> AnnaStore<K> {
     /// Whether to look for the outcome of a commit under its own name. The look would leave that name in Anna. If the log
     /// of another node has the commit, the sweep of that node finds it.
     fn may_have_own_object(&self, writer: &AttemptId) -> bool {
-        !held::may_be_held(writer)
+        !self.may_be_held(writer)
             || self.log.has(writer)
             || self.proposer.catalog.has_seen(&writer.transaction_id(), false)
     }

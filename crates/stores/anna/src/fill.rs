@@ -13,7 +13,7 @@ use super::names::{self, LogName};
 use super::objects::{lww, read_max, string_set};
 use super::pack::DecodedOutcome;
 use super::read::{self, Extent};
-use super::{check_format, foreign, futures, original, plain, tombstones, witnesses};
+use super::{foreign, format, isolation, original, plain, single_use, tombstones, witnesses};
 use aft_core::{Key, TransactionId};
 use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{StorageError, together};
@@ -27,13 +27,14 @@ const WALKS_MAX: usize = 10;
 /// One walk through the store.
 struct Walk<'a, K> {
     kv: &'a K,
+    has_claims: bool,
     /// The user keys that were read.
     keys: BTreeSet<Key>,
     /// For each log, the number of the last bucket that was read.
     read_up_to: BTreeMap<LogName, u64>,
 }
 
-/// Reads all objects of the sidecars, the plain values of their keys, Cloudburst's functions, and the names in `others`.
+/// Reads all objects of the sidecars, the plain keys that they have used, Cloudburst's registrations, and the names in `others`.
 ///
 /// # Errors
 /// If Anna does not answer, if a newer version of aft wrote the store, or if an object that leads to others is damaged.
@@ -42,8 +43,8 @@ pub async fn read_all_names(
     wall_ns: u64,
     others: &[String],
 ) -> Result<(), StorageError> {
-    check_format(kv).await?;
-    let mut walk = Walk { kv, keys: BTreeSet::new(), read_up_to: BTreeMap::new() };
+    let has_claims = format::has_claims(kv).await?;
+    let mut walk = Walk { kv, has_claims, keys: BTreeSet::new(), read_up_to: BTreeMap::new() };
     walk.shared_objects(wall_ns).await?;
     walk.nodes().await?;
     walk.logs().await?;
@@ -64,16 +65,37 @@ impl<K: KeyValue> Walk<'_, K> {
         let period = names::period(wall_ns);
         let periods = period.saturating_sub(1)..=period + 1;
         self.names([names::HORIZON, names::FOREIGN, names::CHANGES].map(str::to_owned)).await?;
+        self.names(self.has_claims.then(|| names::PROPOSERS.to_owned())).await?;
         self.names((0..witnesses::WITNESSES).map(names::witness)).await?;
         self.names(periods.flat_map(names::watermarks)).await
     }
 
     async fn nodes(&self) -> Result<(), StorageError> {
+        let mut used = BTreeSet::new();
         for node in string_set(self.kv.get_newest(names::NODES).await?)? {
-            let incarnations = string_set(self.kv.get_newest(&names::incarnations(&node)).await?)?;
-            // An incarnation that counts as gone may still run, and only its seal stops it.
-            let seal = |incarnation| LogName { node: node.clone(), incarnation }.seal();
-            self.names(incarnations.into_iter().map(seal).chain([names::lease(&node)])).await?;
+            self.names([names::lease(&node)]).await?;
+            for incarnation in string_set(self.kv.get_newest(&names::incarnations(&node)).await?)? {
+                let log = LogName { node: node.clone(), incarnation };
+                // An incarnation that counts as gone may still run, and only its seal stops it.
+                self.names([log.seal()]).await?;
+                self.used_names(&log, &mut used).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the names that an incarnation has listed, but for those that are `done`.
+    async fn used_names(
+        &self,
+        log: &LogName,
+        done: &mut BTreeSet<String>,
+    ) -> Result<(), StorageError> {
+        let mut page = 0;
+        while let Some(found) = self.kv.get_newest(&log.used_names(page)).await? {
+            let mut listed = string_set(Some(found))?;
+            listed.retain(|name| done.insert(name.clone()));
+            self.names(listed).await?;
+            page += 1;
         }
         Ok(())
     }
@@ -122,7 +144,10 @@ impl<K: KeyValue> Walk<'_, K> {
                 }
                 if self.keys.insert(key.clone()) {
                     wanted.extend(plain::may_be_written(key).then(|| key.as_str().to_owned()));
-                    wanted.extend((!futures::ends(written)).then(|| names::head(key)));
+                    wanted.extend((!single_use::ends(written)).then(|| names::head(key)));
+                    if self.has_claims && isolation::is_always_claimed(key) {
+                        wanted.extend([names::claims(key), names::claims_promise(key)]);
+                    }
                 }
             }
         }
@@ -166,10 +191,11 @@ impl<K: KeyValue> Walk<'_, K> {
         }
     }
 
-    /// Reads the values that Cloudburst's list of functions and the records of the original AFT name.
+    /// Reads the values that Cloudburst's lists and the records of the original AFT name.
     async fn foreign_values(&self) -> Result<(), StorageError> {
-        let functions = self.kv.get_newest(foreign::FUNCTIONS).await?;
-        self.names(string_set(functions).unwrap_or_default()).await?;
+        for list in [foreign::FUNCTIONS, foreign::DAGS] {
+            self.names(string_set(self.kv.get_newest(list).await?).unwrap_or_default()).await?;
+        }
         self.names(original::names_of_values(self.kv).await?).await
     }
 }

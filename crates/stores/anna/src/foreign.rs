@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use super::kv::KeyValue;
 use super::objects::write_max;
-use super::{AnnaStore, names, original, plain};
+use super::{AnnaStore, names, original};
 use aft_core::Key;
 use aft_storage::{LatticeType, PlainValue, StorageError};
 
@@ -15,6 +15,8 @@ use aft_storage::{LatticeType, PlainValue, StorageError};
 const KEPT_BYTES_MIN: usize = 256 << 10;
 /// The set in which Cloudburst names the keys of its functions.
 pub(super) const FUNCTIONS: &str = "funcs/index-allfuncs";
+/// The set in which the adapter for Cloudburst names the keys of the DAGs.
+pub(super) const DAGS: &str = "aft-cloudburst/dags";
 /// The objects that prove foreign values, and what they prove.
 const PROOFS: [(&str, &str); 3] = [
     (original::TRANSACTIONS, "data of the original AFT"),
@@ -38,11 +40,8 @@ impl Foreign {
         self.kept.get(key).cloned()
     }
 
-    /// Takes note of a plain value that was read.
+    /// Takes note of a foreign value that was read.
     pub(super) fn found(&mut self, key: &Key, plain: &PlainValue, bytes_max: usize) {
-        if plain.published || !plain::may_be_written(key) {
-            return;
-        }
         self.meet();
         let bytes = plain.value.len();
         let fits = bytes >= KEPT_BYTES_MIN && self.kept_bytes + bytes <= bytes_max;
@@ -67,22 +66,29 @@ impl Foreign {
 }
 
 impl<K: KeyValue> AnnaStore<K> {
-    /// Leaves the mark, if this incarnation has met a foreign value.
+    /// Leaves the mark, if this incarnation has met a foreign value, and lists the names of these values.
     pub(super) async fn mark_foreign(&self) -> Result<(), StorageError> {
         if self.foreign.lock().needs_mark() {
             write_max(&*self.kv, names::FOREIGN, 1).await?;
             self.foreign.lock().is_marked = true;
         }
-        Ok(())
-    }
-
-    /// Says which foreign values the store is known to have.
-    pub(super) async fn known_foreign(&self) -> Result<Option<&'static str>, StorageError> {
-        for (name, what) in PROOFS {
-            if self.kv.get(name).await?.is_some() {
-                return Ok(Some(what));
-            }
+        // Each unanswered new page leaves questions in Anna that wait for the dead node.
+        if self.outage.lock().cause().is_some() {
+            return Ok(());
         }
-        Ok(None)
+        self.used_names.flush(&*self.kv, &self.log.name).await
     }
+}
+
+/// Says which foreign values the store is known to have.
+///
+/// # Errors
+/// If Anna does not answer.
+pub async fn known_foreign(kv: &impl KeyValue) -> Result<Option<&'static str>, StorageError> {
+    for (name, what) in PROOFS {
+        if kv.get(name).await?.is_some() {
+            return Ok(Some(what));
+        }
+    }
+    Ok(None)
 }

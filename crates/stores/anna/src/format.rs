@@ -11,17 +11,33 @@ use super::{AnnaStore, names};
 use aft_core::refuse_newer;
 use aft_storage::StorageError;
 
-/// Number of the format that this store writes and reads.
-const FORMAT: u64 = 2;
+/// The format of a store without isolation levels.
+const WITHOUT_CLAIMS: u64 = 2;
+/// The format of a store in which each commit claims its keys.
+const WITH_CLAIMS: u64 = 3;
 
 /// Refuses a store of a newer format.
 ///
 /// # Errors
 /// [`StorageError::Newer`] if a newer version of aft wrote the store. Other errors if Anna does not answer.
 pub async fn check_format(kv: &impl KeyValue) -> Result<(), StorageError> {
-    let found = read_max(kv, names::FORMAT).await?;
-    Ok(refuse_newer(found, FORMAT, || "Anna".to_owned())?)
+    read_format(kv).await.map(drop)
 }
+
+/// Like [`check_format`], and returns whether the store has isolation levels.
+pub(super) async fn has_claims(kv: &impl KeyValue) -> Result<bool, StorageError> {
+    Ok(read_format(kv).await? == WITH_CLAIMS)
+}
+
+async fn read_format(kv: &impl KeyValue) -> Result<u64, StorageError> {
+    let found = read_max(kv, names::FORMAT).await?;
+    refuse_newer(found, WITH_CLAIMS, || "Anna".to_owned())?;
+    Ok(found)
+}
+
+/// Why a process that claims no keys must not write.
+pub(super) const NEEDS_CLAIMS: &str = "this store in Anna has isolation levels, which a process without --anna-isolation would ignore; \
+                                       start it with that option";
 
 impl<K: KeyValue> AnnaStore<K> {
     /// Checks the store's format before the first read of the logs, because [`AnnaStore::open_to_read`] does not ask Anna.
@@ -32,8 +48,22 @@ impl<K: KeyValue> AnnaStore<K> {
         }
         Ok(())
     }
-}
 
-pub(super) async fn store_format(kv: &impl KeyValue) -> Result<(), StorageError> {
-    write_max(kv, names::FORMAT, FORMAT).await
+    fn own_format(&self) -> u64 {
+        if self.isolation.is_some() { WITH_CLAIMS } else { WITHOUT_CLAIMS }
+    }
+
+    pub(super) async fn store_format(&self) -> Result<(), StorageError> {
+        write_max(&*self.kv, names::FORMAT, self.own_format()).await
+    }
+
+    /// Writes the number again if Anna has lost it. Stops this incarnation's commits if the store has got claims meanwhile.
+    pub(super) async fn keep_format(&self) -> Result<(), StorageError> {
+        let found = read_format(&*self.kv).await?;
+        if found > self.own_format() {
+            self.ignores_claims.store(true, Ordering::Relaxed);
+            return Err(StorageError::Unsuitable(NEEDS_CLAIMS.into()));
+        }
+        if found < self.own_format() { self.store_format().await } else { Ok(()) }
+    }
 }

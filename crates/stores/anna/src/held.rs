@@ -13,7 +13,7 @@ use super::kv::KeyValue;
 use super::names::{self, LogName};
 use super::objects::{read_max, write_max};
 use super::paxos::{ConsensusState, ProposeError, Proposer};
-use aft_core::{AttemptId, TransactionId};
+use aft_core::TransactionId;
 use aft_storage::StorageError;
 use aft_wire::LogState;
 use aft_wire::lattice::Lattice;
@@ -41,11 +41,6 @@ impl Source {
         }
         is_sealed(kv, &self.log).await
     }
-}
-
-/// Whether a log may hold the commit of this attempt.
-pub(super) fn may_be_held(writer: &AttemptId) -> bool {
-    writer.is_first() && writer.transaction_id().is_generated()
 }
 
 /// Keeps the entries that arrive in a log from now on from deciding anything.
@@ -154,11 +149,21 @@ impl<K: KeyValue> Proposer<K> {
     }
 
     /// Returns the highest promised ballot, or 0. A read would leave a name in Anna, so the watermark comes first.
-    async fn promised_if_marked(&self, id: &TransactionId) -> Result<u64, StorageError> {
+    pub(super) async fn promised_if_marked(&self, id: &TransactionId) -> Result<u64, StorageError> {
         match read_max(&*self.kv, &names::watermark(id)).await? < level(id) {
             true => Ok(0),
             false => self.promised(id).await,
         }
+    }
+
+    /// Whether a log or a promise tells of a proposal for an id. Unlike a read of the outcome, this leaves no name in Anna.
+    pub(super) async fn may_be_proposed(&self, id: &TransactionId) -> Result<bool, StorageError> {
+        if !id.is_generated() || self.catalog.has_seen(id, false) || self.find(id).await?.is_some()
+        {
+            return Ok(true);
+        }
+        // The search has shown the newest entries to the catalog.
+        Ok(self.catalog.has_seen(id, false) || self.promised_if_marked(id).await? > 0)
     }
 
     async fn find(&self, id: &TransactionId) -> Result<Option<Held>, StorageError> {

@@ -19,6 +19,8 @@ const COMMIT_BYTES_MAX: usize = 8 << 20;
 /// What this process knows about the outcome of a transaction id.
 #[derive(Debug, Clone)]
 pub(super) enum KnownOutcome {
+    /// This process has the right to the fast ballot, and has proposed nothing: the commit waits for its claims, or did not get them.
+    Unproposed,
     /// The id has this outcome.
     Decided(Outcome),
     /// This process has sent a commit that may or may not become the outcome.
@@ -91,6 +93,19 @@ impl Ids {
     /// Returns what this process knows about the outcome of an id, if anything.
     pub(super) fn known(&self, id: &TransactionId) -> Option<KnownOutcome> {
         self.known.lock().ids.get(id).cloned()
+    }
+
+    /// Notes the right to the fast ballot of a generated id, unless this process has used that right.
+    pub(super) async fn note_unproposed(&self, id: &TransactionId) {
+        let _turn = self.lock(id).await;
+        if id.is_generated() && self.known(id).is_none() {
+            self.note(id, KnownOutcome::Unproposed);
+        }
+    }
+
+    /// Whether no process has used the fast ballot of an id, and only this one may.
+    pub(super) fn is_unproposed(&self, id: &TransactionId) -> bool {
+        matches!(self.known(id), Some(KnownOutcome::Unproposed))
     }
 
     /// Whether this process has sent a commit whose outcome is still unknown.

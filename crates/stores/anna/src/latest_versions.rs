@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::kv::KeyValue;
 use super::objects::read_message;
-use super::{AnnaStore, futures, names, together};
+use super::{AnnaStore, names, single_use, together};
 use aft_core::{AttemptId, Commit, Key, Timestamp, Version};
 use aft_storage::{StorageError, codec};
 use aft_wire::StoredHead;
@@ -101,7 +101,7 @@ impl<K: KeyValue> AnnaStore<K> {
             // The commit was superseded and collected after the object was read, so there is a newer object.
         }
         // An expired future leaves the log without a successor.
-        if futures::is_future(key) {
+        if single_use::covers(key) {
             return Ok(None);
         }
         Err(StorageError::Damaged(format!(

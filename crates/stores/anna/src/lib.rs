@@ -25,6 +25,7 @@
 //! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`), and
 //! a commit that has outlived its log entry must not hide them (`unlogged.rs`).
 //! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
+//! That walk finds foreign values in lists of their names (`used_names.rs`). With isolation levels, commits claim their keys (`isolation`).
 //! The backend reads the data of the original AFT where it is (`original.rs`).
 //!
 //! | name | object |
@@ -34,6 +35,9 @@
 //! | `aft~w~<period>~<share>` | a watermark: generated ids of its timestamp or later have no promise |
 //! | `aft~v~<attempt>~<position>` | an out-of-line value (`KeyValuePair`) |
 //! | `aft~h~k~<key>`, `aft~h~x~<hash of a long key>` | the latest version of a key (`StoredHead`) |
+//! | `aft~c~…`, `aft~q~…`, with the key as above | the claims on a key (`KeyClaims`), and the highest ballot promised for them |
+//! | `aft~proposers` | the numbers in the ballots for claims, each with its incarnation (a set) |
+//! | `aft~u~<node>~<incarnation>~<page>` | names that calls have used, and that no log leads to (a set) |
 //! | `aft~l~<node>~<incarnation>~<index>` | a bucket of a log (`LogBucket`) |
 //! | `aft~r~l~<node>~<incarnation>`, `aft~r~d~…` | which bucket of a log, or of tombstones, has which index (`Rings`) |
 //! | `aft~s~<node>~<incarnation>` | exists if the log is sealed |
@@ -63,12 +67,12 @@ mod entry;
 mod fill;
 mod foreign;
 mod format;
-mod futures;
 mod held;
 mod horizon;
 mod ids;
 mod inherited;
 mod inspect;
+mod isolation;
 mod kv;
 mod latest_versions;
 mod lease;
@@ -89,11 +93,13 @@ mod recover;
 mod registration;
 mod salvage;
 mod signal;
+mod single_use;
 mod sweep;
 mod tombstones;
 mod unlogged;
 mod upgrade;
 mod usage;
+mod used_names;
 mod values;
 mod witnesses;
 
@@ -109,23 +115,26 @@ use parking_lot::Mutex;
 
 pub use connection::Connection;
 pub use fill::read_all_names;
+pub use foreign::known_foreign;
 pub use format::check_format;
 pub use inspect::{ids_in, published_value, stored_outcome, stored_values};
 pub use kv::KeyValue;
-pub use names::{RESERVED, is_head, is_promise, is_witness, outcome_id};
+pub use names::{RESERVED, is_claims, is_head, is_promise, is_witness, outcome_id};
 pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::horizon::Horizon;
+use aft_storage::runtime::Runtime;
 use aft_storage::{
-    CommitBatch, Garbage, LatticeType, LogPage, LogPosition, LogScope, LogSignal, PlainValue,
-    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
+    CommitBatch, Garbage, GuardSupport, LatticeType, LogPage, LogPosition, LogScope, LogSignal,
+    PlainValue, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
 };
 use aft_wire::lattice::Lattice;
 use foreign::Foreign;
 use ids::Ids;
 use inherited::Inherited;
+use isolation::Isolation;
 use log::Log;
 use look_ahead::LookAhead;
 use names::LogName;
@@ -140,6 +149,7 @@ use sweep::SweepCursor;
 use tombstones::TombstoneList;
 use unlogged::Unlogged;
 use upgrade::Upgrade;
+use used_names::UsedNames;
 use witnesses::Witnesses;
 
 /// Maximum number of concurrent requests to Anna for one request of the node.
@@ -174,6 +184,8 @@ pub struct AnnaOptions {
     pub foreign_bytes_max: usize,
     /// Time of the start, in nanoseconds since the Unix epoch. The names of the first commits depend on it. Default: 0.
     pub started_ns: u64,
+    /// Gives the store isolation levels, for good. Their claims need the time and pauses. Default: `None`.
+    pub isolation: Option<Arc<dyn Runtime>>,
 }
 
 impl Default for AnnaOptions {
@@ -188,6 +200,7 @@ impl Default for AnnaOptions {
             bucket_entries: 64,
             foreign_bytes_max: 0,
             started_ns: 0,
+            isolation: None,
         }
     }
 }
@@ -200,6 +213,11 @@ pub struct AnnaStore<K> {
     log: Log,
     registration: Registration,
     ids: Ids,
+    /// `None` if commits claim no keys.
+    isolation: Option<Isolation>,
+    /// Whether the store has got isolation levels while this incarnation ran without them.
+    ignores_claims: AtomicBool,
+    used_names: UsedNames,
     original: Original,
     foreign: Mutex<Foreign>,
     /// The plain keys that other programs have emptied, with the timestamps of these writes.
@@ -242,9 +260,14 @@ impl<K: KeyValue> AnnaStore<K> {
     ///
     /// # Errors
     /// If Anna does not answer, if a newer version of aft wrote the store, or if the sidecar's objects in Anna cannot be
-    /// decoded.
-    pub async fn open(kv: Arc<K>, options: AnnaOptions) -> Result<Self, StorageError> {
-        check_format(&*kv).await?;
+    /// decoded. [`StorageError::Unsuitable`] if sidecars with and without isolation levels would meet.
+    pub async fn open(kv: Arc<K>, mut options: AnnaOptions) -> Result<Self, StorageError> {
+        if format::has_claims(&*kv).await? && options.isolation.is_none() {
+            return Err(StorageError::Unsuitable(format::NEEDS_CLAIMS.into()));
+        }
+        if options.isolation.is_some() {
+            options.incarnation.push_str(isolation::CLAIMING_SUFFIX);
+        }
         let (mut dead, about) = read::logs_of(&*kv, &options.node).await?;
         // An earlier try to open the store may have registered this incarnation. It must not take over its own log.
         dead.retain(|log| log.incarnation != options.incarnation);
@@ -256,6 +279,9 @@ impl<K: KeyValue> AnnaStore<K> {
             is_readable: AtomicBool::new(true),
             ..Self::open_to_read(kv, options)
         };
+        if let Some(isolation) = &store.isolation {
+            store.switch_on(isolation).await?;
+        }
         match store.register().await {
             // Reads may work while some replicas cannot be written. The first commit then waits for the registration.
             Err(StorageError::Unconfirmed(why)) => {
@@ -280,6 +306,9 @@ impl<K: KeyValue> AnnaStore<K> {
         let log = LogName { node: options.node.clone(), incarnation: options.incarnation.clone() };
         let proposer = Proposer::new(kv.clone(), &log);
         Self {
+            isolation: options.isolation.clone().map(|runtime| Isolation::new(runtime, &log)),
+            ignores_claims: AtomicBool::new(false),
+            used_names: UsedNames::default(),
             tombstones: TombstoneList::new(log.clone()),
             inherited: Mutex::default(),
             log: Log::new(log, options.bucket_entries, proposer.catalog.clone()),
@@ -325,6 +354,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             log_repeats_commits: true,
             collects_garbage: self.options.collects,
             has_plain_keys: true,
+            guards: match self.isolation {
+                Some(_) => GuardSupport::Keys,
+                None => GuardSupport::Nothing("its sidecars run without --anna-isolation"),
+            },
             write_delay_max: self.after_crash.then_some(self.options.write_delay_max),
             ..Profile::default()
         }
@@ -332,7 +365,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
 
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         self.signal.announce(&*self.kv);
-        let outcome = self.commit_batch(batch).await?;
+        let outcome = match &self.isolation {
+            Some(isolation) => Box::pin(self.claim_and_commit(isolation, batch)).await?,
+            None => self.commit_batch(batch).await?,
+        };
         if let Outcome::Committed(commit) = &outcome {
             self.remember_ending(commit);
         }
@@ -340,7 +376,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.name_conflict().or_else(|| self.outage.lock().cause())
+        self.exclusion().or_else(|| self.outage.lock().cause()).or_else(|| self.unserved_log())
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
@@ -399,6 +435,9 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         }
         let found = together(keys.iter().map(|key| self.latest_version(key))).await?;
         self.admit_looked_up(found.iter().flatten().cloned().collect()).await?;
+        for commit in found.iter().flatten() {
+            self.mend_latest_versions(commit).await?;
+        }
         Ok(found)
     }
 
@@ -421,6 +460,9 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
+        if let Some(isolation) = &self.isolation {
+            isolation.forget_before(sweep.outcomes_before);
+        }
         self.sweep_own(sweep).await
     }
 
@@ -476,7 +518,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn unlisted_values(&self) -> Result<Option<&'static str>, StorageError> {
-        self.known_foreign().await
+        known_foreign(&*self.kv).await
     }
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
@@ -514,6 +556,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
+        self.look_ahead_for_others();
         let signal = async {
             let refreshed = self.signal.refresh(&*self.kv).await;
             refreshed.and(self.ask_witnesses().await)
@@ -543,6 +586,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         let value = Lattice::from_payload(lattice, payload.clone());
         let value = value.map_err(|error| StorageError::Refused(error.to_string()))?;
         self.foreign.lock().meet();
+        match key.is_future() {
+            true => self.used_names.note_new(key.as_str()),
+            false => self.used_names.note(key.as_str()),
+        }
         match key.is_future() {
             // The caller may read any replica.
             true => self.kv.put_everywhere(key.as_str(), value).await,

@@ -1,18 +1,26 @@
 //! Makes Anna serve the names of later commits ahead of their use.
 //!
 //! The first request for a name takes two more trips, and gets no answer while the node with the name's replication factor is
-//! dead. So a commit to old keys must meet no new name: not for its bucket, its watermark or its tombstone.
+//! dead. So a commit to old keys must meet no new name: not for its bucket, its watermark or its tombstone. Nor must
+//! a reader of the log.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use futures_util::future::join;
+use futures_util::future::{join, join3};
+use parking_lot::Mutex;
 
 use super::kv::KeyValue;
-use super::log::READ_AHEAD;
-use super::{AnnaStore, names, together};
+use super::names::LogName;
+use super::{AnnaStore, names, together, tombstones};
+use aft_storage::StorageError;
 
 /// The watermarks of the next period are looked up this long before that period begins.
 const NEXT_PERIOD_NS: u64 = 24 * 3_600 * 1_000_000_000;
+/// Most names of each other log that one maintenance run looks up.
+const OTHERS_NAMES_PER_RUN: u64 = 256;
+const UNSERVED_LOG: &str = "Anna does not answer for the names of a new commit log; if one of its storage nodes is dead, start that \
+                            node, or remove it from Anna's cluster";
 
 /// How far this incarnation has looked ahead.
 #[derive(Default)]
@@ -21,6 +29,15 @@ pub(super) struct LookAhead {
     period: AtomicU64,
     /// Whether Anna has left the last look-ahead unanswered.
     is_stalled: AtomicBool,
+    /// Whether the registration of the log waits for names that Anna has left unanswered.
+    delays_registration: AtomicBool,
+    /// For each other log, the index up to which the names of its buckets were looked up.
+    others: Mutex<BTreeMap<LogName, u64>>,
+}
+
+/// The names beside the buckets that scans and searches read.
+fn names_around(log: &LogName) -> [String; 4] {
+    [log.first(), log.seal(), log.first_tombstones(), log.tombstones().rings()]
 }
 
 impl<K: KeyValue> AnnaStore<K> {
@@ -28,12 +45,57 @@ impl<K: KeyValue> AnnaStore<K> {
     pub(super) async fn prepare_first_commits(&self) {
         let period = names::period(self.options.started_ns);
         self.look_ahead.period.store(period, Ordering::Relaxed);
-        let chain = self.log.chain.view();
-        let mut wanted: Vec<_> = (0..READ_AHEAD).map(|number| chain.object_name(number)).collect();
-        wanted.extend(names::watermarks(period));
-        wanted.push(self.log.name.seal());
+        let wanted: Vec<_> = names::watermarks(period).collect();
         let reads = together(wanted.iter().map(|name| self.kv.get_newest(name)));
         let _ = join(reads, self.log.chain.store_new_rings(&*self.kv)).await;
+        if let Some(isolation) = &self.isolation {
+            let _ = isolation.prepare(&*self.kv).await;
+        }
+    }
+
+    /// Reads each name that a reader of this log needs. A registered log with one unanswered name would stop the scans of all nodes.
+    pub(super) async fn serve_names_of_log(&self) -> Result<(), StorageError> {
+        let kv = &*self.kv;
+        let around = names_around(&self.log.name);
+        let (around, tombstones, log) = join3(
+            together(around.iter().map(|name| kv.get_newest(name))),
+            self.tombstones.chain.serve_first_ring(kv),
+            self.log.chain.serve_first_ring(kv),
+        )
+        .await;
+        let served = around.and(tombstones).and(log);
+        self.look_ahead.delays_registration.store(served.is_err(), Ordering::Relaxed);
+        served
+    }
+
+    /// Why this incarnation cannot commit, if its log waits for names.
+    pub(super) fn unserved_log(&self) -> Option<String> {
+        let is_delayed = self.look_ahead.delays_registration.load(Ordering::Relaxed);
+        (is_delayed && !self.is_registered()).then(|| UNSERVED_LOG.to_owned())
+    }
+
+    /// Looks up the addresses of the names that other logs will take. Beside a dead node, the client has no room for such look-ups.
+    pub(super) fn look_ahead_for_others(&self) {
+        let mut chains = self.proposer.catalog.chains();
+        chains.retain(|chain| chain.name.log != self.log.name);
+        let others = &mut *self.look_ahead.others.lock();
+        others.retain(|log, _| chains.iter().any(|chain| chain.name.log == *log));
+        let mut wanted = Vec::new();
+        for chain in &chains {
+            let log = &chain.name.log;
+            if !others.contains_key(log) {
+                wanted.extend(names_around(log));
+                wanted.extend(
+                    (0..tombstones::FIRST_RING).map(|index| log.tombstones().bucket(index)),
+                );
+            }
+            let next = others.entry(log.clone()).or_default();
+            let ring = chain.indexes_of_last_ring();
+            let start = ring.start.max(*next);
+            *next = ring.end.min(start.saturating_add(OTHERS_NAMES_PER_RUN));
+            wanted.extend((start..*next).map(|index| chain.name.bucket(index)));
+        }
+        wanted.iter().for_each(|name| self.kv.look_up(name));
     }
 
     /// Looks up the watermarks of a period that begins soon.
@@ -54,7 +116,8 @@ impl<K: KeyValue> AnnaStore<K> {
     /// Looks up the names of the rings of the log and of the tombstones, and begins larger rings if they are due.
     pub(super) async fn look_ahead(&self) {
         let kv = &*self.kv;
-        if !self.log.chain.lacks_names() && !self.tombstones.chain.lacks_names() {
+        let lacks_names = self.log.chain.lacks_names() || self.tombstones.chain.lacks_names();
+        if !lacks_names || !self.is_registered() {
             return;
         }
         let Ok(_turn) = self.looking_ahead.try_lock() else { return };

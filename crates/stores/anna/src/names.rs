@@ -6,7 +6,7 @@
 //! - contain no slash, and
 //! - stay far below 255 bytes.
 //!
-//! Only one kind of name contains a user key: the name of the key's latest-version object. There the key is escaped, so
+//! Only the names of a key's latest version and of its claims contain a user key. There the key is escaped, so
 //! that no two keys share a name. Versions are found through the attempt that wrote them, so user keys may have any
 //! length and contain any characters.
 
@@ -35,6 +35,11 @@ pub(super) const FOREIGN: &str = "aft~foreign";
 /// A counter (the object's timestamp) that each writer raises.
 pub(super) const CHANGES: &str = "aft~changes";
 
+/// The set of the numbers that incarnations have applied for, to make their ballots for claims unique.
+pub(super) const PROPOSERS: &str = "aft~proposers";
+
+const CLAIMS: &str = "aft~c~";
+const CLAIMS_PROMISE: &str = "aft~q~";
 const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";
@@ -102,10 +107,29 @@ pub(super) fn out_of_line_value(writer: &AttemptId, position: u32) -> String {
     format!("aft~v~{writer}~{position}")
 }
 
-/// The latest-version object of a key. All characters of the key except letters, digits and `-_.:` are escaped. For a
-/// long key, the name contains a hash, and the object also contains the key.
+/// The latest-version object of a key. The object also contains the key.
 pub(super) fn head(key: &Key) -> String {
-    let mut name = format!("{HEAD}k~");
+    of_key(HEAD, key)
+}
+
+/// The claims on a key.
+pub(super) fn claims(key: &Key) -> String {
+    of_key(CLAIMS, key)
+}
+
+/// The highest ballot that was promised for the claims on a key.
+pub(super) fn claims_promise(key: &Key) -> String {
+    of_key(CLAIMS_PROMISE, key)
+}
+
+/// Whether this is the name of the claims on a key.
+pub fn is_claims(name: &str) -> bool {
+    name.starts_with(CLAIMS)
+}
+
+/// All characters of the key except letters, digits and `-_.:` are escaped. For a long key, the name contains a hash.
+fn of_key(prefix: &str, key: &Key) -> String {
+    let mut name = format!("{prefix}k~");
     for byte in key.as_str().bytes() {
         if byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte) {
             name.push(char::from(byte));
@@ -114,7 +138,7 @@ pub(super) fn head(key: &Key) -> String {
             let _ = write!(name, "%{byte:02x}");
         }
         if name.len() > HEAD_BYTES_MAX {
-            return format!("{HEAD}x~{:032x}", xxh3_128(key.as_str().as_bytes()));
+            return format!("{prefix}x~{:032x}", xxh3_128(key.as_str().as_bytes()));
         }
     }
     name
@@ -186,6 +210,11 @@ impl LogName {
     /// The buckets of the log.
     pub(super) fn buckets(&self) -> ChainName {
         ChainName { kind: 'l', log: self.clone() }
+    }
+
+    /// A page of the names that calls have used (`used_names.rs`).
+    pub(super) fn used_names(&self, page: u64) -> String {
+        format!("aft~u~{self}~{page}")
     }
 
     /// The object that exists once a successor has begun to take the log over.

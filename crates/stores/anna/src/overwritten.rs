@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::kv::KeyValue;
 use super::salvage::Fate;
-use super::{AnnaStore, futures};
+use super::{AnnaStore, single_use};
 use aft_core::{Commit, Key, Timestamp};
 use aft_storage::{LatticeType, PlainValue, StorageError};
 
@@ -18,7 +18,7 @@ const EMPTIED_BY_OTHERS_MAX: usize = 4_096;
 
 /// Whether another program may have written a key before its first commit. The key of a future is new.
 fn may_have_been_foreign(key: &Key) -> bool {
-    !key.is_future() && !futures::is_future(key)
+    !key.is_future() && !single_use::covers(key)
 }
 
 impl<K: KeyValue> AnnaStore<K> {

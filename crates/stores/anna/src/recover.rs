@@ -24,10 +24,11 @@ use super::kv::KeyValue;
 use super::names::{self, LogName};
 use super::objects::{delete, lww, read_max};
 use super::pack::{self, DecodedOutcome};
+use super::paxos::ConsensusState;
 use super::read::{self, ReadBucket, Resolved};
 use super::tombstones::{self, tombstone};
 use super::{AnnaStore, entry, paxos, together};
-use aft_core::{AttemptId, Commit, Key, Version};
+use aft_core::{AttemptId, Commit, Key, TransactionId, Version};
 use aft_storage::StorageError;
 use aft_wire::{Grave, LogEntry, LogState};
 
@@ -146,7 +147,10 @@ impl<K: KeyValue> AnnaStore<K> {
         self.log.flush_all(&*self.kv).await
     }
 
-    async fn scan_dead_log(&self, log: &LogName) -> Result<DeadLogContents, StorageError> {
+    pub(super) async fn scan_dead_log(
+        &self,
+        log: &LogName,
+    ) -> Result<DeadLogContents, StorageError> {
         held::seal(&*self.kv, log).await?;
         let mut contents = DeadLogContents::default();
         let kv = &self.all_replicas();
@@ -186,7 +190,9 @@ impl<K: KeyValue> AnnaStore<K> {
                 // The id may have committed, and a client may have received this outcome. So the takeover fails here
                 // and is repeated later.
                 Resolved::Contested(id) => return Err(paxos::contested(&id)),
-                Resolved::Void if entry::holds_commit(entry) => {
+                Resolved::Void
+                    if entry::holds_commit(entry) || self.holds_decided_reader(entry).await? =>
+                {
                     contents.remains.push(tombstones::remains_of(entry)?);
                 }
                 Resolved::Void | Resolved::Open => {
@@ -195,6 +201,15 @@ impl<K: KeyValue> AnnaStore<K> {
             }
         }
         Ok(())
+    }
+
+    /// Whether an open entry has decided a commit without writes, and so is the only record of that outcome.
+    async fn holds_decided_reader(&self, entry: &LogEntry) -> Result<bool, StorageError> {
+        let is_reader = !entry.outcome.is_empty() && entry::keys(entry) == 0;
+        let Some(id) = TransactionId::parse(&entry.id).ok().filter(|_| is_reader) else {
+            return Ok(false);
+        };
+        Ok(matches!(self.proposer.state_of(&id).await?, ConsensusState::Held { .. }))
     }
 
     /// Determines the final state of a log entry.
@@ -208,7 +223,9 @@ impl<K: KeyValue> AnnaStore<K> {
     ) -> Result<Resolved, StorageError> {
         let resolved = read::resolve(&self.proposer, entry, Some(source)).await?;
         let is_open = matches!(resolved, Resolved::Open);
-        if !is_open || (!self.options.collects && self.orphans(entry).await?.is_empty()) {
+        // A commit from before the switch to isolation levels has no claims, so it must not arrive later.
+        let always_settles = self.options.collects || self.isolation.is_some();
+        if !is_open || (!always_settles && self.orphans(entry).await?.is_empty()) {
             return Ok(resolved);
         }
         let Ok(writer) = AttemptId::parse(&entry.id) else { return Ok(resolved) };

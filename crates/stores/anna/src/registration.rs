@@ -40,8 +40,11 @@ pub(super) struct Registration {
 }
 
 impl<K: KeyValue> AnnaStore<K> {
-    /// Why this incarnation must not commit, if another one has taken over its log.
-    pub(super) fn name_conflict(&self) -> Option<String> {
+    /// Why this incarnation must not commit, if another one has taken over its log or has switched the claims on.
+    pub(super) fn exclusion(&self) -> Option<String> {
+        if self.ignores_claims.load(Ordering::Relaxed) {
+            return Some(format::NEEDS_CLAIMS.to_owned());
+        }
         self.registration.is_taken_over.load(Ordering::Relaxed).then(|| {
             format!(
                 "another sidecar uses the name {} on this store and has taken over the log of this \
@@ -56,13 +59,18 @@ impl<K: KeyValue> AnnaStore<K> {
     /// The registration uses sets, so that a late write of a predecessor cannot undo it. Every live replica must
     /// acknowledge the registration: otherwise the death of a single replica could make all later commits unreachable.
     pub(super) async fn register(&self) -> Result<(), StorageError> {
-        // First, so that no older sidecar starts on data that it cannot read.
-        format::store_format(&*self.kv).await?;
+        if !self.is_registered() {
+            // First, so that no older sidecar starts on data that it cannot read.
+            self.store_format().await?;
+            self.serve_names_of_log().await?;
+        }
         self.log.chain.store_rings(&*self.kv).await?;
         let LogName { node, incarnation } = &self.log.name;
         let own = Lattice::Set(vec![incarnation.clone().into()]);
         self.kv.put_everywhere(&names::incarnations(node), own).await?;
         self.kv.put_everywhere(names::NODES, Lattice::Set(vec![node.clone().into()])).await?;
+        // A switch raises the format, and then looks for new logs. In this order, one of the two sees the other.
+        self.keep_format().await?;
         self.registration.is_confirmed.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -24,7 +24,7 @@ use super::objects::lww;
 use super::pack::DecodedOutcome;
 use super::plain::{self, PlainObject};
 use super::read::{self, Resolved};
-use super::{AnnaStore, futures, latest_versions, names, together};
+use super::{AnnaStore, latest_versions, names, single_use, together};
 use aft_core::{AttemptId, Commit, Key, Timestamp, TransactionId, Version, WrittenKey};
 use aft_storage::{LogPage, LogScope, PlainValue, StorageError, StoreMetric};
 
@@ -149,7 +149,7 @@ impl Losses {
         self.is_index_distrusted.load(Ordering::Relaxed)
     }
 
-    fn is_suspected(&self) -> bool {
+    pub(super) fn is_suspected(&self) -> bool {
         self.is_suspected.load(Ordering::Relaxed)
     }
 }
@@ -172,6 +172,7 @@ impl<K: KeyValue> AnnaStore<K> {
         if scope == LogScope::Others && losses.is_index_in_doubt.swap(false, Ordering::Relaxed) {
             page.damaged += 1;
             losses.is_index_distrusted.store(true, Ordering::Relaxed);
+            self.unlogged.mended.lock().clear();
             self.check_ended_again();
         }
     }
@@ -209,7 +210,7 @@ impl<K: KeyValue> AnnaStore<K> {
     fn note_ending(&self, commit: &Commit, ended: &Mutex<BTreeMap<Key, Version>>) {
         let ending = commit.keys.iter().filter(|written| written.expires != Timestamp::NEVER);
         for WrittenKey { key, .. } in ending {
-            if self.options.publication.covers(key) && !futures::is_future(key) {
+            if self.options.publication.covers(key) && !single_use::covers(key) {
                 let ended = &mut *ended.lock();
                 let newest = ended.entry(key.clone()).or_insert_with(|| commit.version.clone());
                 *newest = commit.version.clone().max(newest.clone());
@@ -258,11 +259,13 @@ impl<K: KeyValue> AnnaStore<K> {
     /// out by itself that the commit is gone, or has never existed.
     pub(super) async fn is_lost(&self, key: &Key, version: &Version) -> Result<bool, StorageError> {
         // A check or an export reports each missing value. An expired future has no successor.
-        if self.duties.is_none() || futures::is_future(key) || is_stand_in(version) {
+        if self.duties.is_none() || single_use::covers(key) || is_stand_in(version) {
             return Ok(false);
         }
         let pack = self.read_packs([version].into()).await?.remove(version);
-        if self.read_value(key, version, pack.as_ref()).await?.is_some() {
+        if self.read_value(key, version, pack.as_ref()).await?.is_some()
+            || self.was_deleted_at_expiry(key, pack.as_ref()).await?
+        {
             return Ok(false);
         }
         let head = latest_versions::get(&*self.kv, key).await?.map(|head| head.version);

@@ -14,10 +14,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::kv::KeyValue;
+use super::objects::delete;
 use super::pack::DecodedOutcome;
 use super::read::{self, Resolved};
-use super::{AnnaStore, futures, latest_versions, together, tombstones};
+use super::{AnnaStore, latest_versions, single_use, together, tombstones};
 use aft_core::{Commit, Key, Timestamp, TransactionId, Version};
+use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{Garbage, StorageError, Superseded, Sweep, Swept, remains};
 use aft_wire::{Grave, LogEntry, LogState};
 
@@ -150,7 +152,35 @@ impl<K: KeyValue> AnnaStore<K> {
         let deleted = self.delete(&garbage).await?;
         swept.versions += deleted.versions;
         swept.records += deleted.records;
-        Ok(())
+        together(old.iter().map(|commit| self.delete_expired_values(commit, before)))
+            .await
+            .map(drop)
+    }
+
+    /// Deletes the large values of a commit that expired before a time. Their versions stay, so that no older value returns.
+    async fn delete_expired_values(
+        &self,
+        commit: &Commit,
+        before: Timestamp,
+    ) -> Result<(), StorageError> {
+        let writer = &commit.version.writer;
+        let expired =
+            commit.keys.iter().filter(|written| (Timestamp(1)..before).contains(&written.expires));
+        let expired: Vec<_> = expired.collect();
+        // An entry that holds its outcome has only small values.
+        let may_have_large = self.log.has(writer) && self.log.holder(writer).is_none();
+        if expired.is_empty() || !may_have_large {
+            return Ok(());
+        }
+        let found = self.read_pack(&writer.transaction_id()).await?;
+        let Some(found) = found.filter(|found| found.is_of(&commit.version)) else { return Ok(()) };
+        let mut names = Vec::new();
+        for written in expired {
+            if let ValueLocation::OutOfLine(name) = found.location(&written.key) {
+                names.push(name);
+            }
+        }
+        delete(&*self.kv, names).await
     }
 
     /// Returns the commit of a log entry, if the commit took effect.
@@ -172,9 +202,10 @@ impl<K: KeyValue> AnnaStore<K> {
         commit: &Commit,
         before: Timestamp,
     ) -> Result<(Vec<Key>, Vec<Key>), StorageError> {
-        let mut superseded = self.retire_futures(commit, before).await?;
-        // Only one call writes a future, so its key needs no latest version.
-        let others: Vec<_> = commit.keys.iter().filter(|written| !futures::ends(written)).collect();
+        let mut superseded = self.retire_single_use(commit, before).await?;
+        // Only one call writes a single-use key, so that key needs no latest version.
+        let others: Vec<_> =
+            commit.keys.iter().filter(|written| !single_use::ends(written)).collect();
         let found = others.iter().map(|written| latest_versions::get(&*self.kv, &written.key));
         let found = together(found).await?;
         let mut newest = Vec::new();

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 mod accesses;
 mod adoption;
+mod claim_races;
 mod contest;
 mod damage;
 mod futures;
 mod garbage;
 mod held;
+mod isolation;
 mod look_ahead;
 mod losses;
 mod newer_format;

@@ -30,7 +30,7 @@ use aft_wire::{Grave, GraveBucket, LogEntry, TransactionRecord, TransactionStatu
 /// Number of tombstones at which a bucket is closed.
 const BUCKET_TOMBSTONES_MAX: usize = 256;
 /// Number of names in the first ring of buckets.
-const FIRST_RING: u64 = 16;
+pub(super) const FIRST_RING: u64 = 16;
 
 /// The tombstones of one incarnation.
 pub(super) struct TombstoneList {

@@ -11,12 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::kv::KeyValue;
-use super::{AnnaStore, together};
+use super::{AnnaStore, latest_versions, single_use, together};
 use aft_core::{Commit, Version};
 use aft_storage::StorageError;
 
 /// Most compared commits that are remembered. Each further one may be compared again.
 const COMPARED_MAX: usize = 4_096;
+/// No latest-version object has the record of a commit with more keys, so such a commit cannot outlive its outcome.
+const MENDED_KEYS_MAX: usize = 1_024;
 
 /// What this incarnation knows about commits without a log entry.
 #[derive(Default)]
@@ -25,16 +27,16 @@ pub(super) struct Unlogged {
     pub(super) is_following: AtomicBool,
     /// The commits that the node may get without a further comparison.
     compared: Mutex<BTreeSet<Version>>,
+    /// The commits that were written down at all their keys since the last sign of a loss.
+    pub(super) mended: Mutex<BTreeSet<Version>>,
 }
 
-impl Unlogged {
-    fn note_compared(&self, commit: &Commit) {
-        let compared = &mut *self.compared.lock();
-        if compared.len() >= COMPARED_MAX {
-            compared.clear();
-        }
-        compared.insert(commit.version.clone());
+fn remember(versions: &Mutex<BTreeSet<Version>>, commit: &Commit) {
+    let versions = &mut *versions.lock();
+    if versions.len() >= COMPARED_MAX {
+        versions.clear();
     }
+    versions.insert(commit.version.clone());
 }
 
 impl<K: KeyValue> AnnaStore<K> {
@@ -52,6 +54,28 @@ impl<K: KeyValue> AnnaStore<K> {
                 self.admit(&commit, hides_survivor)?;
             }
         }
+        Ok(())
+    }
+
+    /// After a loss, writes the latest version of one key down at the other keys of its commit, where newer versions stay.
+    ///
+    /// These keys may have lost each trace of the commit. A transaction that read one of them first could never read this key.
+    pub(super) async fn mend_latest_versions(
+        &self,
+        commit: &Arc<Commit>,
+    ) -> Result<(), StorageError> {
+        if !self.losses.is_suspected() || !(2..=MENDED_KEYS_MAX).contains(&commit.keys.len()) {
+            return Ok(());
+        }
+        // Beside a dead storage node, the look-up must not fail for these writes.
+        let may_write = self.duties.is_some() && self.kv.silent_threads() == 0;
+        if !may_write || self.unlogged.mended.lock().contains(&commit.version) {
+            return Ok(());
+        }
+        let lasting = commit.keys.iter().filter(|written| !single_use::ends(written));
+        let newest: Vec<_> = lasting.map(|written| (written.key.clone(), commit.clone())).collect();
+        latest_versions::set(&*self.kv, &newest).await?;
+        remember(&self.unlogged.mended, commit);
         Ok(())
     }
 
@@ -105,7 +129,7 @@ impl<K: KeyValue> AnnaStore<K> {
             let why = "Anna has lost commits, and the next log scan has to tell the node of that";
             return Err(StorageError::Unconfirmed(why.into()));
         }
-        self.unlogged.note_compared(commit);
+        remember(&self.unlogged.compared, commit);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aft_core::{Key, TransactionId, Version};
+use aft_core::{Key, Timestamp, TransactionId, Version};
 use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{PlainValue, StorageError, codec};
 use aft_wire::lattice::Lattice;
@@ -13,7 +13,7 @@ use super::catalog::Search;
 use super::kv::KeyValue;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
-use super::{AnnaStore, held, names, original, plain, salvage, together};
+use super::{AnnaStore, names, original, plain, salvage, together};
 
 impl<K: KeyValue> AnnaStore<K> {
     /// Reads the outcome object of an id from one replica.
@@ -40,7 +40,7 @@ impl<K: KeyValue> AnnaStore<K> {
                 found.insert(version.clone(), DecodedOutcome::decode(&id, outcome)?);
                 continue;
             }
-            let is_fast = held::may_be_held(&version.writer);
+            let is_fast = self.may_be_held(&version.writer);
             if !is_fast || catalog.has_seen(&id, false) && !catalog.has_seen(&id, true) {
                 apart.push(version);
             }
@@ -58,13 +58,11 @@ impl<K: KeyValue> AnnaStore<K> {
         let mut left = Vec::new();
         for version in may_be_held {
             let id = version.writer.transaction_id();
-            match search.get(&id) {
-                Some(held) => {
-                    found.insert(
-                        version.clone(),
-                        DecodedOutcome::decode(&id, held.outcome.clone())?,
-                    );
-                }
+            let held =
+                search.get(&id).map(|held| DecodedOutcome::decode(&id, held.outcome.clone()));
+            // The entry may be that of another attempt, which has lost.
+            match held.transpose()?.filter(|held| held.is_of(version)) {
+                Some(held) => drop(found.insert(version.clone(), held)),
                 None => left.push(version),
             }
         }
@@ -152,11 +150,27 @@ impl<K: KeyValue> AnnaStore<K> {
             |found: &DecodedOutcome| matches!(found.location(key), ValueLocation::OutOfLine(_));
         let is_lost = value.is_none() && found.is_none_or(is_named);
         // A check or an export must report the loss.
-        if !is_lost || self.duties.is_none() {
+        if !is_lost || self.duties.is_none() || self.was_deleted_at_expiry(key, found).await? {
             return Ok(value);
         }
         self.losses.suspect();
         self.salvage_version(key, version).await
+    }
+
+    /// Whether a sweep has deleted the large value of a version that has expired. Unlike a loss, a deletion leaves an empty object.
+    pub(super) async fn was_deleted_at_expiry(
+        &self,
+        key: &Key,
+        found: Option<&DecodedOutcome>,
+    ) -> Result<bool, StorageError> {
+        let written = found.and_then(|found| found.commit()?.written(key));
+        let expires = written.is_some_and(|written| written.expires != Timestamp::NEVER);
+        match found.map(|found| found.location(key)) {
+            Some(ValueLocation::OutOfLine(name)) if expires => {
+                Ok(self.kv.get_or_deletion(&name).await?.is_some())
+            }
+            _ => Ok(false),
+        }
     }
 
     pub(super) async fn read_value(
@@ -205,7 +219,10 @@ impl<K: KeyValue> AnnaStore<K> {
         };
         let Some(found) = found else { return Ok(None) };
         let plain = self.with_commit(key, found).await?;
-        self.foreign.lock().found(key, &plain, self.options.foreign_bytes_max);
+        if !plain.published && plain::may_be_written(key) {
+            self.foreign.lock().found(key, &plain, self.options.foreign_bytes_max);
+            self.used_names.note(key.as_str());
+        }
         Ok(Some(plain))
     }
 

@@ -31,6 +31,13 @@ pub struct Anna {
         default_value = "any"
     )]
     pub durability: AnnaDurability,
+    /// Support all isolation levels, but no serializable scans. The store keeps them for good, and then refuses sidecars without this option
+    ///
+    /// Stop all sidecars before the first one gets the option. Each commit takes four more trips to Anna, and each key two more
+    /// names. The durability is at least `living`.
+    #[arg(id = "anna-isolation", long = "anna-isolation", value_name = "BOOL", default_value = "false",
+          num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub isolation: bool,
     /// Form of the committed values that the sidecar publishes in Anna under their plain keys
     ///
     /// The sidecar reads both forms.
@@ -128,6 +135,7 @@ pub(super) use with_client::{client, open, open_to_read, probe, routing};
 mod with_client {
     use aft_anna::client::{Acks, Client, ClientConfig, OpenError, parse_routing};
     use aft_storage::StorageError;
+    use aft_storage::runtime::TokioRuntime;
     use aft_store_anna::{
         AnnaOptions, AnnaStore, Connection, Publication, PublishedForm, check_format,
     };
@@ -161,6 +169,8 @@ mod with_client {
             client.take_updates();
         }
         let acks = match anna.durability {
+            // The death of one replica must not take a commit on which others have relied.
+            AnnaDurability::Any if anna.isolation => Acks::Living,
             AnnaDurability::Any => Acks::Any,
             AnnaDurability::Living => Acks::Living,
             AnnaDurability::All => Acks::All,
@@ -180,11 +190,14 @@ mod with_client {
             write_delay_max: anna.lands_within,
             foreign_bytes_max: anna.foreign_bytes_max,
             started_ns: aft_storage::clock::wall_ns(),
+            isolation: anna.isolation.then(|| Arc::new(TokioRuntime) as _),
             ..AnnaOptions::default()
         };
         let open = async || AnnaStore::open(kv.clone(), options.clone()).await;
         let servers = format!("Anna at {}", anna.routing());
-        let is_away = |why: &StorageError| !matches!(why, StorageError::Newer(_));
+        let is_away = |why: &StorageError| {
+            !matches!(why, StorageError::Newer(_) | StorageError::Unsuitable(_))
+        };
         match wait::until_available(&servers, is_away, open).await {
             Ok(store) => Ok(Arc::new(store)),
             Err(StoreError::Away { why, waited }) => {

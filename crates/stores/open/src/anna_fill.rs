@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aft_anna::client::{Client, ClientConfig};
 use aft_storage::{StorageError, clock};
-use aft_store_anna::{Connection, read_all_names};
+use aft_store_anna::{Connection, known_foreign, read_all_names};
 
 use super::anna::{client, routing};
 use super::{StorageKind, StoreConfig, StoreError};
@@ -22,13 +22,14 @@ pub struct FillReport {
 }
 
 /// Writes all names that aft knows, and `keys`, to the replicas that lack them. With `is_check`, only counts these names.
-/// A pass that Anna leaves unanswered begins again, until `wait` has passed.
+/// A pass that Anna leaves unanswered begins again, until `wait` has passed. `keys` is `None` if the operator has not said
+/// which other keys Anna has.
 ///
 /// # Errors
 /// The reason why no storage node may restart now.
 pub async fn fill_anna(
     config: &StoreConfig<'_>,
-    keys: &[String],
+    keys: Option<&[String]>,
     is_check: bool,
     wait: Duration,
     report: impl Fn(&FillReport),
@@ -47,7 +48,7 @@ pub async fn fill_anna(
     let deadline = clock::since_boot() + wait;
     for _ in 0..if is_check { 1 } else { PASSES_MAX } {
         let pass = loop {
-            match pass(&client, keys).await {
+            match pass(&client, keys.unwrap_or_default()).await {
                 // Anna floods a node that returns, so that node answers late at first.
                 Err(StorageError::Unconfirmed(_)) if clock::since_boot() < deadline => {}
                 done => break done.map_err(|why| unsafe_because(&why.to_string()))?,
@@ -58,7 +59,7 @@ pub async fn fill_anna(
             return Err(unsafe_because("Anna keeps only one replica of some names"));
         }
         if pass.lacking == 0 {
-            return Ok(());
+            return if keys.is_some() { Ok(()) } else { refuse_unknown_keys(&client).await };
         }
     }
     Err(unsafe_because(match is_check {
@@ -67,6 +68,18 @@ pub async fn fill_anna(
             "a replica lacks new names after each pass; stop the calls, or give the sidecars --anna-durability living"
         }
     }))
+}
+
+/// Fails if other programs write to the store. Each of their keys that no call has used would be lost.
+async fn refuse_unknown_keys(client: &Client) -> Result<(), StoreError> {
+    match known_foreign(&Connection::repairing(client.clone())).await {
+        Ok(None) => Ok(()),
+        Ok(Some(what)) => Err(unsafe_because(&format!(
+            "the store has {what}. Each replica has all that aft knows, but Anna cannot list the keys that no call has used. \
+             Name these keys in --keys FILE, or give --no-other-keys if there are none"
+        ))),
+        Err(why) => Err(unsafe_because(&why.to_string())),
+    }
 }
 
 async fn pass(client: &Client, keys: &[String]) -> Result<FillReport, StorageError> {

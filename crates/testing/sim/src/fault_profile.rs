@@ -212,8 +212,10 @@ impl FaultProfile {
             (self.is_shared, self.store_tells_time, self.has_plain_keys) = (true, true, false);
         }
         self.has_manager &= options.store == StoreKind::Memory;
-        let tells_time =
-            !matches!(options.store, StoreKind::Memory | StoreKind::Embedded | StoreKind::Anna);
+        let tells_time = !matches!(
+            options.store,
+            StoreKind::Memory | StoreKind::Embedded | StoreKind::Anna | StoreKind::AnnaIsolation
+        );
         if tells_time && options.nodes == 1 {
             // A lone node with a wrong clock commits nothing on such a store.
             self.wrong_clock *= 0.3;

@@ -190,6 +190,8 @@ pub enum Flaw {
     TrustsWitnesses,
     /// On Anna, a key reads as missing if a publication has overwritten the value of another program.
     MissesOverwritten,
+    /// On Anna, a commit sees no claims of other commits.
+    MissesClaims,
     /// A transaction that migrates to another node loses its read set.
     Amnesic,
     /// The read sets of two branches are not compared when the branches are merged.
@@ -389,6 +391,8 @@ pub enum StoreKind {
     Embedded,
     /// The real Anna backend over simulated objects that merge.
     Anna,
+    /// The same with isolation levels.
+    AnnaIsolation,
     /// The real backend of the store in PostgreSQL, over a model of its tables.
     Postgres,
     /// The real backend of the store in S3, over a simulated service with single objects.

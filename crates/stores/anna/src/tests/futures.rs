@@ -1,11 +1,15 @@
-//! Expired futures leave the log.
+//! Expired futures, stages and large values leave the store.
 
 use super::*;
 
 const EXPIRES: Timestamp = Timestamp(5_000);
 
 async fn commit_expiring(store: &AnnaStore<Objects>, number: u64, key: &str) {
-    let mut one = batch(&format!("c{number}"), number + 1, &[(key, "v".into())]);
+    commit_expiring_value(store, number, key, "v".into()).await;
+}
+
+async fn commit_expiring_value(store: &AnnaStore<Objects>, number: u64, key: &str, value: Bytes) {
+    let mut one = batch(&format!("c{number}"), number + 1, &[(key, value)]);
     let keys = vec![WrittenKey { expires: EXPIRES, ..one.commit.keys[0].clone() }];
     one.commit = Arc::new(Commit::new(one.commit.version.clone(), keys, "127.0.0.1".into()));
     store.commit(one.clone()).await.unwrap();
@@ -36,4 +40,25 @@ async fn a_start_reads_no_expired_futures_and_all_other_commits() {
     let future = [Key::parse("aft-future-1000-1").unwrap()];
     assert_eq!(next.plain_values(&future).await.unwrap(), [None]);
     assert_eq!(next.latest_versions(&future).await.unwrap(), [None]);
+}
+
+#[tokio::test]
+async fn an_expired_stage_leaves_and_an_ordinary_key_keeps_only_its_version() {
+    let kv = Arc::new(Objects::default());
+    let store = open(&kv, "1").await;
+    let large = Bytes::from(vec![7; 100_000]);
+    commit_expiring_value(&store, 0, "_aft.results/.tokens/staged/1/0", large.clone()).await;
+    commit_expiring_value(&store, 1, "ordinary", large).await;
+    let stored = || ["aft~v~c0~0", "aft~v~c1~0"].map(|name| read(&kv.map.lock(), name).is_some());
+    sweep_before(&store, EXPIRES).await;
+    assert_eq!(stored(), [true; 2]);
+    sweep_before(&store, Timestamp(EXPIRES.0 + 1)).await;
+    assert_eq!(stored(), [false; 2]);
+
+    let stage = store.outcome(&TransactionId::parse("c0").unwrap()).await.unwrap().unwrap();
+    assert!(aft_storage::remains::is_only(&stage));
+    let key = Key::parse("ordinary").unwrap();
+    let version = store.head(&key).await.unwrap().unwrap().version.clone();
+    assert_eq!(store.versions(&[(key, version)]).await, Ok(vec![None]));
+    assert!(!store.losses.is_suspected());
 }

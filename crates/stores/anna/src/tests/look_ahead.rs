@@ -36,8 +36,13 @@ impl Factors {
         Ok(())
     }
 
+    /// Number of names that Anna keeps.
+    pub(super) fn names(&self) -> usize {
+        self.served.lock().len()
+    }
+
     /// Runs an operation, and returns the number of trips that it has waited for. Call this outside of a runtime.
-    fn count<T>(&self, operation: impl Future<Output = T>) -> (T, u64) {
+    pub(super) fn count<T>(&self, operation: impl Future<Output = T>) -> (T, u64) {
         let mut operation = pin!(operation);
         let mut context = Context::from_waker(Waker::noop());
         let mut trips = 0;
@@ -133,4 +138,22 @@ async fn garbage_is_collected_without_new_names() {
         let outcome = other.outcome(&old.commit.version.writer.transaction_id()).await;
         assert_eq!(outcome, Ok(Some(aft_storage::remains::of(&old.commit))));
     }
+}
+
+#[tokio::test]
+async fn a_log_is_registered_only_when_anna_serves_all_its_names() {
+    let kv = with_old_keys();
+    let healthy = open_as(&kv, "healthy", "1").await;
+    open(&kv, "1").await.maintain().await.unwrap();
+    kv.factors.served.lock().insert("aft~r~l~127.0.0.1~2".into());
+    kv.factors.are_lost.store(true, Ordering::Relaxed);
+    let restarted = open(&kv, "2").await;
+    assert!(restarted.commit_refusal().is_some_and(|why| why.contains("new commit log")));
+    assert_eq!(log(&healthy).await, []);
+
+    kv.factors.are_lost.store(false, Ordering::Relaxed);
+    restarted.maintain().await.unwrap();
+    assert_eq!(restarted.commit_refusal(), None);
+    commit_all(&restarted, 0..1).await;
+    assert_eq!(log(&healthy).await.len(), 1);
 }

@@ -412,3 +412,18 @@ async fn a_look_up_reads_no_other_key_of_a_commit_in_a_log() {
         assert_eq!(*kv.gets.lock(), ["aft~h~k~l", "l"], "{is_own}");
     }
 }
+
+#[tokio::test]
+async fn a_commit_that_survives_at_one_key_names_the_loss_of_its_other_key() {
+    let kv = Arc::new(Objects::default());
+    let store = started(&kv).await;
+    let pair = batch("pair", 100, &[("k", "order".into()), ("l", "invoice".into())]).commit;
+    let survivor = Key::parse("l").unwrap();
+    store.set_latest_versions(&[(survivor.clone(), pair.clone())]).await.unwrap();
+    store.suspect_unheard_commits();
+    for key in [survivor, key()] {
+        assert_eq!(store.latest_versions(&[key]).await, Ok(vec![Some(pair.clone())]));
+    }
+    let read = store.versions(&[(key(), pair.version.clone())]).await;
+    assert_eq!(read, Err(StorageError::Lost(key())));
+}

@@ -11,7 +11,7 @@ async fn is_refused_by_sidecars_and_by_readers() {
     let number = |number| Lattice::Lww { timestamp: number, value: Bytes::from_static(b"1") };
     assert_eq!(kv.get("aft~format").await, Ok(Some(number(2))));
 
-    kv.put("aft~format", number(3)).await.unwrap();
+    kv.put("aft~format", number(4)).await.unwrap();
     let refused = AnnaStore::open(kv.clone(), options("127.0.0.1", "2")).await.err().unwrap();
     assert!(matches!(refused, StorageError::Newer(_)), "{refused}");
     let reader = AnnaStore::open_to_read(kv.clone(), options("reader", "1"));

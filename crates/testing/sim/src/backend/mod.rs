@@ -59,7 +59,9 @@ pub(crate) fn service(options: &Options, seed: u64) -> Option<Arc<dyn SimulatedS
     match options.store {
         StoreKind::Memory => None,
         StoreKind::Embedded => Some(Arc::new(embedded::Embedded::new(options, seed))),
-        StoreKind::Anna => Some(Arc::new(anna::Anna::new(options, seed))),
+        StoreKind::Anna | StoreKind::AnnaIsolation => {
+            Some(Arc::new(anna::Anna::new(options, seed)))
+        }
         StoreKind::Postgres => Some(Arc::new(postgres::Postgres::new(options, seed))),
         StoreKind::S3 | StoreKind::DynamoDb => Some(Arc::new(objects::Objects::new(options, seed))),
         StoreKind::Redis | StoreKind::RedisCluster => {

@@ -30,7 +30,7 @@ use aft_wire::lattice::Lattice;
 
 use self::cluster::Cluster;
 use super::{Incarnation, Live, News, Opening, SimulatedStore};
-use crate::{Flaw, Options};
+use crate::{Flaw, Options, StoreKind};
 
 /// Time within which the writes of a dead process land, as the backend is configured. Some writes land later.
 const LANDS_WITHIN: Duration = Duration::from_secs(6);
@@ -40,6 +40,7 @@ const BUCKET_ENTRIES: usize = 4;
 pub(super) struct Anna {
     cluster: Arc<Mutex<Cluster>>,
     collects: bool,
+    has_isolation: bool,
     flaw: Option<Flaw>,
     /// The forms in which the next two incarnations publish values. A third of the runs mixes the forms.
     forms: Mutex<[PublishedForm; 2]>,
@@ -53,7 +54,8 @@ impl Anna {
             1 => [PublishedForm::KeyValuePair; 2],
             _ => [PublishedForm::Bytes, PublishedForm::KeyValuePair],
         });
-        Self { cluster, collects: options.garbage, flaw: options.flaw, forms }
+        let has_isolation = options.store == StoreKind::AnnaIsolation;
+        Self { cluster, has_isolation, collects: options.garbage, flaw: options.flaw, forms }
     }
 
     fn next_form(&self) -> PublishedForm {
@@ -74,7 +76,7 @@ impl SimulatedStore for Anna {
 
     fn open(&self, incarnation: Incarnation) -> Opening {
         let client = client::open(self.cluster.clone(), &incarnation);
-        let Incarnation { node, name, .. } = incarnation;
+        let Incarnation { node, name, runtime, .. } = incarnation;
         let connection = Connection::new(client, self.cluster.lock().acks());
         let options = AnnaOptions {
             node: node.clone(),
@@ -85,6 +87,7 @@ impl SimulatedStore for Anna {
             collects: self.collects,
             bucket_entries: BUCKET_ENTRIES,
             started_ns: crate::world::EPOCH_NS,
+            isolation: self.has_isolation.then_some(runtime),
             ..AnnaOptions::default()
         };
         let rng = Mutex::new(Rng::with_seed(0));
@@ -164,7 +167,11 @@ struct Flawed {
 
 impl Flawed {
     fn hides(&self, key: &str) -> bool {
-        self.flaw == Some(Flaw::Trusting) && aft_store_anna::is_promise(key)
+        match self.flaw {
+            Some(Flaw::Trusting) => aft_store_anna::is_promise(key),
+            Some(Flaw::MissesClaims) => aft_store_anna::is_claims(key),
+            _ => false,
+        }
     }
 
     /// The object that is written in place of `object`.

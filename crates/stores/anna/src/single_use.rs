@@ -1,31 +1,35 @@
-//! Takes expired futures of Cloudburst out of the log, so that a start does not read them.
+//! Takes expired futures of Cloudburst and expired stages of tokens out of the store.
 //!
-//! On Anna, the last version of an ordinary key stays after its end, because an older version could return. A key below
-//! [`PREFIX`] belongs to one call, and all its versions have the same lifetime. So an older version has expired, too.
+//! On Anna, the last version of an ordinary key stays after its end, because an older version could return. A *single-use* key
+//! belongs to one call or function, and all its versions have the same lifetime. So an older version has expired, too.
 
 use super::kv::KeyValue;
 use super::publish::unless_unsuitable;
 use super::{AnnaStore, plain, together};
+use aft_core::reserved::TOKENS;
 use aft_core::{Commit, Key, Timestamp, WrittenKey};
 use aft_storage::StorageError;
 
 /// The beginning of the keys of futures with a lifetime.
-const PREFIX: &str = "aft-future-";
+const FUTURES: &str = "aft-future-";
+/// The beginning of the keys of stages, below [`TOKENS`].
+const STAGES: &str = "staged/";
 
-/// Whether a version is a future that expires.
+/// Whether a version is that of a single-use key, and expires.
 pub(super) fn ends(written: &WrittenKey) -> bool {
     let has_lifetime = ![Timestamp(0), Timestamp::NEVER].contains(&written.expires);
-    has_lifetime && is_future(&written.key)
+    has_lifetime && covers(&written.key)
 }
 
-/// Whether a key is that of a future with a lifetime.
-pub(super) fn is_future(key: &Key) -> bool {
-    key.as_str().starts_with(PREFIX)
+/// Whether a key is that of a future with a lifetime, or of a stage.
+pub(super) fn covers(key: &Key) -> bool {
+    let is_stage = key.as_str().strip_prefix(TOKENS).is_some_and(|rest| rest.starts_with(STAGES));
+    is_stage || key.as_str().starts_with(FUTURES)
 }
 
 impl<K: KeyValue> AnnaStore<K> {
-    /// Returns the futures of a commit that expired before a time. The caller may delete their versions.
-    pub(super) async fn retire_futures(
+    /// Returns the single-use keys of a commit that expired before a time. The caller may delete their versions.
+    pub(super) async fn retire_single_use(
         &self,
         commit: &Commit,
         before: Timestamp,
