@@ -1,17 +1,29 @@
 """The end of a call: its commit, and what the caller gets."""
 
 import logging
-from typing import Optional
+from typing import List, Optional
 
-from ._errors import OutcomeUnknown, Refused, TemporaryError
-from ._link import Link
+from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
+from ._history import CONFLICT
+from ._link import ABANDONED, GRANTED, YIELD, Intent, Link
 from ._plan import Plan
 from ._session import encode
 from ._sidecar import Sidecar
 from ._transaction import Transaction
 from ._variants import Cloudburst
 
+#: The largest direct response that an announcement has, for the case that this executor dies.
+_RESPONSE_BYTES_MAX = 1 << 10
 _log = logging.getLogger("aft_cloudburst")
+
+
+def error_tuple(cloudburst: Cloudburst, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
+    """Serialize the tuple by which Cloudburst reports an error to a caller."""
+    messages = cloudburst.messages
+    text += "; the call may have taken effect" if plan.is_in_doubt else ""
+    response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
+    result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))
+    return result
 
 
 class Answers:
@@ -29,17 +41,44 @@ class Answers:
             self._put_alone(transaction.plan, key, result)
             transaction.end("commit")
             return
+        written = self._guarded_keys(transaction)
         transaction.put(key, result)
-        name, token = self._link.announce(), b""
+        name = self._announce(transaction, written)
+        token = b""
         try:
-            transaction.prepare()
             # The caller finds a future in the store, maybe before this executor knows the outcome.
-            self._link.wait_until_noted(name)
+            self._wait_for_permission(transaction, name)
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
             token = transaction.commit(stored, key, has_other_writes)
         finally:
             self._link.tell_outcome(name, token)
+
+    def _guarded_keys(self, transaction: Transaction) -> List[int]:
+        """List the digests of the keys on which a commit can make other calls lose."""
+        is_guarded = transaction.has_written and self._sidecar.has_isolation()
+        return list(transaction.history().written) if is_guarded else []
+
+    def _announce(
+        self, transaction: Transaction, written: List[int], response: Optional[str] = None
+    ) -> bytes:
+        plan = transaction.plan
+        commit_id = transaction.prepare()
+        return self._link.announce(
+            Intent(plan.try_name, commit_id, written, plan.first_lost_at, response)
+        )
+
+    def _wait_for_permission(self, transaction: Transaction, name: bytes) -> None:
+        """Return when no other try of the call can take effect beside this commit."""
+        plan = transaction.plan
+        decisions = self._link.wait_until_noted(name)
+        if ABANDONED in decisions:
+            raise Abandoned
+        if YIELD in decisions:
+            raise TemporaryError("an older call updates one of the same keys", CONFLICT)
+        is_id_known = GRANTED in decisions or plan.transaction_id
+        if plan.scheduler and not is_id_known:
+            transaction.forward_successor()
 
     def _put_alone(self, plan: Plan, key: str, result: bytes) -> None:
         """Write the future of a call without writes. A new try could give it a second value."""
@@ -55,9 +94,15 @@ class Answers:
     def commit_for_message(self, transaction: Transaction, result: bytes) -> None:
         """Commit a call whose result goes into a message."""
         is_stored = bool(transaction.plan.transaction_id)
-        # The announcement travels while the sidecar commits.
-        name, token = self._link.announce(), b""
+        is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
+        asks_first = transaction.plan.asks_first
+        written = self._guarded_keys(transaction) if asks_first else []
+        name = self._announce(transaction, written, encode(result) if is_announced else None)
+        token = b""
         try:
+            # Otherwise the announcement travels while the sidecar commits, which saves a trip.
+            if asks_first:
+                self._wait_for_permission(transaction, name)
             token = transaction.commit(result, "", transaction.has_written)
         except OutcomeUnknown:
             if not is_stored:
@@ -65,7 +110,8 @@ class Answers:
             raise
         finally:
             self._link.tell_outcome(name, token)
-        self._link.wait_until_noted(name)
+        if not asks_first and ABANDONED in self._link.wait_until_noted(name):
+            raise Abandoned
 
     def put(self, plan: Plan, key: str, value: bytes) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
@@ -74,15 +120,16 @@ class Answers:
         except (TemporaryError, Refused) as error:
             self._put_elsewhere(plan, key, value, error)
 
-    def error(self, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
-        """Serialize the tuple by which Cloudburst reports an error to a caller."""
-        messages = self._cloudburst.messages
-        text += "; the call may have taken effect" if plan.is_in_doubt else ""
-        response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
-        result: bytes = self._cloudburst.serializer.dump(
-            (f"ERROR: {text}", response.SerializeToString())
-        )
-        return result
+    def error(self, plan: Plan, text: str, code: Optional[int] = None) -> Optional[bytes]:
+        """Keep the call from running again, and give its error tuple. ``None`` if that is too late."""
+        name = self._link.announce(Intent(plan.try_name))
+        self._link.tell_outcome(name, b"")
+        if ABANDONED in self._link.wait_until_noted(name):
+            return None
+        # A scheduler that this executor cannot reach may give the call to another one.
+        if self._link.is_silent(plan.scheduler):
+            plan = plan._replace(is_in_doubt=True)
+        return error_tuple(self._cloudburst, plan, text, code)
 
     def call_again(self, plan: Plan, port: int, call: bytes) -> bool:
         """Let the scheduler place the next try. Returns whether it has not refused."""
@@ -93,10 +140,9 @@ class Answers:
             self._cloudburst.messages.GenericResponse.FromString(response).success
         )
 
-    def tell_end(self, plan: Plan, call_id: str) -> None:
-        """Let the next duplicate of a call start."""
-        if plan.fingerprint:
-            self._link.tell_end(plan.transaction_id, call_id)
+    def tell_end(self, plan: Plan) -> None:
+        """Let the scheduler forget a call that has its answer, and start those that wait for it."""
+        self._link.tell_end(plan.try_name)
 
     def tell_replay(self, token: bytes) -> None:
         """Let later calls read the commit of an earlier try."""

@@ -8,6 +8,7 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
+from ._history import merged
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, STATES, Handover, Plan
 from ._repairs import BatchSize
 from ._session import decode, encode
@@ -46,7 +47,9 @@ class _Part:
         self.reminders = triggers
         self.before = before = _joined([Handover.of(trigger) for trigger in triggers])
         self.followers = _followers(step)
-        self.transaction = Transaction(sidecar, step.plan, before, copies, is_last=not self.followers)
+        self.transaction = Transaction(
+            sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
+        )
         #: Why the function does not run, or has failed.
         self.failure: Optional[Handover] = None if before.state == RUNNING else before
         #: The function's last wait for references.
@@ -56,7 +59,19 @@ class _Part:
     def arguments(self) -> List[Any]:
         """List the caller's arguments for the function, and then the results of its predecessors."""
         given = self.step.schedule.arguments[self.name].values
+        if self.step.plan.row:
+            parse = type(self.triggers[0]).FromString
+            results = [parse(self.before.results[name]) for name in dict(self.step.plan.row)[self.name]]
+            return [*given, *(value for result in results for value in result.arguments.values)]
         return [*given, *(value for trigger in self.triggers for value in trigger.arguments.values[:-1])]
+
+    def results_for_row(self, own: bytes) -> Dict[str, bytes]:
+        """Give the results that the later functions of a row take."""
+        row = self.step.plan.row
+        position = [name for name, _ in row].index(self.name)
+        wanted = {source for _, sources in row[position + 1 :] for source in sources}
+        results = {**self.before.results, self.name: own}
+        return {name: result for name, result in results.items() if name in wanted}
 
     def fail(self, error: BaseException) -> None:
         """End the attempt after an error."""
@@ -67,7 +82,7 @@ class _Part:
             result = None if error.result is None else encode(error.result)
             self.failure = Handover(COMMITTED, [encode(error.token)], text=result)
         elif isinstance(error, TemporaryError):
-            self.failure = Handover(RETRY, text=text)
+            self.failure = Handover(RETRY, text=text, history=self.transaction.history(error))
         else:
             _log.error("the function %s has failed", self.name, exc_info=error)
             self.failure = Handover(FAILED, text=text)
@@ -112,7 +127,7 @@ class DagCalls:
         """Replace Cloudburst's ``exec_dag_function``. ``True`` makes Cloudburst forget a schedule."""
         if batching:
             self._batches.follow(schedules)
-        plans = [Plan.decode(schedule.client_id) or _NO_PLAN for schedule in schedules]
+        plans = [_plan_of(schedule) for schedule in schedules]
         steps = [Step(schedule, plan, pushers, schedulers) for schedule, plan in zip(schedules, plans)]
         work = _Work(function, library, batching, runtimes)
         if any(plan.conditional for plan in plans):
@@ -130,7 +145,7 @@ class DagCalls:
 
         Cloudburst would write an error into the future, although another branch may still commit.
         """
-        step = Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers)
+        step = Step(schedule, _plan_of(schedule), pushers, schedulers)
         # A conditional function comes here for each trigger, and may be pinned again between two.
         choice = self._choices.setdefault(_name_of(step), Choice(step))
         if choice.is_made:
@@ -215,6 +230,7 @@ class DagCalls:
         keeps_reads = not part.transaction.start_over()
         if keeps_reads and part.wait is not None and not part.wait.is_expired:
             raise Hidden(missing[0])
+        part.transaction.catch_up()
         endpoint = self._cloudburst.utils.get_dag_trigger_address(schedule.locations[part.name])
         wait = Wait(missing, endpoint, [trigger.SerializeToString() for trigger in part.reminders])
         self._waiting.add(wait, part.wait)
@@ -229,12 +245,10 @@ class DagCalls:
         try:
             if is_first and plan.refusal:
                 raise Refused(plan.refusal)
-            if (is_first and plan.transaction_id) or (
-                part.failure is None and len(part.before.tokens) > 1
-            ):
+            if part.failure is None and is_first:
+                shared = _begin(part.transaction)
+            elif part.failure is None and len(part.before.tokens) > 1:
                 part.transaction.open()
-            if is_first and plan.later_sources:
-                shared = part.transaction.share()
         except Exception as error:
             part.fail(error)
         if is_first and plan.later_sources:
@@ -276,6 +290,9 @@ class DagCalls:
         handover = part.transaction.hand_over()
         if is_sink and step.plan.conditional:
             handover = handover._replace(text=encode(dump(result)))
+        if step.plan.row:
+            handover = handover._replace(results=part.results_for_row(trigger.SerializeToString()))
+            trigger.ClearField("arguments")
         self._send(step, trigger, handover, part.followers)
 
     def _pass_on(self, step: Step, failure: Handover) -> None:
@@ -298,6 +315,21 @@ class DagCalls:
             step.pushers.get(endpoint).send(trigger.SerializeToString())
 
 
+def _begin(transaction: Transaction) -> Handover:
+    """Do what comes before the first function. Returns the handover for the later sources."""
+    plan = transaction.plan
+    if plan.transaction_id:
+        transaction.open()
+    if plan.has_branches and plan.unstable_keys:
+        transaction.read_unstable_keys()
+        return transaction.share()
+    return transaction.share() if plan.later_sources else Handover()
+
+
+def _plan_of(schedule: Any) -> Plan:
+    return (Plan.decode(schedule.client_id) or _NO_PLAN).named(schedule.id)
+
+
 def _name_of(step: Step, triggers: Sequence[Any] = ()) -> Tuple[str, ...]:
     return (step.schedule.id, step.schedule.target_function, *sorted(one.source for one in triggers))
 
@@ -311,8 +343,11 @@ def _joined(branches: List[Handover]) -> Handover:
     if len(branches) == 1:
         return branches[0]
     decisive = max(branches, key=lambda branch: STATES.index(branch.state))
+    history = merged([branch.history for branch in branches])
     if decisive.state != RUNNING:
-        return decisive
+        return decisive._replace(history=history)
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
     tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
-    return Handover(RUNNING, after, tokens, any(branch.has_written for branch in branches))
+    return Handover(
+        RUNNING, after, tokens, any(branch.has_written for branch in branches), history=history
+    )

@@ -1,5 +1,6 @@
 """The scheduler's end of the link: a thread that decides when a call starts, and what it must read."""
 
+import functools
 import heapq
 import itertools
 import logging
@@ -7,16 +8,21 @@ import os
 import threading
 import time
 from collections import OrderedDict, deque
-from typing import Any, Callable, Deque, Dict, List, NamedTuple, Sequence, Tuple
+from typing import Any, Callable, Deque, Dict, List, Optional, Set, Tuple
 
 import zmq
 
 from . import _link as link
+from ._deaths import Deaths
 from ._duplicates import Duplicates
+from ._hot_keys import HotKeys
 from ._liveness import Liveness
+from ._main_loop import MainLoop
+from ._plan import Plan
 from ._presence import Presence
 from ._relay import Relay
 from ._session import UNTOLD, Session
+from ._tries import Tries, Try
 
 #: How long calls wait for the token of a commit. Then they start, and read the store's log instead.
 _HELD_S = 0.02
@@ -24,27 +30,34 @@ _HELD_S = 0.02
 _UNTOLD_S = 25.0
 #: How often the thread looks at the clock while something waits.
 _TICK_MS = 5
+#: How often the thread looks for dead executors.
+_CHECK_S = 0.2
+#: A dead machine closes no connection. So ZeroMQ closes it if heartbeats get no answer for this long.
+_HEARTBEAT_MS, _HEARTBEAT_TIMEOUT_MS = 1000, 5000
+#: An executor that has not reported after this time does not know this scheduler.
+_FIRST_REPORT_S = 10.0
 #: A flood of messages must not hold up the calls that are due.
 _READ_AT_ONCE = 1000
 _log = logging.getLogger("aft_cloudburst")
 
 
-class Start(NamedTuple):
-    """The message that starts a call."""
-
-    endpoint: str
-    #: Makes the message from the session tokens.
-    make: Callable[[List[str]], bytes]
-
-
 class Dispatcher:
     """Cloudburst's main loop calls the public methods."""
 
-    def __init__(self, address: str, deadline_s: float) -> None:
+    def __init__(
+        self, address: str, deadline_s: float, main_loop: MainLoop, take_over: Callable[[Try], None]
+    ) -> None:
+        self._main_loop = main_loop
+        #: Is called in the main loop for each abandoned try.
+        self._take_over = take_over
+        #: Whether the store has update-atomic, by the last report of an executor.
+        self.has_isolation = False
         self._context: Any = zmq.Context.instance()
         self._socket = self._context.socket(zmq.ROUTER)
         # A message to an executor that has ended must fail.
         self._socket.router_mandatory = 1
+        self._socket.heartbeat_ivl = _HEARTBEAT_MS
+        self._socket.heartbeat_timeout = _HEARTBEAT_TIMEOUT_MS
         self._socket.bind(address)
         self._wakes, self._wake = os.pipe()
         os.set_blocking(self._wake, False)
@@ -54,7 +67,12 @@ class Dispatcher:
         self._session = Session()
         self.presence = Presence()
         self._relay = Relay(self._socket, self.presence, deadline_s)
-        self._liveness = Liveness(lambda sender: link.is_connected(self._socket, sender))
+        is_connected = functools.partial(link.is_connected, self._socket)
+        self._liveness = Liveness(is_connected)
+        self._deaths = Deaths(is_connected)
+        self._check_at = 0.0
+        self._tries = Tries()
+        self._hot_keys = HotKeys(deadline_s)
         self._duplicates = Duplicates(self._liveness, deadline_s)
         #: Orders commits and calls.
         self._numbers = itertools.count()
@@ -63,51 +81,78 @@ class Dispatcher:
         #: The commits that no call waits for any more, each with the time when it is forgotten.
         self._untold: Dict[bytes, float] = OrderedDict()
         #: The calls that wait for the commits with lower numbers.
-        self._held: Deque[Tuple[int, Start]] = deque()
+        self._held: Deque[Tuple[int, Try]] = deque()
         #: A heap of the retries that pause.
-        self._paused: List[Tuple[float, int, Start]] = []
+        self._paused: List[Tuple[float, int, Try]] = []
         threading.Thread(target=self._run, name="aft dispatcher", daemon=True).start()
 
-    def start(self, start: Start, pause_s: float, pushers: Any) -> None:
-        """Start a call that reads the writes of all calls that have answered.
-
-        ``pushers`` are Cloudburst's own sockets. Their thread is awake, since it has sent the schedules.
-        """
+    def add(self, placed: Try) -> bool:
+        """Begin to watch a try. Returns ``False`` if one of its executors is dead."""
         with self._lock:
-            if pause_s > 0 or self._committing or self._held:
-                self._start(start, pause_s)
+            if not self._deaths.dead.isdisjoint(placed.locations.values()):
+                return False
+            self._tries.running[placed.plan.try_name] = placed
+            return True
+
+    def start(self, placed: Try) -> None:
+        """Start a try in its turn. It reads the writes of all calls that have answered."""
+        plan = placed.plan
+        with self._lock:
+            if plan.fingerprint and not self._admit(placed):
+                self._wake_up()
                 return
-            message = start.make(self._tokens())
+            may_wait = plan.failures or self._committing or self._held
+            if may_wait or placed.is_abandoned:
+                self._line_up(placed)
+                return
+            placed.is_started = True
+            message = placed.call.start_message(placed, self._tokens())
         try:
-            pushers.get(start.endpoint).send(message, zmq.DONTWAIT)
+            # The thread of Cloudburst's own sockets is awake, since it has sent the schedules.
+            placed.call.tools.pushers.get(placed.endpoint).send(message, zmq.DONTWAIT)
         except zmq.Again:
             # The queue of a dead executor is full.
             with self._lock:
-                self._push(start)
+                self._send(placed.endpoint, message)
 
-    def start_in_turn(
-        self, start: Start, pause_s: float, ids: Tuple[str, str], locations: Sequence[str]
-    ) -> None:
-        """Like `start`, but after the running call with the same id. ``ids``: transaction and call."""
+    def hand_back(self, plan: Plan) -> Optional[Plan]:
+        """End a try that has failed, and give the plan of the next one. ``None`` if there is none."""
         with self._lock:
-            if self._duplicates.admit(self._duplicates.copy(*ids, locations, start)):
-                self._start(start, pause_s)
-            else:
-                self._wake_up()
+            self._hot_keys.release(plan.try_name)
+            return self._tries.hand_back(plan)
+
+    def end_call(self, transaction_id: str, call_id: str) -> None:
+        """Let the next duplicate start, after the scheduler itself has answered a call."""
+        with self._lock:
+            self._duplicates.ended(transaction_id, call_id)
 
     def has_room_for(self, transaction_id: str) -> bool:
         """Whether one more call with an id can wait."""
         with self._lock:
             return not self._duplicates.is_full(transaction_id)
 
-    def _start(self, start: Start, pause_s: float) -> None:
+    def _admit(self, placed: Try) -> bool:
+        """Whether no other call with the same id runs."""
+        locations = list(placed.locations.values())
+        copy = self._duplicates.copy(placed.plan.transaction_id, placed.call.call_id, locations, placed)
+        return self._duplicates.admit(copy)
+
+    def _line_up(self, placed: Try) -> None:
+        if placed.plan.hot_keys:
+            self._hot_keys.add(placed)
+            self._wake_up()
+        else:
+            self._start(placed)
+
+    def _start(self, placed: Try) -> None:
+        pause_s = placed.plan.pause_s
         if pause_s > 0:
-            heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), start))
+            heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), placed))
             self._wake_up()
         elif self._committing or self._held:
-            self._held.append((next(self._numbers), start))
+            self._held.append((next(self._numbers), placed))
         else:
-            self._push(start)
+            self._push(placed)
 
     def put(self, key: str, value: bytes) -> int:
         """Commit a value through the sidecar of any executor, and return the timestamp."""
@@ -129,7 +174,11 @@ class Dispatcher:
         poller.register(self._wakes, zmq.POLLIN)
         while True:
             is_waiting = self._committing or self._paused or self._relay.has_jobs()
-            ready = dict(poller.poll(_TICK_MS if is_waiting or self._duplicates.has_waiting() else None))
+            ready = dict(
+                poller.poll(
+                    _TICK_MS if is_waiting or self._duplicates.has_waiting() else round(_CHECK_S * 1000)
+                )
+            )
             try:
                 if self._wakes in ready:
                     os.read(self._wakes, 4096)
@@ -139,10 +188,48 @@ class Dispatcher:
                 _log.exception("cannot handle a message on the port %d", link.PORT)
             with self._lock:
                 self._relay.send_due()
-                for start in self._duplicates.due():
-                    self._start(start, 0.0)
-                for start in self._due():
-                    self._push(start)
+                self._check_executors()
+                for placed in self._duplicates.due():
+                    self._line_up(placed)
+                for placed in self._hot_keys.due():
+                    self._start(placed)
+                for placed in self._due():
+                    self._push(placed)
+            self._main_loop.call_if_due()
+
+    def _check_executors(self) -> None:
+        now = time.monotonic()
+        if now < self._check_at:
+            return
+        self._check_at = now + _CHECK_S
+        died = self._deaths.find()
+        for location in died:
+            _log.warning("the executor %s is dead", location)
+            self.presence.note_death(location)
+        if died:
+            self._rescue_calls(died)
+        for name, placed in list(self._tries.running.items()):
+            # Such a sink never tells the end of a call.
+            is_old = now > placed.placed_at + _FIRST_REPORT_S
+            if is_old and not self._deaths.has_reported(placed.sink_location):
+                self._end_try(name)
+
+    def _rescue_calls(self, died: Set[str]) -> None:
+        """End the tries of executors that have died or restarted."""
+        for placed in self._tries.on(died):
+            for endpoint, trigger in placed.call.bypass(placed, died):
+                self._send(endpoint, trigger)
+            # A living sink decides about a running try itself.
+            if placed.sink_location in died or not placed.is_started:
+                self._tries.abandon(placed)
+                self._hot_keys.release(placed.plan.try_name)
+                self._main_loop.add(functools.partial(self._take_over, placed))
+
+    def _end_try(self, try_name: str) -> None:
+        self._hot_keys.release(try_name)
+        placed = self._tries.running.pop(try_name, None)
+        if placed is not None and placed.plan.fingerprint:
+            self._duplicates.ended(placed.plan.transaction_id, placed.call.call_id)
 
     def _handle_arrived(self) -> None:
         # After a stall of this process, an executor whose report is still unread would count as dead.
@@ -150,21 +237,28 @@ class Dispatcher:
             self._handle(*frames)
 
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
+        decision = b""
         with self._lock:
             needs_answer = kind == link.COMMITTING
             if kind == link.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
+                decision = self._decide(link.Intent.decode(more[0])) if more else b""
             elif kind == link.COMMITTED:
                 was_announced = self._committing.pop(name, None) or self._untold.pop(name, None)
                 needs_answer = not was_announced
                 self._session.add(*more)
             elif kind == link.PRESENT:
+                self._note_report(name.decode(), sender)
                 self.presence.note(name.decode(), sender)
                 self._liveness.note(name.decode(), sender)
+                self.has_isolation = link.ISOLATION in more
             elif kind == link.AWAY:
+                # The executor's main thread sends this, too, but on another socket.
+                if link.REPORT in more:
+                    self._note_report(name.decode(), sender)
                 self.presence.note(name.decode(), None)
             elif kind == link.ENDED:
-                self._duplicates.ended(name.decode(), more[0].decode())
+                self._end_try(name.decode())
             elif kind == link.TAKEN:
                 self._relay.taken(name, sender)
             elif kind == link.PUT:
@@ -172,9 +266,26 @@ class Dispatcher:
             else:
                 self._relay.answered(kind, name, more[0].decode())
         if needs_answer:
-            link.send(self._socket, sender, link.NOTED, name)
+            link.send(self._socket, sender, link.NOTED, name, decision)
 
-    def _due(self) -> List[Start]:
+    def _note_report(self, location: str, sender: bytes) -> None:
+        if self._deaths.note(location, sender):
+            self._rescue_calls({location})
+
+    def _decide(self, intent: link.Intent) -> bytes:
+        """Answer a sink that is about to end its call."""
+        if self._tries.is_abandoned(intent.try_name):
+            return link.ABANDONED
+        if self._hot_keys.must_yield(intent.written, intent.first_lost_at):
+            return link.YIELD
+        placed = self._tries.running.get(intent.try_name)
+        if placed is None:
+            return b""
+        placed.commit_id = intent.commit_id
+        placed.response = intent.response
+        return link.GRANTED
+
+    def _due(self) -> List[Try]:
         now, due, oldest = time.monotonic(), [], float("inf")
         while self._paused and self._paused[0][0] <= now:
             due.append(heapq.heappop(self._paused)[2])
@@ -196,9 +307,12 @@ class Dispatcher:
         tokens = self._session.tokens()
         return [*tokens, UNTOLD] if self._untold else tokens
 
-    def _push(self, start: Start) -> None:
-        endpoint = start.endpoint
-        message = start.make(self._tokens())
+    def _push(self, placed: Try) -> None:
+        if not placed.is_abandoned:
+            placed.is_started = True
+            self._send(placed.endpoint, placed.call.start_message(placed, self._tokens()))
+
+    def _send(self, endpoint: str, message: bytes) -> None:
         try:
             if endpoint not in self._pushers:
                 pusher = self._context.socket(zmq.PUSH)

@@ -10,6 +10,18 @@ class UnknownCloudburst(Exception):
 class TemporaryError(Exception):
     """The attempt has no effect, and a new attempt may succeed."""
 
+    def __init__(self, text: str, reason: str = "", subject: str = "") -> None:
+        super().__init__(text)
+        #: An entry for `History.causes`, if the error has a reason.
+        self.causes = {reason: subject} if reason else {}
+
+
+class Abandoned(Exception):
+    """The scheduler has given the call to another try, and ignores this one."""
+
+    def __init__(self) -> None:
+        super().__init__("the scheduler has taken an executor of this try for dead")
+
 
 class SidecarAway(TemporaryError):
     """The sidecar of this machine is dead or drains, so another executor should take the work."""

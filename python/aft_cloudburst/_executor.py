@@ -36,6 +36,8 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
 
     sidecar.on_away, store.on_commit = on_away, link.tell_commit
     store.follow_forks()
+    if hasattr(server, "CloudburstUserLibrary"):
+        store.follow_messages(server.CloudburstUserLibrary)
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
     cloudburst.call._resolve_ref_normal = functions.references.resolve
     waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)

@@ -25,6 +25,11 @@ def may_be_plain(key: str) -> bool:
     return len(key) == 36 and key[13:19] == _MARK
 
 
+def is_generated(key: str) -> bool:
+    """Whether `new_key` has made this key."""
+    return may_be_plain(key) or key.startswith(_PREFIX)
+
+
 def add_change(changes: Any, key: str, value: bytes) -> None:
     """Add a write to a step. A future gets the lifetime that its key names."""
     change = changes.add(key=key, value=value)

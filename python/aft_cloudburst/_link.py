@@ -3,27 +3,32 @@
 Each message is a list of frames. The first frame is its kind.
 """
 
+import json
 import logging
 import threading
 import time
 import uuid
-from typing import Any, Dict, Iterator, List, Sequence, Set
+from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set
 
 import zmq
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
 
-#: To a scheduler, with a name: a caller may get an answer soon, so new calls wait for this commit.
+#: To a scheduler, with a name and an `Intent`: a caller may get an answer soon, so new calls wait.
 COMMITTING = b"committing"
 #: To a scheduler, with a name and a session token, which is empty after a failure.
 COMMITTED = b"committed"
-#: To an executor, with the name of one of the two messages above.
+#: To an executor, with the name of one of the two messages above, and a decision or an empty frame.
 NOTED = b"noted"
-#: To a scheduler, with a transaction id and a call's id: the call is over, so a duplicate may start.
+#: The decisions: the scheduler knows the id of the commit; an older call goes first; the try is over.
+GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
+#: To a scheduler, with the name of a try: the caller has its answer.
 ENDED = b"ended"
-#: To a scheduler, with ``ip:thread``: the executor has a sidecar, or has none.
+#: To a scheduler, with ``ip:thread`` and marks: the executor has a sidecar, or has none.
 PRESENT, AWAY = b"present", b"away"
+#: The marks: this is the watcher's regular report; the store has update-atomic.
+REPORT, ISOLATION = b"report", b"isolation"
 #: To an executor, with the name of a put, and its answer: it lives, and can take the put.
 OFFER, TAKEN = b"offer", b"taken"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
@@ -35,6 +40,26 @@ STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
 _ANSWER_S = 1.0
 _SILENT = "the scheduler %s is silent on port %d, so its calls may miss the latest writes"
 _log = logging.getLogger("aft_cloudburst")
+
+
+class Intent(NamedTuple):
+    """How a sink is about to end its call."""
+
+    try_name: str
+    #: The transaction id of the commit. Empty if the caller gets an error.
+    commit_id: str = ""
+    #: At update-atomic: the digests of the written keys, and when the call first lost a conflict.
+    written: Sequence[int] = ()
+    first_lost_at: float = 0.0
+    #: A direct response that the store will not have.
+    response: Optional[str] = None
+
+    def encode(self) -> bytes:
+        return json.dumps(self).encode()
+
+    @staticmethod
+    def decode(frame: bytes) -> "Intent":
+        return Intent(*json.loads(frame))
 
 
 def connect(context: Any, ip: str, port: int = PORT) -> Any:
@@ -107,29 +132,37 @@ class Link:
                 self._ask(COMMITTED, name, token)
                 self.wait_until_noted(name)
 
-    def announce(self) -> bytes:
+    def announce(self, intent: Intent) -> bytes:
         """Say that a commit begins, and return its name. `tell_outcome` must follow."""
         with self._lock:
             name = self._next_name()
-            self._ask(COMMITTING, name)
+            self._ask(COMMITTING, name, intent.encode())
         return name
 
     def tell_outcome(self, name: bytes, token: bytes) -> None:
         """Send the session token of an announced commit, or an empty one after a failure."""
         self._tell(COMMITTED, name, token)
 
-    def wait_until_noted(self, name: bytes) -> None:
-        """Return when all schedulers have the message with this name."""
+    def wait_until_noted(self, name: bytes) -> Set[bytes]:
+        """Return the decisions of all schedulers that answer the message with this name."""
         until = time.monotonic() + _ANSWER_S
+        decisions: Set[bytes] = set()
         with self._lock:
-            for ip, socket in self._sockets.items():
-                if ip not in self._silent and not _answer(socket, name, until, at=1)[0]:
+            for ip in self._sockets.keys() - self._silent:
+                answer = _answer(self._sockets[ip], name, until, at=1)
+                decisions.update(answer[2:])
+                if not answer[0]:
                     self._silent.add(ip)
                     _log.warning(_SILENT, ip, PORT)
+        return decisions
 
-    def tell_end(self, transaction_id: str, call_id: str) -> None:
-        """Tell the schedulers that a call with a caller's id is over."""
-        self._tell(ENDED, transaction_id.encode(), call_id.encode())
+    def is_silent(self, scheduler: str) -> bool:
+        """Whether a scheduler has missed its last answer."""
+        return scheduler in self._silent
+
+    def tell_end(self, try_name: str) -> None:
+        """Tell the schedulers that a try has answered its caller."""
+        self._tell(ENDED, try_name.encode())
 
     def tell_away(self) -> None:
         """Tell the schedulers that this executor has no sidecar."""

@@ -11,6 +11,7 @@ from google.protobuf import descriptor_pb2, message_factory
 Schema = Dict[str, List[Tuple[str, int, str]]]
 
 RESULT_FORMAT_BYTES, RESULT_FORMAT_NOT_STORED = 2, 5
+ISOLATION_UPDATE_ATOMIC = 1
 
 SCHEMA: Schema = {
     "TransactRequest": [
@@ -21,6 +22,7 @@ SCHEMA: Schema = {
         ("abort", 5, "Mark"),
         ("hand_on", 6, "Mark"),
         ("once", 9, "Once"),
+        ("isolation", 10, "int32"),
         ("after", 11, "*bytes"),
         ("wants_limits", 15, "bool"),
         ("wants_id", 16, "bool"),
@@ -30,7 +32,9 @@ SCHEMA: Schema = {
         ("resume", 24, "Resume"),
         ("seal", 25, "Seal"),
         ("keep_open", 26, "bool"),
+        ("function", 27, "Function"),
     ],
+    "Function": [("name", 1, "string"), ("has_siblings", 3, "bool")],
     "Resume": [("tokens", 1, "*string"), ("is_alone", 2, "bool")],
     "Seal": [("chars_max", 1, "uint32"), ("insists", 2, "bool")],
     "Begin": [],
@@ -55,7 +59,12 @@ SCHEMA: Schema = {
         ("next_id", 13, "string"),
         ("next_token", 15, "string"),
     ],
-    "Failure": [("code", 1, "string"), ("reason", 2, "string"), ("detail", 3, "string")],
+    "Failure": [
+        ("code", 1, "string"),
+        ("reason", 2, "string"),
+        ("detail", 3, "string"),
+        ("key", 4, "string"),
+    ],
     "StepResult": [("entries", 1, "*Entry")],
     "Entry": [
         ("key", 1, "string"),
@@ -64,7 +73,7 @@ SCHEMA: Schema = {
         ("expires_ms", 4, "uint64"),
         ("lattice", 6, "uint32"),
     ],
-    "LimitsResponse": [("idle_ms", 11, "uint64")],
+    "LimitsResponse": [("isolation", 4, "int32"), ("idle_ms", 11, "uint64")],
     "CommitToken": [
         ("id", 1, "string"),
         ("node", 2, "string"),

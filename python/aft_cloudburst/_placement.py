@@ -2,18 +2,22 @@
 
 import contextlib
 import logging
-from typing import Any, Collection, Iterator, Optional
+from typing import Any, Collection, Iterator, Optional, Set
 
 from ._presence import Executor, Presence
 
 #: A function gets another executor after this time. A quick restart should use up no free executor.
 _PINNED_ELSEWHERE_AFTER_S = 3.0
+#: Cloudburst's number for an executor without a GPU.
+_CPU = 0
 _log = logging.getLogger("aft_cloudburst")
 
 
 def avoiding(policy: Any, presence: Presence) -> Any:
     """Make a policy pick and pin on executors with a sidecar, as long as there are some."""
     pick, pin = policy.pick_executor, policy.pin_function
+    process_status = policy.process_status
+    pinned_here: Set[str] = set()
 
     def pick_executor(references: Any, name: Optional[str] = None, *more: Any) -> Any:
         away = presence.away()
@@ -22,13 +26,39 @@ def avoiding(policy: Any, presence: Presence) -> Any:
         with _without(policy.function_locations[name] if name else policy.unpinned_cpu_executors, away):
             return pick(references, name, *more)
 
-    def pin_function(*arguments: Any) -> Any:
-        away, cpus, gpus = presence.away(), policy.unpinned_cpu_executors, policy.unpinned_gpu_executors
-        with _without(cpus, away), _without(gpus, away):
-            return pin(*arguments)
+    def pin_function(dag_name: str, function: Any, *more: Any) -> Any:
+        free = _free_for(policy, function)
+        # Cloudburst would wait for a dead executor for ever.
+        if free <= presence.dead():
+            return function.name not in pinned_here and _adopt_pin(policy, dag_name, function.name)
+        pinned_here.add(function.name)
+        with _without(free, presence.dead()), _without(free, presence.away()):
+            return pin(dag_name, function, *more)
+
+    def process_and_repair(status: Any) -> None:
+        # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
+        for locations in policy.function_locations.values():
+            locations[:] = dict.fromkeys(locations)
+        process_status(status)
+        # In local mode, an executor with functions is free. A restarted scheduler would not know that.
+        if policy.local and status.running and status.type == _CPU:
+            policy.unpinned_cpu_executors.add((status.ip, status.tid))
 
     policy.pick_executor, policy.pin_function = pick_executor, pin_function
+    policy.process_status = process_and_repair
     return policy
+
+
+def _free_for(policy: Any, function: Any) -> Any:
+    return policy.unpinned_gpu_executors if function.gpu else policy.unpinned_cpu_executors
+
+
+def _adopt_pin(policy: Any, dag_name: str, function_name: str) -> bool:
+    """Use the executors that still have a function from before this scheduler's restart, if any."""
+    if not policy.function_locations.get(function_name):
+        return False
+    policy.pending_dags.setdefault(dag_name, [])
+    return True
 
 
 def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
@@ -46,7 +76,7 @@ def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
 
 
 def _pin(policy: Any, presence: Presence, dag_name: str, function: Any) -> None:
-    free = policy.unpinned_gpu_executors if function.gpu else policy.unpinned_cpu_executors
+    free = _free_for(policy, function)
     # Cloudburst would wait for a dead executor for ever.
     unfit = free - {executor for executor, _ in presence.present()}
     if unfit == free:

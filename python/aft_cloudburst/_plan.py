@@ -1,18 +1,25 @@
 """What schedulers and executors tell each other about a call, inside Cloudburst's own messages."""
 
+import base64
 import functools
 import hashlib
 import json
 import pickle
 import time
-from typing import Any, Mapping, NamedTuple, Optional, Sequence
+from typing import Any, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from . import _messages as wire
+from ._errors import Refused
+from ._history import CONFLICT, FOREIGN_CHANGED, FRACTURED, OTHER_ID, PARALLEL_WRITES, History
 from ._retries import pause_s
 
-_PLAN_PREFIX, _HANDOVER_PREFIX = "aft2:", b"aft4:"
+_PLAN_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft5:"
 #: The newest protocol of pickle that Python 3.6 knows.
 _PICKLE = 4
+#: A loser has its keys reserved. It needs a pause only if it keeps losing to other programs.
+_LOSSES_WITHOUT_PAUSE = 3
+#: A loser may wait long for its turn. So it gets this many tries, also after the deadline.
+_LOSSES_MIN = 10
 
 #: The source of the trigger that starts a source of a DAG.
 BEGIN = "BEGIN"
@@ -58,6 +65,31 @@ class Plan(NamedTuple):
     unsent_result: Optional[str] = None
     #: The functions that run for each predecessor, until their result is valid.
     conditional: Sequence[str] = ()
+    #: Tells this try from all others. The first try of a DAG travels without it: see `named`.
+    try_name: str = ""
+    #: Whether also a call with a direct response waits for the schedulers before it commits.
+    asks_first: bool = False
+    #: The future that an abandoned try may have written without a commit.
+    doubted_future: str = ""
+    #: How many of the failures were conflicts, when the first one was, and the digests of their keys.
+    losses: int = 0
+    first_lost_at: float = 0.0
+    hot_keys: Sequence[int] = ()
+    #: Whether the functions run one after the other, because branches have overlapped.
+    is_in_a_row: bool = False
+    #: In that case: the functions in their order, each with those whose results it takes.
+    row: Sequence[Tuple[str, Sequence[str]]] = ()
+    #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.
+    unstable_keys: Sequence[str] = ()
+
+    def named(self, schedule_id: str) -> "Plan":
+        """Name a first try after its schedule, so that all calls of a DAG can share one encoded plan."""
+        return self if self.try_name else self._replace(try_name=schedule_id)
+
+    @property
+    def successor_id(self) -> str:
+        """The id under which the call runs again if the scheduler has heard of no commit of this try."""
+        return transaction_id("try", self.try_name)
 
     @property
     def name(self) -> str:
@@ -70,7 +102,11 @@ class Plan(NamedTuple):
         return not (self.transaction_id or self.has_branches or self.failures)
 
     def encode(self) -> str:
-        return _PLAN_PREFIX + json.dumps(self)
+        return _PLAN_PREFIX + json.dumps(self.set_fields())
+
+    def set_fields(self) -> Dict[str, Any]:
+        """Give the fields that are not empty. Each schedule of a call has a copy of them."""
+        return {name: value for name, value in zip(self._fields, self) if value}
 
     @staticmethod
     @functools.lru_cache(maxsize=64)
@@ -78,22 +114,70 @@ class Plan(NamedTuple):
         """Read a plan. Returns ``None`` for any other text."""
         try:
             if text.startswith(_PLAN_PREFIX):
-                return Plan(*json.loads(text[len(_PLAN_PREFIX) :]))
+                return Plan(**json.loads(text[len(_PLAN_PREFIX) :]))
         except (ValueError, TypeError):
             pass
         return None
 
+    def after_failure(self, history: History, deadline_s: float) -> Optional["Plan"]:
+        """Like `next_try`, with a cure for each cause. Raises ``Refused`` if there is no cure."""
+        causes = history.causes
+        plan = self
+        if OTHER_ID in causes:
+            plan = plan._replace(transaction_id=causes[OTHER_ID], is_in_doubt=True)
+        disagreed = {causes[reason] for reason in (FOREIGN_CHANGED, FRACTURED) if causes.get(reason)}
+        if disagreed:
+            # A failure names only one key, and the same writer may change all plain values.
+            unstable = disagreed.union(plan.unstable_keys, history.plain_values)
+            plan = plan._replace(unstable_keys=sorted(unstable))
+        if PARALLEL_WRITES in causes and not plan.is_in_a_row:
+            return plan._after_overlap(history)
+        # Branches that have disagreed twice may do so for ever beside a busy writer. A row cannot.
+        if FRACTURED in causes and self.unstable_keys and not self._obstacle_to_row(history):
+            plan = plan._replace(is_in_a_row=True)
+        if CONFLICT in causes:
+            return plan._after_loss(history, deadline_s)
+        return plan.next_try(deadline_s)
+
+    def _obstacle_to_row(self, history: History) -> str:
+        if history.has_side_effects:
+            return "it has sent a message, or written a set or a key outside of its transaction"
+        return "it has conditional branches" if self.conditional else ""
+
+    def _after_overlap(self, history: History) -> "Plan":
+        obstacle = self._obstacle_to_row(history)
+        if obstacle:
+            raise Refused(
+                f"parallel branches update the key {history.causes[PARALLEL_WRITES]!r}, and the call "
+                f"cannot run again in a row, because {obstacle}; connect these functions in the DAG"
+            )
+        return self._replace(is_in_a_row=True, failures=self.failures + 1, pause_s=0.0)
+
+    def _after_loss(self, history: History, deadline_s: float) -> Optional["Plan"]:
+        now = time.time()
+        first_lost_at = self.first_lost_at or now
+        losses = self.losses + 1
+        if losses >= _LOSSES_MIN and now >= first_lost_at + deadline_s:
+            return None
+        return self._replace(
+            failures=self.failures + 1,
+            losses=losses,
+            first_lost_at=first_lost_at,
+            hot_keys=sorted(history.written),
+            pause_s=pause_s(1) if losses > _LOSSES_WITHOUT_PAUSE else 0.0,
+        )
+
     def next_try(self, deadline_s: float) -> Optional["Plan"]:
         """Plan the try after this one. Returns ``None`` if the time is over."""
         now = time.time()
-        first_failed_at, began_at = (
-            (self.first_failed_at, self.began_at) if self.failures else (now, now)
-        )
+        first_failed_at = self.first_failed_at or now
+        # Only calls with a caller's id have duplicates, which the length of the pause must let pass.
+        last_try_s = now - self.began_at if self.began_at and self.fingerprint else 0.0
         left_s = first_failed_at + deadline_s - now
         if left_s <= 0:
             return None
         failures = self.failures + 1
-        pause = min(pause_s(failures, now - began_at), left_s)
+        pause = min(pause_s(failures - self.losses, last_try_s), left_s)
         return self._replace(
             failures=failures, first_failed_at=first_failed_at, began_at=now + pause, pause_s=pause
         )
@@ -117,9 +201,14 @@ class Handover(NamedTuple):
     text: Optional[str] = None
     #: The version of each key that the call has read, as long as copies could stand for its token.
     versions: Optional[Mapping[str, int]] = {}
+    history: History = History()
+    #: In a row: the results that later functions take, each as a serialized trigger.
+    results: Mapping[str, bytes] = {}
 
     def append_to(self, trigger: Any) -> None:
-        trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(tuple(self), _PICKLE))
+        state, after, tokens, *others, history, results = self
+        fields = state, after, list(map(_packed, tokens)), others, tuple(history), results
+        trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(fields, _PICKLE))
 
     @staticmethod
     def of(trigger: Any) -> "Handover":
@@ -128,9 +217,21 @@ class Handover(NamedTuple):
         body = values[-1].body if values else b""
         if body.startswith(_HANDOVER_PREFIX):
             # Cloudburst unpickles each other argument of the trigger, too.
-            return Handover(*pickle.loads(body[len(_HANDOVER_PREFIX) :]))
+            state, after, tokens, others, history, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
+            texts = list(map(_unpacked, tokens))
+            return Handover._make((state, after, texts, *others, History(*history), results))
         why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
         return Handover(FAILED, text=why)
+
+
+def _packed(token: str) -> Tuple[bytes, str]:
+    """Undo the base64 of a token, which makes each value a third longer. A short rest stays text."""
+    whole = len(token) - len(token) % 4
+    return base64.urlsafe_b64decode(token[:whole]), token[whole:]
+
+
+def _unpacked(packed: Tuple[bytes, str]) -> str:
+    return base64.urlsafe_b64encode(packed[0]).decode() + packed[1]
 
 
 class Note(NamedTuple):
@@ -141,7 +242,9 @@ class Note(NamedTuple):
 
     def encode(self) -> bytes:
         """Give the bytes to append to a ``FunctionCall``. They replace an earlier note."""
-        encoded: bytes = wire.Note(text=json.dumps(self)).SerializeToString()
+        encoded: bytes = wire.Note(
+            text=json.dumps([self.plan.set_fields(), self.after])
+        ).SerializeToString()
         return encoded
 
     @staticmethod
@@ -149,6 +252,6 @@ class Note(NamedTuple):
         """Read the note of a serialized ``FunctionCall``. A call without one gives an empty note."""
         try:
             plan, after = json.loads(wire.Note.FromString(call).text)
-            return Note(Plan(*plan), after)
+            return Note(Plan(**plan), after)
         except (ValueError, TypeError):
             return Note()

@@ -43,6 +43,10 @@ class Polling:
         since = time.monotonic() - EAGER_S
         return any(key in self._misses and self._misses[key][1] > since for key in keys)
 
+    def has_missed(self, keys: Sequence[str]) -> bool:
+        """Whether the function has asked for one of these keys in vain."""
+        return any(key in self._misses for key in keys)
+
     def note(self, missing: Sequence[str], found: Sequence[str]) -> None:
         """Take note of the keys of a get."""
         now = time.monotonic()

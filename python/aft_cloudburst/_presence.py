@@ -2,7 +2,7 @@
 
 import threading
 import time
-from typing import Dict, List, Optional, Tuple
+from typing import Dict, List, Optional, Set, Tuple
 
 #: An executor's address and thread number, as Cloudburst's policy names it.
 Executor = Tuple[str, int]
@@ -20,17 +20,33 @@ class Presence:
         self._present: Dict[Executor, Tuple[float, bytes]] = {}
         #: For each executor without a sidecar: since when.
         self._away: Dict[Executor, float] = {}
+        #: The executors among them whose connection has closed.
+        self._dead: Set[Executor] = set()
 
     def note(self, location: str, sender: Optional[bytes]) -> None:
         """Take note of a report. ``sender`` is ``None`` if the executor has no sidecar."""
         executor, now = _executor_at(location), time.monotonic()
         with self._lock:
+            self._dead.discard(executor)
             if sender is None:
                 self._present.pop(executor, None)
                 self._away.setdefault(executor, now)
             else:
                 self._away.pop(executor, None)
                 self._present[executor] = now, sender
+
+    def note_death(self, location: str) -> None:
+        """Take note that an executor is dead. It has had no sidecar since its last report."""
+        executor = _executor_at(location)
+        with self._lock:
+            heard_at, _ = self._present.pop(executor, (time.monotonic(), b""))
+            self._away.setdefault(executor, heard_at)
+            self._dead.add(executor)
+
+    def dead(self) -> Set[Executor]:
+        """Name the dead executors."""
+        with self._lock:
+            return set(self._dead)
 
     def forget(self, executor: Executor) -> None:
         """Take note that the process of an executor has ended."""

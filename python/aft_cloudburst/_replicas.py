@@ -9,6 +9,7 @@ import random
 import time
 import types
 import weakref
+from importlib import import_module
 from typing import Any, Callable, Dict, Iterable, List, Optional
 
 import zmq
@@ -22,6 +23,8 @@ _REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
 #: How long a silent replica comes last, and how long an unanswered report is not asked for.
 _AVOIDED_S = 30.0
 _FUNCTIONS = "funcs/index-allfuncs"
+#: The set in which `aft anna-fill` finds the keys of the DAGs. Cloudburst lists only its functions.
+_DAGS = "aft-cloudburst/dags"
 #: Cloudburst's error for a request that it cannot serve now.
 _NO_RESOURCES = 5
 _log = logging.getLogger("aft_cloudburst")
@@ -34,6 +37,10 @@ class Unanswered(Exception):
 def _for_ever() -> Iterable[float]:
     # The waits grow, because a large value takes long.
     return itertools.chain((1.0, 2.0, 4.0, 8.0, 16.0, 32.0), itertools.repeat(64.0))
+
+
+def _is_set(lattice: Any) -> bool:
+    return isinstance(lattice, import_module("anna.lattices").SetLattice)
 
 
 class Replicas:
@@ -66,11 +73,15 @@ class Replicas:
 
     def _get_anywhere(self, keys: Any) -> Dict[str, Any]:
         found: Dict[str, Any] = self._client.get(keys)
-        # A replica that has restarted lacks most keys.
+        # A replica that has restarted lacks most keys, and has only the newest members of a set.
         for key in list(found):
-            while found[key] is None and len(self._asking.get(key, ())) > 1:
+            while (found[key] is None or _is_set(found[key])) and len(self._asking.get(key, ())) > 1:
                 del self._asking[key][0]
-                found.update(self._client.get(key))
+                other = self._client.get(key)[key]
+                if found[key] is None:
+                    found[key] = other
+                elif _is_set(other):
+                    found[key] = type(other)(found[key].reveal() | other.reveal())
         return found
 
     def _try(self, request: Callable[[], Any], waits_s: Iterable[float]) -> Any:
@@ -140,7 +151,14 @@ class _SchedulersReplicas(Replicas):
         return {keys: self._last.get(keys)}
 
     def put(self, keys: Any, values: Any) -> Any:
-        return self._try(lambda: self._client.put(keys, values), _REGISTRATION_WAITS_S)
+        # Cloudburst stores only functions and DAGs. The name comes first, so no DAG is unlisted.
+        if not keys.startswith("funcs/"):
+            self.put_unlisted(_DAGS, import_module("anna.lattices").SetLattice({keys.encode()}))
+        return self.put_unlisted(keys, values)
+
+    def put_unlisted(self, key: str, value: Any) -> Any:
+        """Write a value that is no DAG."""
+        return self._try(lambda: self._client.put(key, value), _REGISTRATION_WAITS_S)
 
     def report(self, key: str, txn_id: Optional[str] = None) -> Dict[str, Any]:
         """Read the report of a cache. The branch aft-support names a transaction."""
@@ -170,10 +188,14 @@ def change_client(module: Any) -> None:
         module.AnnaTcpClient = lambda *given, **named: Replicas(original(*given, **named))
 
 
-def change_scheduler(server: Any, messages: Any, store: Any) -> None:
-    """Wrap the scheduler's client of Anna, and let the policy read the reports with that client."""
+def change_scheduler(server: Any, messages: Any, store: Any) -> Any:
+    """Wrap the scheduler's client of Anna, and let the policy read the reports with that client.
+
+    The ``put`` of the result writes to Anna, once the scheduler runs.
+    """
     if not hasattr(server, "AnnaTcpClient"):
-        return
+        return store
+    writer = types.SimpleNamespace()
     client_class, policy_class = server.AnnaTcpClient, server.DefaultCloudburstSchedulerPolicy
     # The branch aft-support would wait for its sidecar, and would do so in a transaction.
     reports = types.SimpleNamespace(start=store.start, commit=store.commit)
@@ -181,6 +203,7 @@ def change_scheduler(server: Any, messages: Any, store: Any) -> None:
     def client(*given: Any, **named: Any) -> Replicas:
         replicas = _SchedulersReplicas(client_class(*given, **named))
         reports.get = replicas.report
+        writer.put = replicas.put_unlisted
         return replicas
 
     def policy(pin_socket: Any, pushers: Any, _client: Any, *given: Any, **named: Any) -> Any:
@@ -190,6 +213,7 @@ def change_scheduler(server: Any, messages: Any, store: Any) -> None:
     refusal = messages.GenericResponse(success=False, error=_NO_RESOURCES).SerializeToString()
     server.create_function = _refusing(server.create_function, refusal)
     server.create_dag = _refusing(server.create_dag, refusal)
+    return writer
 
 
 def _refusing(register: Callable[..., None], refusal: bytes) -> Callable[..., None]:

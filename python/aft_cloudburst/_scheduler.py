@@ -1,103 +1,85 @@
-"""The scheduler: gives each call a plan, and each DAG one first source and one last sink."""
+"""The scheduler: gives each call a plan, and places its tries until the caller has an answer."""
 
-import functools
 import hashlib
-import types
+import logging
+import uuid
 from argparse import Namespace
-from typing import Any, Dict, List, NamedTuple, Optional, Tuple
+from importlib import import_module
+from typing import Any, Dict, Optional, Union
 
 from . import _futures
+from . import _messages as wire
+from ._answers import error_tuple
+from ._calls import DagCall, SingleCall, Tools
 from ._client import PUT_OBJECT, STORED_AT
-from ._dispatcher import Dispatcher, Start
+from ._dispatcher import Dispatcher
 from ._errors import Refused
 from ._link import PORT
-from ._placement import avoiding, pin_elsewhere
-from ._plan import Handover, Note, Plan, transaction_id
+from ._main_loop import RUN_JOBS, MainLoop
+from ._placement import avoiding
+from ._plan import Note, Plan, transaction_id
 from ._repairs import repair_policy
 from ._replicas import change_scheduler
 from ._session import encode
+from ._shapes import Shape, with_branches
 from ._store import Store
+from ._tries import Try
 from ._variants import Cloudburst
+
+_Call = Union[DagCall, SingleCall]
+_log = logging.getLogger("aft_cloudburst")
 
 
 def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's scheduler."""
     repair_policy()
     server, own = cloudburst.server, conf["scheduler"]
-    dispatcher = Dispatcher(cloudburst.utils.BIND_ADDR_TEMPLATE % PORT, options.deadline)
-    calls = _Calls(cloudburst, dispatcher, conf["ip"], options)
+    anna = change_scheduler(server, cloudburst.messages, store)
+    calls = _Calls(cloudburst, anna, conf["ip"], options)
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
-    change_scheduler(server, cloudburst.messages, store)
     policy = server.DefaultCloudburstSchedulerPolicy
     server.DefaultCloudburstSchedulerPolicy = lambda *given, **named: avoiding(
-        policy(*given, **named), dispatcher.presence
+        policy(*given, **named), calls.presence
     )
     server.scheduler(conf["ip"], conf["mgmt_ip"], own["routing_address"], own["policy"])
 
 
-class _Shape(NamedTuple):
-    """A DAG as the executors run it."""
-
-    registered: Any
-    dag: Any
-    first_source: str
-    plan: Plan
-    encoded_plan: str
-
-
-class _Outbox:
-    """Stands in for Cloudburst's sockets, and holds back the last message, which starts the call."""
-
-    def __init__(self, pushers: Any) -> None:
-        self._pushers = pushers
-        self._endpoint = ""
-        self.first = b""
-        self.last: Optional[Tuple[str, bytes]] = None
-
-    def get(self, endpoint: str) -> "_Outbox":
-        self._endpoint = endpoint
-        return self
-
-    def send(self, message: bytes) -> None:
-        if self.last is not None:
-            self._pushers.get(self.last[0]).send(self.last[1])
-        self.first = self.first or message
-        self.last = self._endpoint, message
-
-
 class _Calls:
-    """Wraps Cloudburst's two functions that place calls."""
+    """Wraps Cloudburst's two functions that place calls. Only its main loop uses this object."""
 
-    def __init__(
-        self, cloudburst: Cloudburst, dispatcher: Dispatcher, ip: str, options: Namespace
-    ) -> None:
-        self._messages, self._trigger_class = cloudburst.messages, cloudburst.messages.DagTrigger
+    def __init__(self, cloudburst: Cloudburst, anna: Any, ip: str, options: Namespace) -> None:
+        self._cloudburst = cloudburst
+        self._messages = cloudburst.messages
         self._call_dag, self._call_function = cloudburst.server.call_dag, cloudburst.server.call_function
-        self._dispatcher = dispatcher
+        self._anna = anna
         self._ip = ip
+        self._deadline_s: float = options.deadline
         self._ids_name_calls = options.client_id != "client"
         self._future_lifetime_s: Optional[float] = options.future_lifetime
-        self._shapes: Dict[str, _Shape] = {}
+        self._shapes: Dict[str, Shape] = {}
+        self._main_loop = MainLoop(cloudburst, ip)
+        address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
+        self._dispatcher = Dispatcher(address, options.deadline, self._main_loop, self._take_over)
+        self.presence = self._dispatcher.presence
 
     def call_function(self, socket: Any, pushers: Any, policy: Any) -> None:
         request = socket.recv()
-        call = self._messages.FunctionCall.FromString(request)
-        if call.name == PUT_OBJECT:
-            socket.send(self._put_object(call).SerializeToString())
+        parsed = self._messages.FunctionCall.FromString(request)
+        if parsed.name == RUN_JOBS:
+            socket.send(b"")
+            self._main_loop.run_due()
             return
-        if not call.response_key:
-            named = self._messages.FunctionCall(response_key=_futures.new_key(self._future_lifetime_s))
-            request += named.SerializeToString()
-        plan, outbox = Note.of(request).plan._replace(scheduler=self._ip), _Outbox(pushers)
-        responses: List[bytes] = []
-        self._call_function(
-            types.SimpleNamespace(recv=lambda: request, send=responses.append), outbox, policy
-        )
-        if outbox.last is not None:
-            endpoint, message = outbox.last
-            start = Start(endpoint, lambda after: message + Note(plan, after).encode())
-            self._dispatcher.start(start, plan.pause_s, pushers)
-        socket.send(responses[0])
+        if parsed.name == PUT_OBJECT:
+            socket.send(self._put_object(parsed).SerializeToString())
+            return
+        key = parsed.response_key or _futures.new_key(self._future_lifetime_s)
+        if not parsed.response_key:
+            request += self._messages.FunctionCall(response_key=key).SerializeToString()
+        tools = Tools(self._cloudburst, self._call_function, policy, pushers, self.presence)
+        call = SingleCall(tools, request, key, _futures.is_generated(key))
+        plan = Note.of(request).plan._replace(scheduler=self._ip)
+        response = self._place_again(call, plan) if plan.failures else self._place(call, plan)
+        socket.send(response.SerializeToString())
 
     def call_dag(
         self,
@@ -108,40 +90,79 @@ class _Calls:
         request_id: Optional[str] = None,
     ) -> Any:
         shape = self._shape(call.name, dags)
+        tools = Tools(self._cloudburst, self._call_dag, policy, pushers, self.presence)
         plan = Plan.decode(call.client_id) if call.client_id else None
-        if plan is None:
-            plan = self._first_plan(call, shape.plan)
-            # Without an output key, the id of a call is the key of its future.
-            lifetime_s = None if call.response_address else self._future_lifetime_s
-            request_id = request_id or _futures.new_key(lifetime_s)
-            if plan.fingerprint and not self._dispatcher.has_room_for(plan.transaction_id):
-                return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR)
-        else:
-            # Executors match triggers by the schedule id, so each try needs its own.
-            request_id = f"{plan.call_id}#{plan.failures}"
-        call.client_id = shape.encoded_plan if plan is shape.plan else plan.encode()
+        if plan is not None:
+            return self._place_again(DagCall(tools, call, shape, plan.call_id), plan)
+        plan = self._first_plan(call, shape.plan)
+        if plan.fingerprint and not self._dispatcher.has_room_for(plan.transaction_id):
+            return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR)
+        if request_id:
+            # A continuation has the schedule id of the call before it.
+            plan = plan._replace(try_name=uuid.uuid4().hex)
+        # Without an output key, the id of a call is the key of its future.
+        lifetime_s = None if call.response_address else self._future_lifetime_s
+        call_id = request_id or _futures.new_key(lifetime_s)
         # A refusal travels through each function to the sink, which answers the caller.
         call.consistency = self._messages.NORMAL
-        pin_elsewhere(policy, self._dispatcher.presence, shape.dag)
-        outbox = _Outbox(pushers)
-        response = self._call_dag(
-            call, outbox, {call.name: (shape.dag, [shape.first_source])}, policy, request_id
-        )
-        if outbox.last is not None:
-            endpoint, trigger = outbox.last
-            start = Start(endpoint, lambda after: trigger + _handover(self._trigger_class, *after))
-            if plan.fingerprint:
-                self._start_in_turn(start, plan, plan.call_id or request_id, outbox.first)
-            else:
-                self._dispatcher.start(start, plan.pause_s, pushers)
+        response = self._place(DagCall(tools, call, shape, call_id), plan, is_accepted=bool(request_id))
         if call.response_address:
             # A direct response names its call by this id. An output key may serve many calls.
-            response.response_id = request_id
+            response.response_id = call_id
         return response
 
-    def _start_in_turn(self, start: Start, plan: Plan, call_id: str, schedule: bytes) -> None:
-        locations = list(self._messages.DagSchedule.FromString(schedule).locations.values())
-        self._dispatcher.start_in_turn(start, plan.pause_s, (plan.transaction_id, call_id), locations)
+    def _place(self, call: _Call, plan: Plan, is_accepted: bool = False) -> Any:
+        """Start a try, and return Cloudburst's response. ``is_accepted``: no caller reads a refusal."""
+        if self._dispatcher.has_isolation:
+            plan = plan._replace(asks_first=True)
+        placement = call.place(plan)
+        placed = placement.placed
+        if placed is not None and self._dispatcher.add(placed):
+            for endpoint, schedule in placement.schedules:
+                call.tools.pushers.get(endpoint).send(schedule)
+            self._dispatcher.start(placed)
+        elif placed is not None or is_accepted:
+            # Nothing is sent: the full queue of a dead executor would block the main loop.
+            self._retry(call, plan, "no living executor can take the call")
+        return placement.response
+
+    def _place_again(self, call: _Call, asked: Plan) -> Any:
+        """Place the try that an executor asks for."""
+        plan = self._dispatcher.hand_back(asked)
+        if plan is not None:
+            self._place(call, plan, is_accepted=True)
+        return self._messages.GenericResponse(success=True)
+
+    def _take_over(self, abandoned: Try) -> None:
+        """Run the call of a dead executor again if that is safe, or else answer it."""
+        why = "an executor of the call has died"
+        plan = abandoned.plan_of_successor()
+        if plan is None:
+            self._fail(abandoned.call, abandoned.plan._replace(is_in_doubt=True), why)
+        else:
+            self._retry(abandoned.call, plan, why)
+
+    def _retry(self, call: _Call, failed: Plan, why: str) -> None:
+        plan = failed.next_try(self._deadline_s)
+        if plan is None:
+            # An executor that only seems dead can commit for as long as the id has no outcome.
+            is_in_doubt = failed.is_in_doubt or bool(failed.transaction_id)
+            self._fail(call, failed._replace(is_in_doubt=is_in_doubt), failed.giving_up(why))
+            return
+        _log.warning("try %d of the call %s has failed: %s", plan.failures, call.call_id, why)
+        unpaused = plan._replace(pause_s=0.0)
+        self._main_loop.add(lambda: self._place(call, unpaused, is_accepted=True), plan.pause_s)
+
+    def _fail(self, call: _Call, plan: Plan, why: str) -> None:
+        _log.error("the call %s has failed: %s", call.call_id, why)
+        self._dispatcher.end_call(plan.transaction_id, call.call_id)
+        error = error_tuple(self._cloudburst, plan, why)
+        if call.response_address:
+            note = wire.Note(text=call.call_id).SerializeToString()
+            call.tools.pushers.get(call.response_address).send(error + note)
+        else:
+            # No executor may be left. And with the lowest timestamp, the error replaces no result.
+            self._anna.put(call.output_key, import_module("anna.lattices").LWWPairLattice(0, error))
 
     def _first_plan(self, call: Any, plan: Plan) -> Plan:
         if call.consistency != self._messages.NORMAL:
@@ -152,36 +173,12 @@ class _Calls:
             return plan._replace(transaction_id=once, fingerprint=_fingerprint(call))
         return plan
 
-    def _shape(self, name: str, dags: Dict[str, Any]) -> _Shape:
+    def _shape(self, name: str, dags: Dict[str, Any]) -> Shape:
         shape = self._shapes.get(name)
         if shape is None or shape.registered is not dags[name][0]:
             self._shapes = {other: one for other, one in self._shapes.items() if other in dags}
-            shape = self._shapes[name] = self._new_shape(dags[name][0])
+            shape = self._shapes[name] = with_branches(self._messages, dags[name][0], self._ip)
         return shape
-
-    def _new_shape(self, registered: Any) -> _Shape:
-        dag = self._messages.Dag()
-        dag.CopyFrom(registered)
-        names = [function.name for function in dag.functions]
-        sinks = [name for name in names if all(link.source != name for link in dag.connections)]
-        # Only one function can commit, and only after all others have ended.
-        for sink in sinks[:-1]:
-            dag.connections.add(source=sink, sink=sinks[-1])
-        conditional = [one for one in dag.functions if one.type == self._messages.MULTIEXEC]
-        for function in conditional:
-            # Cloudburst then brings all triggers at once. It mixes up those of a batch, and the last
-            # sink must wait for the others.
-            if function.batching or (len(sinks) > 1 and function.name == sinks[-1]):
-                function.ClearField("type")
-        sources = [name for name in names if all(link.sink != name for link in dag.connections)]
-        plan = Plan(
-            scheduler=self._ip,
-            has_branches=len({link.sink for link in dag.connections}) < len(dag.connections),
-            later_sources=sources[1:],
-            earlier_sinks=sinks[:-1],
-            conditional=[function.name for function in conditional],
-        )
-        return _Shape(registered, dag, sources[0], plan, plan.encode())
 
     def _put_object(self, call: Any) -> Any:
         try:
@@ -190,15 +187,6 @@ class _Calls:
         except (Refused, ValueError) as error:
             return self._messages.GenericResponse(success=False, response_id=f"{STORED_AT}{error}")
         return self._messages.GenericResponse(success=True, response_id=f"{STORED_AT}{timestamp}")
-
-
-@functools.lru_cache(maxsize=1)
-def _handover(trigger_class: Any, *after: str) -> bytes:
-    """Give the bytes that add the first handover to a serialized trigger."""
-    trigger = trigger_class()
-    Handover(after=after).append_to(trigger)
-    encoded: bytes = trigger.SerializeToString()
-    return encoded
 
 
 def _fingerprint(call: Any) -> str:

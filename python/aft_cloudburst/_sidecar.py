@@ -19,6 +19,8 @@ END_S = 1.0
 COMMITS_BEGIN = 10**18
 #: The sidecar keeps the id that it hands out for longer than this, also with short time-outs.
 _ID_KEPT_S = 1.0
+#: How long the store's highest level counts as known. The watcher renews it before.
+_LIMITS_KEPT_S = 1.0
 #: A trigger takes a long token. What does not fit would need a key, which Anna keeps for good.
 _TOKEN_CHARS_MAX = 4 << 20
 #: Anna's numbers for a value that the store will never take.
@@ -27,6 +29,7 @@ _BY_CODE = {
     "ABORTED": TemporaryError,
     # The beginning of the next attempt gets the result of that commit.
     "ALREADY_COMMITTED": TemporaryError,
+    "CONFLICT": TemporaryError,
     "OUTCOME_UNKNOWN": OutcomeUnknown,
     "OVERLOADED": TemporaryError,
     "SIDECAR_UNAVAILABLE": SidecarAway,
@@ -45,6 +48,8 @@ class Sidecar:
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
         self._next_id, self._next_id_until = "", 0.0
+        self._level = 0
+        self._level_until = 0.0
 
     def ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
@@ -59,6 +64,17 @@ class Sidecar:
         if request.wants_id:
             self._next_id, self._next_id_until = response.next_id, time.monotonic() + _ID_KEPT_S
         return response
+
+    def has_isolation(self) -> bool:
+        """Whether the store has update-atomic. That can change while the executor runs."""
+        if time.monotonic() >= self._level_until:
+            self.note_limits(self.ask(wire.TransactRequest(wants_limits=True)).limits)
+        return self._level >= wire.ISOLATION_UPDATE_ATOMIC
+
+    def note_limits(self, limits: Any) -> None:
+        """Take note of the limits that the sidecar has just named."""
+        self._level = limits.isolation
+        self._level_until = time.monotonic() + _LIMITS_KEPT_S
 
     def take_id(self) -> str:
         """Give a new transaction id whose commit needs no look at the store. Empty if there is none."""
@@ -144,4 +160,8 @@ def _error_of(failure: Any) -> Exception:
             "a call with other arguments has taken effect under this client_id; "
             "give each call an id of its own, or start the schedulers with --client-id client"
         )
-    return (_BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused))(failure.detail)
+    kind: Callable[[str], Exception]
+    kind = _BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused)
+    if kind is TemporaryError:
+        return TemporaryError(failure.detail, failure.reason, failure.key)
+    return kind(failure.detail)

@@ -8,7 +8,7 @@ import zmq
 
 from ._answers import Answers
 from ._copies import Copies
-from ._errors import AlreadyCommitted, MissingReferences, Refused, TemporaryError
+from ._errors import Abandoned, AlreadyCommitted, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
 from ._futures import may_be_plain
 from ._plan import Handover, Note, Plan
@@ -54,6 +54,8 @@ class SingleCalls:
         while next_try is not None:
             transaction = Transaction(self._store.sidecar, next_try, Handover(after=after), self._copies)
             next_try = None
+            if waited is not None:
+                transaction.catch_up()
             try:
                 try:
                     self._try(call, transaction, library, pinned)
@@ -62,9 +64,13 @@ class SingleCalls:
                     self._wait(socket, call, Note(transaction.plan, after), missing, waited)
             except AlreadyCommitted as replay:
                 self._answers.tell_replay(replay.token)
+                transaction.end("abort")
+                self._answers.tell_end(plan)
+            except Abandoned:
+                transaction.end("abort")
             except TemporaryError as error:
                 transaction.end("abort")
-                next_try = self._retry(call, transaction.plan, str(error))
+                next_try = self._retry(call, transaction, error)
             except FUNCTION_ERRORS as error:
                 transaction.end("abort")
                 _log.exception("the function %s has failed", call.name)
@@ -87,6 +93,7 @@ class SingleCalls:
         result = self._functions.run(call.name, function, transaction, arguments, library)
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
         self._answers.commit_future(transaction, key, dumped, may_be_plain(key))
+        self._answers.tell_end(transaction.plan)
 
     def _wait(
         self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]
@@ -97,9 +104,11 @@ class SingleCalls:
         self._waiting.add(wait, waited)
         self._waits[call.response_key] = wait
 
-    def _retry(self, call: Any, failed: Plan, why: str) -> Optional[Plan]:
-        """Hand the call back to the scheduler. Returns the next try if no other executor is free."""
-        plan = failed.next_try(self._store.deadline_s)
+    def _retry(self, call: Any, transaction: Transaction, error: TemporaryError) -> Optional[Plan]:
+        """Hand the call back to the scheduler. Returns the next try if it must run here."""
+        failed = transaction.plan
+        why = str(error)
+        plan = failed.after_failure(transaction.history(error), self._store.deadline_s)
         if plan is None:
             self._fail(call, failed, failed.giving_up(why))
             return None
@@ -111,4 +120,7 @@ class SingleCalls:
         return plan
 
     def _fail(self, call: Any, plan: Plan, text: str, code: Optional[int] = None) -> None:
-        self._answers.put(plan, call.response_key, self._answers.error(plan, text, code))
+        error = self._answers.error(plan, text, code)
+        if error is not None:
+            self._answers.put(plan, call.response_key, error)
+            self._answers.tell_end(plan)

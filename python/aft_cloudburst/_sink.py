@@ -8,8 +8,9 @@ from typing import Any, NamedTuple, Sequence
 
 from . import _messages as wire
 from ._answers import Answers
-from ._errors import Refused, TemporaryError
+from ._errors import Abandoned, Refused, TemporaryError
 from ._futures import may_be_plain
+from ._history import History
 from ._plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
 from ._session import decode
 from ._store import Store
@@ -58,6 +59,13 @@ class Sink:
 
     def commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
         """Commit the call, and answer it."""
+        try:
+            self._commit(step, transaction, result)
+        except Abandoned as error:
+            _log.warning("a try of the DAG %s gives no answer: %s", step.schedule.dag.name, error)
+            transaction.end("abort")
+
+    def _commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
         if step.has_future:
             key = step.output_key
             is_new = key == step.call_id and may_be_plain(key)
@@ -69,22 +77,24 @@ class Sink:
             # The reads were atomic when they were made, so the caller need not wait.
             self._send(step, result)
             transaction.end("commit")
-        self._answers.tell_end(step.plan, step.call_id)
+        self._answers.tell_end(step.plan)
 
     def conclude(self, step: Step, handover: Handover) -> None:
         """End a try that has not committed."""
         try:
             if handover.state == COMMITTED:
                 self._replay(step, handover)
-                self._answers.tell_end(step.plan, step.call_id)
+                self._answers.tell_end(step.plan)
             elif handover.state == RETRY:
-                self._retry(step, str(handover.text))
+                self._retry(step, str(handover.text), handover.history)
             elif handover.state == SKIPPED:
                 self._fail(step, "no branch has led to a valid result")
             else:
                 self._fail(step, str(handover.text))
         except TemporaryError as error:
-            self._retry(step, f"the call has taken effect, but its result cannot be read: {error}")
+            self._retry(
+                step, f"the call has taken effect, but its result cannot be read: {error}", History()
+            )
         except Refused as error:
             self._fail(step, str(error))
 
@@ -127,14 +137,16 @@ class Sink:
         if result is None and plan.unsent_result is not None:
             result = decode(plan.unsent_result)
         if result is None:
-            raise Refused("the call has taken effect before, and its result has expired")
+            fate = "has expired" if plan.fingerprint else "was lost with its executor"
+            raise Refused(f"the call has taken effect before, and its result {fate}")
         if step.has_future:
             self._answers.put(plan, step.output_key, result)
         else:
             self._send(step, result)
 
-    def _retry(self, step: Step, why: str) -> None:
-        schedule, plan = step.schedule, step.plan.next_try(self._store.deadline_s)
+    def _retry(self, step: Step, why: str, history: History) -> None:
+        schedule = step.schedule
+        plan = step.plan.after_failure(history, self._store.deadline_s)
         if plan is not None:
             _log.warning("try %d of the DAG %s has failed: %s", plan.failures, schedule.dag.name, why)
             call = self._cloudburst.messages.DagCall(
@@ -155,9 +167,13 @@ class Sink:
 
     def _fail(self, step: Step, why: str) -> None:
         _log.error("the DAG %s has failed: %s", step.schedule.dag.name, why)
-        self._answers.tell_end(step.plan, step.call_id)
         result = self._answers.error(step.plan, why)
-        if step.schedule.response_address:
-            step.respond(result)
-        else:
-            self._answers.put(step.plan, step.output_key, result)
+        if result is None:
+            return
+        try:
+            if step.schedule.response_address:
+                step.respond(result)
+            else:
+                self._answers.put(step.plan, step.output_key, result)
+        finally:
+            self._answers.tell_end(step.plan)

@@ -11,6 +11,7 @@ from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Se
 
 from . import _messages as wire
 from ._errors import Refused, TemporaryError
+from ._futures import is_generated
 from ._polling import Polling
 from ._retries import retry
 from ._sidecar import Sidecar, has_value
@@ -85,7 +86,10 @@ class Store:
         if run is not None:
             found = {key: lattice_of(entry) for key, entry in self.entries(wanted, {}).items()}
             missing = [key for key in wanted if found[key] is None]
-            run.polling.note(missing, [key for key in wanted if found[key] is not None])
+            present = [key for key in wanted if found[key] is not None]
+            if run.polling.has_missed(present):
+                self._in_run(TemporaryError, lambda run: _only(run).catch_up())
+            run.polling.note(missing, present)
             inside = [key for key in missing if not self._is_outside(run, key)]
             self._in_run(TemporaryError, lambda run: run.polling.check(inside))
             return {key: found[key] for key in wanted}
@@ -128,6 +132,17 @@ class Store:
     def commit(self, tag: Any) -> None:
         """Do nothing, because each put outside of a function has committed by itself."""
 
+    def follow_messages(self, library_class: Any) -> None:
+        """Note the messages of functions. In a row, a function would wait for a later one for ever."""
+        original = library_class.send
+
+        def send(library: Any, *given: Any, **named: Any) -> Any:
+            for transaction in self.running():
+                transaction.has_side_effects = True
+            return original(library, *given, **named)
+
+        library_class.send = send
+
     def follow_forks(self) -> None:
         """Let the children of functions use their library. Python 3.6 has no hook for a fork."""
         original = os.fork
@@ -167,6 +182,11 @@ class Store:
 
     def _read(self, run: _Run, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
         transaction = _only(run)
+        # A branch prefers the versions from the start of its try. But the call of a future may have
+        # ended since then. Before a later try, it has.
+        plan = transaction.plan
+        if plan.has_branches and not plan.failures and any(map(is_generated, keys)):
+            transaction.catch_up()
         outside = [key for key in keys if self._is_outside(run, key)]
         found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
         if outside:
@@ -182,13 +202,17 @@ class Store:
         transaction = _only(run)
         for key, lattice in _pairs(keys, lattices):
             if not _is_last_writer_wins(lattice):
+                transaction.has_side_effects = True
                 _merge(self.sidecar, key, lattice)
             elif self._is_outside(run, key):
+                transaction.has_side_effects = True
                 token = self._put_alone(key, lattice)
                 transaction.must_read(token)
                 self.on_commit(token)
             else:
                 transaction.put(key, lattice.reveal())
+        # A function that reads its own put has not waited for the key.
+        run.polling.note((), keys)
 
     def _put_alone(self, key: str, lattice: Any) -> bytes:
         """Write a key at once, and return the session token."""

@@ -6,15 +6,35 @@ of its own, which ends in the next token or in the commit. No sidecar holds anyt
 
 import contextlib
 import threading
-from typing import Any, Dict, Optional, Sequence
+from typing import Any, Dict, List, Optional, Sequence, Set
 
 from . import _messages as wire
 from ._copies import Copies, versions_after
-from ._errors import AlreadyCommitted, OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from ._errors import (
+    Abandoned,
+    AlreadyCommitted,
+    OtherLattice,
+    OutcomeUnknown,
+    Refused,
+    SidecarAway,
+    TemporaryError,
+)
 from ._futures import add_change
+from ._history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
+from ._plain_values import PlainValues
 from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
-from ._sidecar import END_S, OUTCOME_S, Sidecar, add_get, add_seal, request_after, token_in
+from ._sidecar import (
+    COMMITS_BEGIN,
+    END_S,
+    OUTCOME_S,
+    Sidecar,
+    add_get,
+    add_seal,
+    has_value,
+    request_after,
+    token_in,
+)
 
 #: The sidecar publishes the key that this one names after the commit's other keys. Without a name, it
 #: publishes all keys before it acknowledges the commit.
@@ -29,6 +49,12 @@ _RESULT_TTL_MS = 4 * 3600 * 1000
 _WAITING_BYTES_MAX, _WAITING_KEYS_MAX = 1 << 20, 64
 #: A sidecar before 0.6.0 would ignore tokens. It refuses a request that also names this attempt.
 _NO_ATTEMPT = "tokens"
+#: The start of a stored result that only names another transaction id. No value of Cloudburst starts so.
+_FORWARD = b"\0aft forward "
+#: The name of a step has at most 200 bytes, and a character at most 4.
+_NAME_CHARACTERS_MAX = 45
+#: A loser reserves at most this many keys for each function.
+_DIGESTS_MAX = 10_000
 
 
 class Transaction:
@@ -41,7 +67,9 @@ class Transaction:
         before: Handover,
         copies: Optional[Copies] = None,
         is_last: bool = True,
+        function: str = "",
     ) -> None:
+        self._function = function
         self._sidecar, self._before, self._is_last = sidecar, before, is_last
         self._copies = copies if plan.may_use_copies and UNTOLD not in before.after else None
         self.plan = plan
@@ -56,7 +84,33 @@ class Transaction:
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
         self._is_forked = False
+        self._written: Set[int] = set()
+        self.has_side_effects = before.history.has_side_effects
+        self._has_waited = before.history.has_waited
+        self._plain = self._inherited_values()
+        #: The id of the commit, from `prepare` on.
+        self._commit_id = ""
         self._lock = threading.RLock()
+
+    def history(self, error: Optional[BaseException] = None) -> History:
+        """Say what the try has done so far, and why it has failed."""
+        before = self._before.history
+        return History(
+            written=before.written | self._written,
+            has_side_effects=self.has_side_effects,
+            has_waited=self._has_waited,
+            plain_values=dict(self._plain.serialized) if self._plain else {},
+            causes=error.causes if isinstance(error, TemporaryError) else before.causes,
+        )
+
+    def catch_up(self) -> None:
+        """Let this function and the later ones read all that was committed until now."""
+        with self._lock:
+            # An attempt chooses its versions in one way. The child of a fork needs it to stay.
+            if self._attempt and not self._is_forked:
+                self._seal()
+            self._has_waited = True
+            self._copies = None
 
     def must_read(self, token: bytes) -> None:
         """Let the later functions of the call read a commit of this function."""
@@ -73,6 +127,12 @@ class Transaction:
                 response = self._ask(self._request())
                 if is_first and self.plan.fingerprint and response.id != self.plan.transaction_id:
                     self._look_for_released_commit()
+                if is_first and self.plan.doubted_future:
+                    self._look_for_future()
+
+    def read_unstable_keys(self) -> None:
+        """Before the first function runs: read the keys about which the branches have disagreed."""
+        self.get(self.plan.unstable_keys, {})
 
     def share(self) -> Handover:
         """Before the first function runs: make the token from which all sources go on."""
@@ -85,6 +145,10 @@ class Transaction:
         """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
         with self._lock:
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
+            if self._plain is not None:
+                found.update(self._plain.read(self._unwritten(keys)))
+                # Other executors may lack the value that this one knows.
+                known = {key: version for key, version in known.items() if version >= COMMITS_BEGIN}
             wanted = [key for key in keys if key not in found]
             try:
                 found.update(self._read(wanted, known))
@@ -101,6 +165,7 @@ class Transaction:
             self._waiting[key] = value
             self._waiting_bytes += len(value)
             self.has_written = True
+            self._written.add(digest_of(key) if len(self._written) < _DIGESTS_MAX else UNKNOWN_KEYS)
             is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
             if is_full or self._is_forked:
                 self.flush()
@@ -118,15 +183,29 @@ class Transaction:
             self.end("abort")
             self._tokens, self._versions = self._before.tokens, self._before.versions
             self._attempt, self._is_over = "", False
+            self._plain = self._inherited_values()
             return not self._tokens
 
-    def prepare(self) -> None:
-        """Send all that cannot travel with the commit."""
+    def prepare(self) -> str:
+        """Send all that cannot travel with the commit, and return the id of the commit."""
         with self._lock:
             if any(key.startswith(_RESERVED) for key in self._waiting):
                 self.flush()
-            if self.plan.transaction_id:
+            # The reply to the commit may be lost, so the id must be known before.
+            new_id = "" if self._attempt or self.plan.transaction_id else self._sidecar.take_id()
+            if not new_id:
                 self.open()
+            self._commit_id = self.plan.transaction_id or new_id or self._attempt.partition(".")[0]
+            return self._commit_id
+
+    def forward_successor(self) -> None:
+        """Make a successor of this try use the id of its commit, which the scheduler may not know."""
+        forward = Transaction(self._sidecar, Plan(transaction_id=self.plan.successor_id), Handover())
+        try:
+            forward.prepare()
+            forward.commit(_FORWARD + self._commit_id.encode(), "", has_other_writes=False)
+        except AlreadyCommitted:
+            raise Abandoned from None
 
     def before_fork(self) -> None:
         """Let a child of the function use the attempt. Neither process sees the other's memory."""
@@ -135,6 +214,7 @@ class Transaction:
             self.flush()
             self._is_forked = self.has_written = True
             self._versions = None
+            self._written.add(UNKNOWN_KEYS)
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
@@ -143,7 +223,8 @@ class Transaction:
     def keep_alive(self) -> None:
         """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
         with self._lock, contextlib.suppress(TemporaryError, Refused, AlreadyCommitted):
-            if (self._attempt or self._tokens) and not self._is_over:
+            is_ending = self._is_over or self._commit_id
+            if (self._attempt or self._tokens) and not is_ending:
                 self._ask(self._request())
 
     def hand_over(self) -> Handover:
@@ -157,24 +238,21 @@ class Transaction:
             return self._handover()
 
     def commit(self, result: bytes, future_key: str, has_other_writes: bool) -> bytes:
-        """Commit, and return the session token. Only a call with an id stores ``result``."""
+        """Commit after `prepare`, and return the session token. Only an id stores ``result``."""
         with self._lock:
-            self.prepare()
-            # The reply may be lost, so the id must be known before.
-            new_id = "" if self._attempt else self._sidecar.take_id()
-            if not new_id:
-                self.open()
-            self._is_over = True
             request = self._commit_request(result)
-            if new_id:
-                request.once.id, request.once.is_generated, request.wants_id = new_id, True, True
+            if has_other_writes and self._sidecar.has_isolation():
+                request.isolation = wire.ISOLATION_UPDATE_ATOMIC
+            self._is_over = True
+            if not self._attempt:
+                request.once.id = self._commit_id
+                request.once.is_generated = request.wants_id = True
             if has_other_writes:
                 request.steps.add().put.changes.add(key=_ANSWER_KEY, value=future_key.encode())
             try:
                 token: bytes = self._ask(request, OUTCOME_S).token
             except (OutcomeUnknown, SidecarAway) as error:
-                transaction_id = self.plan.transaction_id or new_id or self._attempt.partition(".")[0]
-                self.plan = self.plan._replace(transaction_id=transaction_id, is_in_doubt=True)
+                self.plan = self.plan._replace(transaction_id=self._commit_id, is_in_doubt=True)
                 raise OutcomeUnknown(str(error)) from None
             except Refused:
                 self._is_over = False
@@ -192,7 +270,22 @@ class Transaction:
                 self._sidecar.ask(request, END_S)
 
     def _handover(self) -> Handover:
-        return Handover(RUNNING, self.after, self._tokens, self.has_written, None, self._versions)
+        return Handover(
+            RUNNING, self.after, self._tokens, self.has_written, None, self._versions, self.history()
+        )
+
+    def _inherited_values(self) -> Optional[PlainValues]:
+        if not self.plan.unstable_keys:
+            return None
+        # The patience grows, so that also a long function with many reads of a key gets through.
+        return PlainValues(self._before.history.plain_values, patience_s=self.plan.failures**2)
+
+    def _unwritten(self, keys: Sequence[str]) -> List[str]:
+        """List the keys that the call has certainly not put."""
+        written = self._before.history.written | self._written
+        if UNKNOWN_KEYS in written:
+            return []
+        return [key for key in keys if digest_of(key) not in written]
 
     def _seal(self) -> None:
         request = self._with_waiting(self._request())
@@ -216,6 +309,8 @@ class Transaction:
         if copies is not None:
             copies.note(entries)
             self._versions = versions_after(versions, entries)
+        if self._plain is not None:
+            self._plain.keep(entries)
         return dict(zip(keys, entries))
 
     def _with_waiting(self, request: Any) -> Any:
@@ -233,7 +328,14 @@ class Transaction:
             # The token tells whether the call must read the store's log.
             request.attempt, request.fresh = _NO_ATTEMPT, False
             request.resume.tokens.extend(self._tokens)
-            request.resume.is_alone = self._is_last or not self.plan.has_branches
+            request.resume.is_alone = self._is_last or self._has_waited or not self.plan.has_branches
+            # A join refuses overlapping updates only if their functions have names.
+            if self.plan.has_branches and not self._is_last:
+                request.function.name = _step_name(self._function)
+                request.function.has_siblings = not self._has_waited
+        if self._has_waited:
+            # The call that was waited for may have read commits which this node has not heard of.
+            request.fresh = True
         # Under a new id, the commit needs no look at the store. And many calls have the token of copies.
         if not self._tokens or (self._is_last and not self.plan.transaction_id):
             request.begin.SetInParent()
@@ -265,11 +367,19 @@ class Transaction:
     def _ask(self, request: Any, *timeout_s: float) -> Any:
         response = self._sidecar.ask(request, *timeout_s)
         if response.replayed:
+            if response.result.value.startswith(_FORWARD):
+                other_id = response.result.value[len(_FORWARD) :].decode()
+                raise TemporaryError("an earlier try may commit under another id", OTHER_ID, other_id)
             has_result = response.result.format == wire.RESULT_FORMAT_BYTES
             raise AlreadyCommitted(response.token, response.result.value if has_result else None)
         if not (self._attempt or request.HasField("commit")):
             self._attempt = response.attempt
         return response
+
+    def _look_for_future(self) -> None:
+        """End a call that has its answer. A call without writes leaves no outcome under its id."""
+        if has_value(self._sidecar.get([self.plan.doubted_future], is_fresh=True)[0]):
+            raise AlreadyCommitted(b"", None)
 
     def _look_for_released_commit(self) -> None:
         """Release 0.2.0 had other successors of an aborted id. Only its result tells of its commit."""
@@ -288,6 +398,13 @@ def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional
     add_get(request, [_result_key(plan)], ())
     entry = sidecar.ask(request).results[0].entries[0]
     return entry.value if entry.HasField("value") else None
+
+
+def _step_name(function: str) -> str:
+    """Give a name that fits the sidecar's limit, and differs for each function."""
+    if len(function) <= _NAME_CHARACTERS_MAX:
+        return function
+    return f"{function[:_NAME_CHARACTERS_MAX]}~{digest_of(function):x}"
 
 
 def _result_key(plan: Plan) -> str:

@@ -32,6 +32,7 @@ class Watcher:
         self._schedulers, self._location = schedulers, location.encode()
         #: May be set by any thread.
         self.is_away = False
+        self._has_isolation = False
         #: The time between two requests for an attempt.
         self._keep_alive_s = _PRESENT_S
         #: The transactions that ran at the last look.
@@ -51,8 +52,7 @@ class Watcher:
                         _AWAY_S if self.is_away else min(_PRESENT_S, self._keep_alive_s)
                     )
                     self._look()
-                    for socket in sockets:
-                        link.send(socket, link.AWAY if self.is_away else link.PRESENT, self._location)
+                    self._report(sockets)
                     self._keep_alive()
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
                     kind, *frames = socket.recv_multipart()
@@ -63,6 +63,11 @@ class Watcher:
             except Exception:
                 _log.exception("the executor's background work has failed")
 
+    def _report(self, schedulers: Sequence[Any]) -> None:
+        marks = [link.REPORT, link.ISOLATION] if self._has_isolation else [link.REPORT]
+        for scheduler in schedulers:
+            link.send(scheduler, link.AWAY if self.is_away else link.PRESENT, self._location, *marks)
+
     def _look(self) -> None:
         was_away, request = self.is_away, wire.TransactRequest(wants_limits=True)
         if was_away:
@@ -70,12 +75,15 @@ class Watcher:
             request.begin.SetInParent()
             request.commit.SetInParent()
         try:
-            self._keep_alive_s = self._sidecar.ask(request).limits.idle_ms / 1000 / _SIGNS_OF_LIFE
+            limits = self._sidecar.ask(request).limits
         except (TemporaryError, Refused) as error:
             if not was_away:
                 _log.warning("this executor takes no work until it has a sidecar: %s", error)
             self.is_away = True
         else:
+            self._keep_alive_s = limits.idle_ms / 1000 / _SIGNS_OF_LIFE
+            self._has_isolation = limits.isolation >= wire.ISOLATION_UPDATE_ATOMIC
+            self._store.sidecar.note_limits(limits)
             if was_away:
                 self.is_away = False
 

@@ -47,6 +47,8 @@ def _take_step(library, read, verb, words):
             read[words[0]] = library.get(words[0])
     elif verb == "count":
         library.put(words[0], (library.get(words[0]) or 0) + 1)
+    elif verb == "send":
+        library.send((library.executor_ip, 0), b"")
     elif verb == "note":
         with open(words[0], "a") as notes:
             notes.write("ran\n")

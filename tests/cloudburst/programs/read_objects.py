@@ -6,4 +6,5 @@ from cloudburst.client.client import CloudburstConnection
 
 ip, *keys = sys.argv[1:]
 connection = CloudburstConnection(ip, ip, tid=60)
-print(*(connection.get_object(key) for key in keys))
+for value in map(connection.get_object, keys):
+    print(*sorted(value) if isinstance(value, list) else [value])

@@ -6,6 +6,8 @@ import contextlib
 import subprocess
 from pathlib import Path
 
+from aft._wire.anna_pb2 import SET
+
 from anna import ReaderAt, Server, ours
 from cloudburst_cluster import FILES, PATIENCE_S, Cloudburst, Installation, dump, messages
 from cluster import on_this_machine
@@ -35,7 +37,7 @@ def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path)
     ips = [ip for ip, *_ in on_this_machine(2)]
     more = ("--members", ",".join(ips), "--replication", "2", "--gossip", "3600")
     keys = [f"key{number}" for number in range(20)]
-    command = installation.command("client", str(FILES / "programs/read_objects.py"), ips[0], *keys)
+    command = installation.command("client", str(FILES / "programs/read_objects.py"), ips[0], *keys, "set")
 
     def read() -> list[str]:
         environment = installation.environment(tmp_path)
@@ -49,9 +51,13 @@ def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path)
         with ReaderAt(full) as store:
             for key in keys:
                 store.put_object(key, dump(key).SerializeToString())
-        assert read() == keys
+        for server, member in [(full, "old"), (empty, "new")]:
+            members = messages().SetValue(values=[dump(member).SerializeToString()])
+            with ReaderAt(server) as store:
+                store.put("set", SET, members.SerializeToString())
+        assert read() == [*keys, "new", "old"]
         empty.kill()
-        assert read() == keys
+        assert read() == [*keys, "old"]
 
 
 def test_a_dropped_connection_is_in_no_cycle(tmp_path: Path) -> None:

@@ -151,6 +151,7 @@ class Cloudburst:
         cleanup.callback(self.nodes.close)
         self.store = cleanup.enter_context(Reader(server.routing))
         self._processes: dict[Path, subprocess.Popen[bytes]] = {}
+        self._dags: dict[str, Any] = {}
         self._responses = self.store.context.socket(zmq.PULL)
         self._response_port = self._responses.bind_to_random_port("tcp://127.0.0.1")
 
@@ -220,6 +221,25 @@ class Cloudburst:
         yield
         self._spawn(log.parent, process.args)
 
+    def kill_executor(self, pid: int) -> None:
+        """Kill an executor for good."""
+        [log] = (log for log, process in self._processes.items() if process.pid == pid)
+        self._processes.pop(log).kill()
+
+    def scheduler(self) -> subprocess.Popen[bytes]:
+        """The process of the scheduler."""
+        return self._processes[self.place / "scheduler0/log"]
+
+    def restart_scheduler(self) -> None:
+        """Kill the scheduler, and start one that knows only what the executors report."""
+        self.environment["STANDIN_EXECUTORS"] = ""
+        with self.without_executor(self.scheduler().pid):
+            pass
+
+    def register_again(self, dag: Dag) -> bool:
+        """Repeat the registration of a DAG, and return whether that has succeeded."""
+        return bool(self._ask(_CREATE_DAG, self._dags[dag.name]).success)
+
     def logs(self) -> str:
         """All that the executors have printed or logged."""
         return "".join(log.read_text() for log in self.place.glob("executor*/log*"))
@@ -253,6 +273,7 @@ class Cloudburst:
         for link in links.split():
             if len(link) == 2:
                 message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])
+        self._dags[dag.name] = message
         assert self._ask(_CREATE_DAG, message).success
         return dag
 

@@ -48,6 +48,6 @@ class Sockets:
 
     def serve(self, each_round=lambda: None):
         while True:
-            for socket, _ in self._poller.poll():
+            for socket, _ in self._poller.poll(1000):
                 self._handlers[socket](socket)
             each_round()

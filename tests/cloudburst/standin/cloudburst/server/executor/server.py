@@ -3,6 +3,7 @@
 import collections
 import itertools
 import logging
+import time
 
 import zmq
 
@@ -16,6 +17,8 @@ from cloudburst.shared.serializer import Serializer
 AnnaTcpClient = None
 
 BATCH_SIZE_MAX = 20
+#: Seconds between two reports to the schedulers.
+REPORT_THRESH = 1
 
 
 def exec_function(exec_socket, kvs, user_library, cache, function_cache):
@@ -37,7 +40,7 @@ def exec_dag_function(
     raise NotImplementedError("aft replaces this function")
 
 
-class Library:
+class CloudburstUserLibrary:
     """What a function gets as its first argument. With tags, it fails until `set_txn` was called."""
 
     def __init__(self, ip, kvs):
@@ -54,13 +57,16 @@ class Library:
     def put(self, key, value):
         return self._kvs.put(key, Serializer().dump_lattice(value), **self._options)
 
+    def send(self, dest, bytestr):
+        """Drop a message for another function."""
+
 
 def executor(ip, mgmt_ip, schedulers, thread_id):
     logging.basicConfig(filename="log_executor.txt")
     sockets = utils.Sockets()
     kvs = AnnaIpcClient(thread_id, None) if mgmt_ip else AnnaTcpClient(ip, ip, local=True)
-    library = Library(ip, kvs)
-    functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(list)
+    library = CloudburstUserLibrary(ip, kvs)
+    functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(dict)
 
     def run_complete(keys):
         """Run and return the calls that have all their triggers."""
@@ -73,7 +79,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
                 continue
             for batch in [group] if name in batching else [[key] for key in group]:
                 work = (
-                    [triggers.pop(key) for key in batch],
+                    [list(triggers.pop(key).values()) for key in batch],
                     functions[name],
                     [schedules[key] for key in batch],
                 )
@@ -86,6 +92,19 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
                     del schedules[key]
         return keys
 
+    reported_at = 0
+
+    def report():
+        nonlocal reported_at
+        reported_at = time.monotonic()
+        status = {"ip": ip, "tid": thread_id, "functions": list(functions), "running": True, "type": 0}
+        for scheduler in schedulers:
+            sockets.get(f"tcp://{scheduler}:{utils.STATUS_PORT}").send_json(status)
+
+    def report_if_due():
+        if time.monotonic() > reported_at + REPORT_THRESH:
+            report()
+
     def pin(socket):
         member = Member.FromString(socket.recv())
         while not functions.get(member.name):
@@ -93,6 +112,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         if member.batching:
             batching.add(member.name)
         socket.send(b"")
+        report()
 
     def execute(socket):
         pinned = set(functions)
@@ -108,7 +128,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         count = BATCH_SIZE_MAX if batching else None
         arrived = list(map(DagTrigger.FromString, itertools.islice(_waiting(socket), count)))
         for trigger in arrived:
-            triggers[trigger.id, trigger.target_function].append(trigger)
+            triggers[trigger.id, trigger.target_function][trigger.source] = trigger
         keys = dict.fromkeys((trigger.id, trigger.target_function) for trigger in arrived)
         known = [key for key in keys if key in schedules]
         ran = run_complete(keys)
@@ -127,9 +147,8 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         (zmq.PULL, utils.TRIGGER_PORT, take_triggers),
     ]:
         sockets.listen(kind, utils.endpoint(f"{ip}:{thread_id}", port), handler)
-    for scheduler in schedulers:
-        sockets.get(f"tcp://{scheduler}:{utils.STATUS_PORT}").send_json([ip, thread_id])
-    sockets.serve()
+    report()
+    sockets.serve(report_if_due)
 
 
 def _can_run(schedule, triggers):

@@ -2,6 +2,7 @@
 
 import os
 import time
+import types
 import uuid
 
 import zmq
@@ -60,11 +61,13 @@ def create_function(func_create_socket, kvs):
     func_create_socket.send(messages.GenericResponse(success=True).SerializeToString())
 
 
-def create_dag(dag_create_socket, dags, policy):
+def create_dag(dag_create_socket, kvs, dags, policy):
     dag = messages.Dag.FromString(dag_create_socket.recv())
     names = [function.name for function in dag.functions]
-    for function in dag.functions:
-        policy.pin_function(dag.name, function, [])
+    kvs.put(f"dags/{dag.name}", LWWPairLattice(0, dag.SerializeToString()))
+    if not all(policy.pin_function(dag.name, function, []) for function in dag.functions):
+        dag_create_socket.send(messages.GenericResponse(error=messages.NO_RESOURCES).SerializeToString())
+        return
     policy.commit_dag(dag.name)
     dags[dag.name] = dag, [name for name in names if not utils.get_dag_predecessors(dag, name)]
     dag_create_socket.send(messages.GenericResponse(success=True).SerializeToString())
@@ -83,6 +86,9 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
 
     def call(socket):
         request = messages.DagCall.FromString(socket.recv())
+        if request.name not in dags:
+            socket.send(messages.GenericResponse(error=messages.NO_SUCH_DAG).SerializeToString())
+            return
         socket.send(call_dag(request, sockets, dags, policy).SerializeToString())
 
     def go_on(socket):
@@ -100,13 +106,13 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
         zmq.REP, f"tcp://{ip}:{ports.FUNC_CREATE_PORT}", lambda one: create_function(one, kvs)
     )
     sockets.listen(
-        zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", lambda one: create_dag(one, dags, policy)
+        zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", lambda one: create_dag(one, kvs, dags, policy)
     )
     sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CALL_PORT}", call)
     sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)
     sockets.listen(
         zmq.PULL,
         f"tcp://{ip}:{utils.STATUS_PORT}",
-        lambda socket: policy.process_status(tuple(socket.recv_json())),
+        lambda socket: policy.process_status(types.SimpleNamespace(**socket.recv_json())),
     )
     sockets.serve(update)

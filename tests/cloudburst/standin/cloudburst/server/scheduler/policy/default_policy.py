@@ -18,7 +18,8 @@ class DefaultCloudburstSchedulerPolicy:
         self.unpinned_gpu_executors = set()
         self.function_locations = collections.defaultdict(list)
         self.local, self.kvs_client = local, kvs_client
-        self._turns, self._pending, self._started = itertools.count(), [], set()
+        self.pending_dags = {}
+        self._turns, self._reported = itertools.count(), {}
 
     def pick_executor(self, references, function_name=None):
         if function_name:
@@ -26,24 +27,31 @@ class DefaultCloudburstSchedulerPolicy:
         return self._next_free()
 
     def pin_function(self, dag_name, function_ref, colocated):
+        if not self.unpinned_cpu_executors:
+            return False
         ip, thread = self._next_free()
         with zmq.Context.instance().socket(zmq.REQ) as socket:
             socket.connect(utils.endpoint(f"{ip}:{thread}", utils.PIN_PORT))
             socket.send(function_ref.SerializeToString())
             socket.recv()
-        self._pending.append((function_ref.name, (ip, thread)))
+        self.pending_dags.setdefault(dag_name, []).append((function_ref.name, (ip, thread)))
         return True
 
     def commit_dag(self, dag_name):
-        while self._pending:
-            name, executor = self._pending.pop()
+        for name, executor in self.pending_dags.pop(dag_name):
             self.function_locations[name].append(executor)
 
-    def process_status(self, executor):
-        """Forget the functions of an executor that starts again. Nothing here pins them again."""
-        for locations in self.function_locations.values() if executor in self._started else ():
-            locations[:] = [one for one in locations if one != executor]
-        self._started.add(executor)
+    def process_status(self, status):
+        """Follow the functions of an executor. After its restart, nothing here pins them again."""
+        executor = status.ip, status.tid
+        if not status.functions:
+            self.unpinned_cpu_executors.add(executor)
+        for name in self._reported.get(executor, set()) - set(status.functions):
+            self.function_locations[name].remove(executor)
+        for name in status.functions:
+            if executor not in self.function_locations[name]:
+                self.function_locations[name].append(executor)
+        self._reported[executor] = set(status.functions)
 
     def update(self):
         for ip in {ip for ip, _ in self.unpinned_cpu_executors}:

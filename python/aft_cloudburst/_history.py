@@ -1,0 +1,45 @@
+"""What the functions of one try have done. It reaches the last sink also after a failure."""
+
+import zlib
+from typing import FrozenSet, Mapping, NamedTuple, Sequence
+
+#: The sidecar's reasons of failures that change how the next try runs.
+CONFLICT = "conflict"
+PARALLEL_WRITES = "parallel_writes"
+FOREIGN_CHANGED = "foreign_changed"
+FRACTURED = "fractured"
+#: The adapter's own reason: an earlier try may commit under another id, so the next one must use it.
+OTHER_ID = "other_id"
+#: Among digests, this stands for further keys, such as those that the child of a fork has put.
+UNKNOWN_KEYS = -1
+
+
+class History(NamedTuple):
+    """The part of a handover that the sidecar's token does not show."""
+
+    #: The digests of the keys that the try has put.
+    written: FrozenSet[int] = frozenset()
+    #: Whether a function has done what no abort undoes: a put outside of the transaction, or a message.
+    has_side_effects: bool = False
+    #: Whether a function depends on a call that may have ended after this try began.
+    has_waited: bool = False
+    #: The serialized ``Entry`` of each plain value that was read, if the plan keeps such values.
+    plain_values: Mapping[str, bytes] = {}
+    #: For each reason of a failure: its key, or the id of `OTHER_ID`.
+    causes: Mapping[str, str] = {}
+
+
+def merged(branches: Sequence[History]) -> History:
+    """Unite the histories of the branches before a join."""
+    return History(
+        written=frozenset(digest for branch in branches for digest in branch.written),
+        has_side_effects=any(branch.has_side_effects for branch in branches),
+        has_waited=any(branch.has_waited for branch in branches),
+        plain_values={key: entry for branch in branches for key, entry in branch.plain_values.items()},
+        causes={reason: key for branch in branches for reason, key in branch.causes.items()},
+    )
+
+
+def digest_of(key: str) -> int:
+    """Shorten a key. If two keys have one digest, their calls only take turns without need."""
+    return zlib.crc32(key.encode())

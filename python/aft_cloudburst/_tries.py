@@ -1,0 +1,91 @@
+"""The tries that a scheduler has placed, and under which id each may run again if its executor dies.
+
+ALGORITHM.md has the argument in "Calls of Cloudburst".
+"""
+
+import time
+from collections import OrderedDict
+from typing import Any, Dict, List, Mapping, Optional, Set
+
+from ._plan import Plan
+
+#: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
+_ABANDONED_MAX = 100_000
+
+
+class Try:
+    """One try of a call, from its placement to its answer."""
+
+    def __init__(self, call: Any, plan: Plan, locations: Mapping[str, str], last_sink: str) -> None:
+        #: The ``DagCall`` or ``SingleCall`` that can place the next try, and answer the caller.
+        self.call = call
+        self.plan = plan
+        #: The executor of each function, and that of the function which commits.
+        self.locations = locations
+        self.sink_location = locations[last_sink]
+        self.placed_at = time.monotonic()
+        #: The message that starts the try, without its session tokens.
+        self.endpoint = ""
+        self.message = b""
+        self.is_started = False
+        self.is_abandoned = False
+        #: The id of the commit that the sink has announced. Empty if the sink has announced an error.
+        self.commit_id: Optional[str] = None
+        #: The direct response of that commit, if the announcement had it.
+        self.response: Optional[str] = None
+
+    def plan_of_successor(self) -> Optional[Plan]:
+        """Plan a try that cannot take effect beside this one. ``None`` if there is no such plan."""
+        plan = self.plan
+        if not self.is_started:
+            return plan
+        # The caller may have got an error, which says that the call has no effect.
+        if self.commit_id == "":
+            return None
+        # The continuation may have started, and only a caller's id keeps it from starting twice.
+        if self.call.has_continuation and not plan.fingerprint:
+            return None
+        commit_id = plan.transaction_id or self.commit_id
+        # This sink does not wait for the scheduler, so its commit may have outrun its announcement.
+        if not (commit_id or self.call.has_future or plan.asks_first):
+            return None
+        return plan._replace(
+            transaction_id=commit_id or plan.successor_id,
+            is_in_doubt=plan.is_in_doubt or bool(commit_id),
+            unsent_result=plan.unsent_result or self.response,
+            doubted_future=self.call.own_future,
+        )
+
+
+class Tries:
+    """The dispatcher's lock guards this object."""
+
+    def __init__(self) -> None:
+        self.running: Dict[str, Try] = {}
+        self._abandoned: Dict[str, None] = OrderedDict()
+
+    def on(self, locations: Set[str]) -> List[Try]:
+        """List the tries that need one of these executors."""
+        tries = self.running.values()
+        return [placed for placed in tries if not locations.isdisjoint(placed.locations.values())]
+
+    def abandon(self, placed: Try) -> None:
+        """Take the call away from a try. The try may still be alive, behind a broken network."""
+        placed.is_abandoned = True
+        del self.running[placed.plan.try_name]
+        self._abandoned[placed.plan.try_name] = None
+        if len(self._abandoned) > _ABANDONED_MAX:
+            del self._abandoned[next(iter(self._abandoned))]
+
+    def is_abandoned(self, try_name: str) -> bool:
+        """Whether a try must neither commit nor answer."""
+        return try_name in self._abandoned
+
+    def hand_back(self, plan: Plan) -> Optional[Plan]:
+        """End the try that asks for the next one with this plan. ``None`` if it has a successor."""
+        if self.is_abandoned(plan.try_name):
+            return None
+        if self.running.pop(plan.try_name, None) is None:
+            # Before its restart, this scheduler may have given the try a successor.
+            return plan._replace(transaction_id=plan.transaction_id or plan.successor_id)
+        return plan

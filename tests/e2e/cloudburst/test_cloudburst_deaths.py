@@ -1,0 +1,112 @@
+"""A call gets an answer and takes effect at most once, although its executor or scheduler dies."""
+
+import os
+import signal
+
+import pytest
+
+from cloudburst_cluster import PATIENCE_S, Installation, checkout, error_of, gate, running, runs
+from daemon import until
+
+
+@pytest.fixture(params=["master", "checkout"])
+def cloudburst(request):
+    installation = checkout() if request.param == "checkout" else Installation()
+    with running(installation, "--deadline", str(PATIENCE_S)) as started:
+        yield started
+
+
+def process_of(cloudburst, dag, letter):
+    results = [cloudburst.run(dag.call({}))]
+    while results[0]["name"] != letter:
+        results += results.pop(0)["inputs"]
+    return results[0]["process"]
+
+
+def wait_at_gate(place):
+    until(lambda: runs(place / "arrived"), PATIENCE_S)
+
+
+@pytest.mark.parametrize(
+    ("links", "lost"), [("ab", "b"), ("ab", "a"), ("ad bd cd", "a")], ids=["sink", "source", "branch"]
+)
+def test_the_calls_of_a_dead_executor_run_elsewhere(cloudburst, prefix, tmp_path, links, lost):
+    dag = cloudburst.dag(links)
+    process = process_of(cloudburst, dag, lost)
+    futures = [cloudburst.submit(dag.call({lost: [["count", prefix + "0"], *gate(tmp_path)]}))]
+    wait_at_gate(tmp_path)
+    futures += [cloudburst.single([["count", prefix + digit]]) for digit in "12"]
+    cloudburst.kill_executor(process)
+    (tmp_path / "open").touch()
+    futures.append(cloudburst.submit(dag.call({lost: [["count", prefix + "3"]]})))
+    for number, future in enumerate(futures):
+        assert isinstance(result := cloudburst.result(future), dict), result
+        assert cloudburst.result(f"{prefix}{number}") == 1
+
+
+def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, prefix, tmp_path):
+    dag = cloudburst.dag("a")
+    process = process_of(cloudburst, dag, "a")
+    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
+    wait_at_gate(tmp_path)
+    cloudburst.kill_executor(process)
+    assert "may have taken effect" in error_of(cloudburst.response())
+    assert runs(tmp_path / "arrived") == 1
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True], ids=["same scheduler", "new scheduler"])
+def test_an_executor_that_only_seemed_dead_commits_nothing(cloudburst, prefix, tmp_path, is_forgotten):
+    dag = cloudburst.dag("a")
+    process = process_of(cloudburst, dag, "a")
+    future = cloudburst.submit(dag.call({"a": [*gate(tmp_path), ["count", prefix]]}))
+    wait_at_gate(tmp_path)
+    # Like a dead machine, a stopped process closes no connection.
+    os.kill(process, signal.SIGSTOP)
+    (tmp_path / "open").touch()
+    result = cloudburst.result(future)
+    if is_forgotten:
+        cloudburst.restart_scheduler()
+    os.kill(process, signal.SIGCONT)
+    until(lambda: "gives no answer" in cloudburst.logs(), PATIENCE_S)
+    assert (cloudburst.result(prefix), cloudburst.result(future)) == (1, result)
+
+
+def test_a_commit_whose_executor_dies_is_not_repeated(cloudburst, prefix, tmp_path):
+    dag = cloudburst.dag("a")
+    process = process_of(cloudburst, dag, "a")
+    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
+    wait_at_gate(tmp_path)
+    # The executor commits, and then waits for the scheduler before it responds.
+    cloudburst.scheduler().send_signal(signal.SIGSTOP)
+    (tmp_path / "open").touch()
+    cloudburst.stored(prefix)
+    cloudburst.kill_executor(process)
+    cloudburst.scheduler().send_signal(signal.SIGCONT)
+    assert cloudburst.response()["process"] == process
+    assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
+
+
+def test_a_call_gets_an_error_if_no_executor_is_left(tmp_path):
+    with running(Installation(), "--deadline", "1", executors=1) as cloudburst:
+        dag = cloudburst.dag("a")
+        future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
+        wait_at_gate(tmp_path)
+        cloudburst.kill_executor(cloudburst.executors()[0].pid)
+        assert "no living executor" in error_of(cloudburst.result(future))
+        assert "may have" not in error_of(cloudburst.run(dag.call({})))
+
+
+def test_a_restarted_scheduler_takes_its_dags_again(cloudburst, prefix, tmp_path):
+    dag = cloudburst.dag("ab")
+    assert any(
+        key.decode().endswith(dag.name) for key in cloudburst.store.elements("aft-cloudburst/dags")
+    )
+    order = dag.call({"a": [["count", prefix]]}, client_id="order")
+    result = cloudburst.run(order)
+    future = cloudburst.submit(dag.call({"b": [["count", prefix], *gate(tmp_path)]}))
+    wait_at_gate(tmp_path)
+    cloudburst.restart_scheduler()
+    (tmp_path / "open").touch()
+    assert cloudburst.result(future)["name"] == "b"
+    until(lambda: cloudburst.register_again(dag), PATIENCE_S)
+    assert (cloudburst.run(order), cloudburst.result(prefix)) == (result, 2)
