@@ -25,7 +25,7 @@ fmt:
 sim seeds="10000":
     cargo run --profile fast -- sim --seeds {{seeds}}
 
-# The example with killed processes
+# DAGs over three nodes, without and with aft
 quickstart:
     scripts/quickstart
 

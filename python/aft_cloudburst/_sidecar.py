@@ -160,8 +160,7 @@ def _error_of(failure: Any) -> Exception:
             "a call with other arguments has taken effect under this client_id; "
             "give each call an id of its own, or start the schedulers with --client-id client"
         )
-    kind: Callable[[str], Exception]
     kind = _BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused)
-    if kind is TemporaryError:
-        return TemporaryError(failure.detail, failure.reason, failure.key)
-    return kind(failure.detail)
+    details = (failure.reason, failure.key) if kind is TemporaryError else ()
+    error: Exception = kind(failure.detail, *details)
+    return error

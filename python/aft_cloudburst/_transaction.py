@@ -383,12 +383,10 @@ class Transaction:
 
     def _look_for_released_commit(self) -> None:
         """Release 0.2.0 had other successors of an aborted id. Only its result tells of its commit."""
-        request = self._request()
-        request.reserved = True
-        add_get(request, [_result_key(self.plan)], ())
-        entry = self._ask(request).results[0].entries[0]
-        if entry.HasField("value"):
-            raise AlreadyCommitted(b"", entry.value)
+        # Inside of the attempt, the read would become a guard, which Anna refuses for this key.
+        result = large_result(self._sidecar, self.plan, self.after)
+        if result is not None:
+            raise AlreadyCommitted(b"", result)
 
 
 def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional[bytes]:

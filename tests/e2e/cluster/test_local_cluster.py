@@ -105,6 +105,14 @@ def test_a_cluster_is_run(local: LocalCluster) -> None:
     assert not local.directory.exists()
 
 
+def test_the_quick_start_counts_faults_only_without_aft() -> None:
+    command = [sys.executable, str(ROOT / "python/examples/three_nodes/orders.py")]
+    printed = subprocess.check_output(command, env={**os.environ, "AFT_BIN": str(BINARY)}, text=True)
+    rows = [line.split() for line in printed.splitlines()[-3:]]
+    assert {row[0]: row[-1] for row in rows} == {"fractured": "0", "doubled": "0", "lost": "0"}
+    assert sum(int(row[-2]) for row in rows) > 0
+
+
 def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCluster) -> None:
     program("redis-server")
     local.nodes("up", "1")
