@@ -5,6 +5,7 @@ import types
 import uuid
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set, Tuple
 
+from ._history import EXECUTOR_DIED, History
 from ._placement import pin_elsewhere
 from ._plan import BEGIN, RETRY, Handover, Note, Plan
 from ._presence import Presence
@@ -151,7 +152,11 @@ class DagCall:
             links += [(BEGIN, source) for source in placed.plan.later_sources]
         elif not placed.is_started:
             links.append((BEGIN, first))
-        failure = Handover(RETRY, text=f"{min(lost)}: its executor has died")
+        failure = Handover(
+            RETRY,
+            text=f"{min(lost)}: its executor has died",
+            history=History(causes={EXECUTOR_DIED: min(lost)}),
+        )
         return [self._trigger(placed, *link, failure) for link in links if link[1] not in lost]
 
     def _trigger(self, placed: Try, source: str, target: str, handover: Handover) -> Message:

@@ -10,6 +10,8 @@ FOREIGN_CHANGED = "foreign_changed"
 FRACTURED = "fractured"
 #: The adapter's own reason: an earlier try may commit under another id, so the next one must use it.
 OTHER_ID = "other_id"
+#: The scheduler's reason: the executor of a function has died.
+EXECUTOR_DIED = "executor_died"
 #: Among digests, this stands for further keys, such as those that the child of a fork has put.
 UNKNOWN_KEYS = -1
 
@@ -25,7 +27,7 @@ class History(NamedTuple):
     has_waited: bool = False
     #: The serialized ``Entry`` of each plain value that was read, if the plan keeps such values.
     plain_values: Mapping[str, bytes] = {}
-    #: For each reason of a failure: its key, or the id of `OTHER_ID`.
+    #: For each reason of a failure: its key, its function, or the id of `OTHER_ID`.
     causes: Mapping[str, str] = {}
 
 

@@ -10,7 +10,15 @@ from typing import Any, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from . import _messages as wire
 from ._errors import Refused
-from ._history import CONFLICT, FOREIGN_CHANGED, FRACTURED, OTHER_ID, PARALLEL_WRITES, History
+from ._history import (
+    CONFLICT,
+    EXECUTOR_DIED,
+    FOREIGN_CHANGED,
+    FRACTURED,
+    OTHER_ID,
+    PARALLEL_WRITES,
+    History,
+)
 from ._retries import pause_s
 
 _PLAN_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft5:"
@@ -20,6 +28,8 @@ _PICKLE = 4
 _LOSSES_WITHOUT_PAUSE = 3
 #: A loser may wait long for its turn. So it gets this many tries, also after the deadline.
 _LOSSES_MIN = 10
+#: The call itself may end its executors, for example by its use of memory. It must not end them all.
+_DEATHS_MAX = 3
 
 #: The source of the trigger that starts a source of a DAG.
 BEGIN = "BEGIN"
@@ -71,6 +81,8 @@ class Plan(NamedTuple):
     asks_first: bool = False
     #: The future that an abandoned try may have written without a commit.
     doubted_future: str = ""
+    #: How many tries have lost an executor while they ran.
+    deaths: int = 0
     #: How many of the failures were conflicts, when the first one was, and the digests of their keys.
     losses: int = 0
     first_lost_at: float = 0.0
@@ -123,6 +135,8 @@ class Plan(NamedTuple):
         """Like `next_try`, with a cure for each cause. Raises ``Refused`` if there is no cure."""
         causes = history.causes
         plan = self
+        if EXECUTOR_DIED in causes:
+            plan = plan._replace(deaths=plan.deaths + 1)
         if OTHER_ID in causes:
             plan = plan._replace(transaction_id=causes[OTHER_ID], is_in_doubt=True)
         disagreed = {causes[reason] for reason in (FOREIGN_CHANGED, FRACTURED) if causes.get(reason)}
@@ -168,18 +182,23 @@ class Plan(NamedTuple):
         )
 
     def next_try(self, deadline_s: float) -> Optional["Plan"]:
-        """Plan the try after this one. Returns ``None`` if the time is over."""
+        """Plan the try after this one. Returns ``None`` if the call must give up."""
         now = time.time()
         first_failed_at = self.first_failed_at or now
         # Only calls with a caller's id have duplicates, which the length of the pause must let pass.
         last_try_s = now - self.began_at if self.began_at and self.fingerprint else 0.0
         left_s = first_failed_at + deadline_s - now
-        if left_s <= 0:
+        if left_s <= 0 or self.deaths >= _DEATHS_MAX:
             return None
         failures = self.failures + 1
         pause = min(pause_s(failures - self.losses, last_try_s), left_s)
         return self._replace(
-            failures=failures, first_failed_at=first_failed_at, began_at=now + pause, pause_s=pause
+            failures=failures,
+            first_failed_at=first_failed_at,
+            began_at=now + pause,
+            pause_s=pause,
+            # A loser without a sidecar must not keep its keys from the others. It keeps its age.
+            hot_keys=(),
         )
 
     def giving_up(self, why: str) -> str:

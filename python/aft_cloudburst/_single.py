@@ -63,6 +63,7 @@ class SingleCalls:
                     transaction.end("abort")
                     self._wait(socket, call, Note(transaction.plan, after), missing, waited)
             except AlreadyCommitted as replay:
+                _log.warning("an earlier try of the function %s has taken effect", call.name)
                 self._answers.tell_replay(replay.token)
                 transaction.end("abort")
                 self._answers.tell_end(plan)

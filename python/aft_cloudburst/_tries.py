@@ -53,6 +53,7 @@ class Try:
             transaction_id=commit_id or plan.successor_id,
             is_in_doubt=plan.is_in_doubt or bool(commit_id),
             unsent_result=plan.unsent_result or self.response,
+            deaths=plan.deaths + 1,
             doubted_future=self.call.own_future,
         )
 

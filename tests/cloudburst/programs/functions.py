@@ -51,7 +51,7 @@ def _take_step(library, read, verb, words):
         library.send((library.executor_ip, 0), b"")
     elif verb == "note":
         with open(words[0], "a") as notes:
-            notes.write("ran\n")
+            notes.write(f"{os.getpid()}\n")
     elif verb == "wait for":
         while not os.path.exists(words[0]):
             time.sleep(0.01)

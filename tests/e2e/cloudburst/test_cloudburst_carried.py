@@ -150,6 +150,23 @@ def test_four_gets_and_two_puts_wait_for_three_trips(prefix: str) -> None:
         assert [cloudburst.result(key) for key in keys] == [0, len(counts)] * 2
 
 
+def test_a_commit_that_the_scheduler_never_hears_of_is_not_repeated(prefix: str, tmp_path: Path) -> None:
+    with contextlib.ExitStack() as cleanup:
+        cloudburst = Cloudburst(Installation(), cleanup)
+        link = SlowLink(cloudburst.ip, cleanup)
+        cloudburst.start(scheduler_at=link.ip, executors=1)
+        # An output key does not show whether this call has written it.
+        future = cloudburst.single([["count", prefix], *gate(tmp_path)], response_key=prefix + "output")
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        link.delay_s = 3600
+        (tmp_path / "open").touch()
+        with cloudburst.without_executor(cloudburst.result(future)["process"]):
+            link.delay_s = 0
+        until(lambda: "under another id" in cloudburst.logs(), PATIENCE_S)
+        until(lambda: "has taken effect" in cloudburst.logs(), PATIENCE_S)
+        assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
+
+
 def test_a_call_outlives_the_sidecar_of_its_first_function(
     cloudburst: Cloudburst, prefix: str, tmp_path: Path
 ) -> None:

@@ -37,7 +37,9 @@ def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path)
     ips = [ip for ip, *_ in on_this_machine(2)]
     more = ("--members", ",".join(ips), "--replication", "2", "--gossip", "3600")
     keys = [f"key{number}" for number in range(20)]
-    command = installation.command("client", str(FILES / "programs/read_objects.py"), ips[0], *keys, "set")
+    command = installation.command(
+        "client", str(FILES / "programs/read_objects.py"), ips[0], *keys, "set"
+    )
 
     def read() -> list[str]:
         environment = installation.environment(tmp_path)

@@ -96,6 +96,16 @@ def test_a_call_gets_an_error_if_no_executor_is_left(tmp_path):
         assert "may have" not in error_of(cloudburst.run(dag.call({})))
 
 
+@pytest.mark.parametrize("links", ["a", "ab"])
+def test_a_call_that_ends_its_executors_gives_up(tmp_path, links):
+    with running(Installation(), "--deadline", str(PATIENCE_S), executors=4) as cloudburst:
+        future = cloudburst.submit(cloudburst.dag(links).call({"a": gate(tmp_path)}))
+        for deaths in range(3):
+            until(lambda deaths=deaths: runs(tmp_path / "arrived") > deaths, PATIENCE_S)
+            cloudburst.kill_executor(int((tmp_path / "arrived").read_text().split()[-1]))
+        assert "has died" in error_of(cloudburst.result(future))
+
+
 def test_a_restarted_scheduler_takes_its_dags_again(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("ab")
     assert any(
