@@ -108,9 +108,6 @@ def test_a_call_that_ends_its_executors_gives_up(tmp_path, links):
 
 def test_a_restarted_scheduler_takes_its_dags_again(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("ab")
-    assert any(
-        key.decode().endswith(dag.name) for key in cloudburst.store.elements("aft-cloudburst/dags")
-    )
     order = dag.call({"a": [["count", prefix]]}, client_id="order")
     result = cloudburst.run(order)
     future = cloudburst.submit(dag.call({"b": [["count", prefix], *gate(tmp_path)]}))

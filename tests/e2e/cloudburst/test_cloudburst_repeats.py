@@ -96,6 +96,12 @@ def test_a_direct_call_can_wait_for_longer_than_a_second(cloudburst: Cloudburst,
     assert printed == "slow\n"
 
 
+def test_the_scheduler_lists_its_dags_for_a_fill(cloudburst: Cloudburst) -> None:
+    key = f"dags/{cloudburst.dag('a').name}"
+    assert cloudburst.store.lww(key)
+    assert key.encode() in cloudburst.store.elements("aft-cloudburst/dags")
+
+
 def test_a_future_expires_and_an_output_key_stays(prefix: str) -> None:
     with running(Installation(), of_scheduler=("--future-lifetime", "5")) as cloudburst:
         dag = cloudburst.dag("ab")
