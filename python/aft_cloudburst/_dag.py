@@ -50,6 +50,7 @@ class _Part:
         self.transaction = Transaction(
             sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
         )
+        self.transaction.placed_at = step.schedule.start_time
         #: Why the function does not run, or has failed.
         self.failure: Optional[Handover] = None if before.state == RUNNING else before
         #: The function's last wait for references.

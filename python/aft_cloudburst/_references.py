@@ -45,7 +45,7 @@ class References:
         now = time.monotonic()
         kept = {name[0]: self._kept[name] for name in names if name in self._kept}
         kept = {key: one for key, one in kept.items() if now < one.until}
-        entries = self._store.entries(
+        entries = self._store.references(
             [key for key, _ in names], {key: one.version for key, one in kept.items()}
         )
         missing = [key for key, _ in names if not has_value(entries[key])]

@@ -108,6 +108,17 @@ class Store:
         """Read keys for the function that runs. An entry of the version in ``known`` has no value."""
         return self._in_run(TemporaryError, lambda run: self._read(run, keys, known))
 
+    def references(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        """Like `entries`, before the function has begun."""
+        entries = self.entries(keys, known)
+        transaction = self._in_run(TemporaryError, _only)
+        if not transaction.is_behind(entries):
+            return entries
+        # A moment earlier, the function would have waited for this value. It reads as if it had.
+        transaction.start_over()
+        transaction.catch_up()
+        return self.entries(keys, known)
+
     def put(self, keys: Any, values: Any, txn_id: Optional[str] = None) -> Dict[str, bool]:
         """Write one lattice value or a list of them. The result says which keys were written."""
         names, lattices = _as_list(keys), _as_list(values)

@@ -70,6 +70,8 @@ class Transaction:
         function: str = "",
     ) -> None:
         self._function = function
+        #: When the scheduler placed the try, in seconds on its wall clock. Only a DAG knows that.
+        self.placed_at = float("inf")
         self._sidecar, self._before, self._is_last = sidecar, before, is_last
         self._copies = copies if plan.may_use_copies and UNTOLD not in before.after else None
         self.plan = plan
@@ -101,6 +103,16 @@ class Transaction:
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
+        )
+
+    def is_behind(self, entries: Dict[str, Any]) -> bool:
+        """Whether this function prefers old versions, but has got one that is younger than its try."""
+        is_branch = self.plan.has_branches and not self._is_last
+        # After a disagreement, the branches must stay with the same versions.
+        if not is_branch or self._has_waited or self.plan.unstable_keys:
+            return False
+        return any(
+            entries[key].timestamp_ns > self.placed_at * 1e9 for key in self._unwritten(list(entries))
         )
 
     def catch_up(self) -> None:
