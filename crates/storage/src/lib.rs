@@ -347,6 +347,17 @@ pub trait Storage: Send + Sync + 'static {
         scope: LogScope,
     ) -> Result<LogPage, StorageError>;
 
+    /// [`commits_since`](Self::commits_since), and then [`clock`](Self::clock). A store may do both in one round trip.
+    #[doc(hidden)]
+    async fn commits_and_clock(
+        &self,
+        position: &LogPosition,
+        scope: LogScope,
+    ) -> (Result<LogPage, StorageError>, Option<ClockReading>) {
+        let page = self.commits_since(position, scope).await;
+        (page, self.clock().await)
+    }
+
     /// The present end of the log. From now on, [`latest_versions`](Self::latest_versions) and
     /// [`older_versions`](Self::older_versions) cover every commit before it. `None` if the store cannot promise that, or not yet:
     /// the node then reads the whole log.

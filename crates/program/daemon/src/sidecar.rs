@@ -342,7 +342,7 @@ pub(super) fn serve(
         let position = log.position;
         let following =
             store_tasks::Following { position, pace, horizon, may_skip, reloads_when_passed };
-        store_tasks::start(&runtime, &monitored, &handle, following, each);
+        store_tasks::start(&runtime, store_runtime, &monitored, &handle, following, each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());
     let gateway = gateway.map(|ports| gateway::Running::start(ports, handle.service())).transpose();

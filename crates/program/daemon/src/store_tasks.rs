@@ -38,12 +38,14 @@ pub(super) struct Following {
 /// Starts all tasks. `report_each` is the time between two reports of the cached keys. `None`: no reports.
 pub(super) fn start(
     runtime: &tokio::runtime::Runtime,
+    store_runtime: &tokio::runtime::Runtime,
     store: &MonitoredStore,
     worker: &Handle,
     following: Following,
     report_each: Option<Duration>,
 ) {
-    runtime.spawn(follow(store.clone(), worker.clone(), following));
+    // That runtime serves the store's connections, so a scan needs no switch of threads.
+    store_runtime.spawn(follow(store.clone(), worker.clone(), following));
     runtime.spawn(maintain(store.clone()));
     runtime.spawn(maintain_plain_keys(store.storage.clone()));
     runtime.spawn(recover_dead_logs(store.storage.clone(), worker.clone()));
@@ -65,9 +67,8 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
         if std::mem::take(&mut begins) {
             worker.begin_reading().await;
         }
-        let page = store.commits_since(&position, scope).await;
         // The clock comes after the page, so it also shows a pause of this machine during the read.
-        let reading = store.clock().await;
+        let (page, reading) = store.commits_and_clock(&position, scope).await;
         reading.into_iter().for_each(|reading| worker.tell_clock(reading));
         horizon.note_page(reading, page.as_ref().is_ok_and(|page| page.end));
         health.note_log(&page);

@@ -220,3 +220,23 @@ pub fn read_needs_floor(key: &[u8]) -> bool {
     let is_of_group = key.starts_with(GROUPS) && !key.starts_with(LOCKS);
     !(is_plain_message || is_of_group || key.starts_with(ACKNOWLEDGED))
 }
+
+/// Whether a key needs a floor from a commit that guards the key and writes it.
+///
+/// Such a floor lifts a later write that has not read the key above this one. Each writer of a consumer's record has read that
+/// record, and so has each writer of its leases, which change together with it. All acknowledgements of a message are equal.
+fn update_needs_floor(key: &[u8]) -> bool {
+    let key = str::from_utf8(key).unwrap_or_default();
+    let in_states = key.strip_prefix(GROUPS).and_then(|rest| rest.strip_prefix(STATES));
+    let in_group = in_states.and_then(|rest| rest.splitn(3, '/').nth(2)).unwrap_or_default();
+    let is_of_consumer =
+        [CONSUMER, LANE_HOLD, MESSAGE_HOLD].iter().any(|kind| in_group.starts_with(kind));
+    let is_acknowledgement = key.starts_with(ACKNOWLEDGED) && !key.ends_with(HISTORY);
+    !(is_of_consumer || is_acknowledgement)
+}
+
+/// Whether a key needs a floor from a commit that guards the key.
+#[doc(hidden)]
+pub fn needs_floor(key: &[u8], is_written: bool) -> bool {
+    read_needs_floor(key) || is_written && update_needs_floor(key)
+}

@@ -23,6 +23,7 @@ use bytes::Bytes;
 
 use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names, outcomes};
 use aft_core::{Commit, Key, KeyRange, Timestamp};
+use aft_storage::queue::needs_floor;
 use aft_storage::{GuardSupport, Guards, LogScope, StorageError, codec};
 
 /// Largest number of floors. With more, the greatest one counts for all keys.
@@ -67,10 +68,14 @@ impl<'a> Checks<'a> {
         let call = call.arg(names::latest_version(&commit.version));
         let call = call.number(written.len() as u64).number(ranges.len() as u64);
         let call = call.number(u64::from(*is_exact) + 2 * u64::from(self.is_latest));
+        let (floored, others): (Vec<_>, Vec<_>) = keys.iter().partition(|(key, _)| {
+            needs_floor(key.as_str().as_bytes(), commit.written(key).is_some())
+        });
+        let call = call.number(others.len() as u64);
         let call = call.args(written.iter().map(|written| written.key.as_str()));
         let call = call.args(ranges.iter().flat_map(listing::bounds));
         let call = call.args(self.new_key.iter().flat_map(|key| [key.as_str(), ""]));
-        keys.iter().fold(call, |call, (key, read)| {
+        floored.into_iter().chain(others).fold(call, |call, (key, read)| {
             call.arg(key.as_str()).arg(read.as_ref().map(names::latest_version).unwrap_or_default())
         })
     }

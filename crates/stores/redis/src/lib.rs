@@ -283,9 +283,14 @@ impl RedisStore {
     async fn wall_ns(&self) -> Result<u64> {
         let times = self.server.ask_masters::<(u64, u64)>(Command::new("TIME")).await?;
         let none = || Fault::new(FaultKind::Mismatch, "no master has replied to TIME");
-        let (_, (seconds, micros)) = times.first().ok_or_else(none)?;
-        Ok(seconds.saturating_mul(1_000_000_000).saturating_add(micros * 1000))
+        let (_, time) = times.first().ok_or_else(none)?;
+        Ok(time_ns(*time))
     }
+}
+
+/// The reply to `TIME` in nanoseconds.
+fn time_ns((seconds, micros): (u64, u64)) -> u64 {
+    seconds.saturating_mul(1_000_000_000).saturating_add(micros * 1000)
 }
 
 /// Asks the servers whether the store could be opened, and changes nothing. Returns what answers.
@@ -404,6 +409,19 @@ impl Storage for RedisStore {
         let page = self.page(position, scope).await.map_err(StorageError::from);
         self.log_read_failure.note(self.options.runtime.since_boot(), &page);
         page
+    }
+
+    async fn commits_and_clock(
+        &self,
+        position: &LogPosition,
+        scope: LogScope,
+    ) -> (Result<LogPage, StorageError>, Option<ClockReading>) {
+        let (page, reading) = match self.page_and_clock(position, scope).await {
+            Ok((page, reading)) => (Ok(page), reading),
+            Err(fault) => (Err(StorageError::from(fault)), None),
+        };
+        self.log_read_failure.note(self.options.runtime.since_boot(), &page);
+        (page, if reading.is_some() { reading } else { self.clock().await })
     }
 
     async fn log_end(&self) -> Result<Option<LogEnd>, StorageError> {

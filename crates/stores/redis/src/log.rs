@@ -10,15 +10,17 @@
 //! changes when a server is promoted or restarted. If the history has changed, the log is read from the beginning. The
 //! history must be read before the log. Otherwise a failover between the two reads would stay unnoticed.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Command, Fault, FaultKind, Info, Partition, RedisStore, Result, Script, Topology, info,
-    outcomes,
+    Command, Fault, FaultKind, FromReply, Info, Partition, RedisStore, Result, Script, Topology,
+    info, outcomes,
 };
-use aft_storage::{LogEnd, LogPage, LogPosition, LogScope, codec};
+use aft_storage::{ClockReading, LogEnd, LogPage, LogPosition, LogScope, codec};
 
 /// Largest number of entries in one page. The partitions share it.
 const ENTRIES_MAX: usize = 1024;
@@ -26,8 +28,45 @@ const ENTRIES_MAX: usize = 1024;
 const CATCH_UPS_MAX: u64 = 100;
 /// Size in bytes of the records after which a partition's part of a page ends.
 const BYTES_MAX: u64 = 1 << 20;
+/// A reading of the clock that has come with a slower page is too vague.
+const CLOCK_SLACK_MAX: Duration = Duration::from_millis(50);
+
+/// Three numbers, which `page.lua` explains, and the outcomes of the entries.
+type Part = ([u64; 3], Vec<Bytes>);
 
 impl RedisStore {
+    /// Like [`page`](Self::page), but a single server gets one request for its history, the page and its clock.
+    pub(super) async fn page_and_clock(
+        &self,
+        position: &LogPosition,
+        scope: LogScope,
+    ) -> Result<(LogPage, Option<ClockReading>)> {
+        let expected = self.histories.present();
+        let behind = self.numbers_in(position, expected)?;
+        let (Some(only), &[behind]) = (self.only_partition(), &behind[..]) else {
+            return Ok((self.page(position, scope).await?, None));
+        };
+        let commands = [
+            info::question().arg("replication"),
+            self.call_for_part(only, behind, scope),
+            Command::new("TIME"),
+        ];
+        let asked = self.options.runtime.since_boot();
+        let mut replies = self.server.ask_together(&commands).await?.into_iter();
+        let slack = self.options.runtime.since_boot().saturating_sub(asked);
+        let info = replies.next().and_then(|reply| Info::of(reply).ok());
+        let history = info.and_then(|info| Some(xxh3_64(info.get("master_replid")?.as_bytes())));
+        let part = replies.next().and_then(|reply| Part::of(reply).ok());
+        // Single requests deal with a new history, a missing script and all errors.
+        let Some(part) = part.filter(|_| history == Some(expected)) else {
+            return Ok((self.page(position, scope).await?, None));
+        };
+        self.note_history(expected);
+        let time = replies.next().and_then(|reply| <(u64, u64)>::of(reply).ok());
+        let reading = time.map(|time| ClockReading { wall_ns: super::time_ns(time), slack });
+        Ok((self.page_of(expected, vec![part]), reading.filter(|_| slack <= CLOCK_SLACK_MAX)))
+    }
+
     /// Reads the page that follows `position`. A position contains the history, and for each partition the number of the
     /// last entry that was read.
     pub(super) async fn page(&self, position: &LogPosition, scope: LogScope) -> Result<LogPage> {
@@ -35,7 +74,10 @@ impl RedisStore {
         let behind = self.numbers_in(position, history)?;
         let parts = self.names.partitions().iter().zip(behind);
         let parts = parts.map(|(partition, behind)| self.part(partition, behind, scope));
-        let parts = try_join_all(parts).await?;
+        Ok(self.page_of(history, try_join_all(parts).await?))
+    }
+
+    fn page_of(&self, history: u64, parts: Vec<Part>) -> LogPage {
         let (mut commits, mut damaged, mut end) = (Vec::new(), 0, true);
         let mut next = BytesMut::new();
         next.put_u64(history);
@@ -53,7 +95,7 @@ impl RedisStore {
                 }
             }
         }
-        Ok(LogPage { commits, next: LogPosition(next.freeze()), end, damaged })
+        LogPage { commits, next: LogPosition(next.freeze()), end, damaged }
     }
 
     /// See [`Storage::log_end`](aft_storage::Storage::log_end). A cluster has no script that could index its log.
@@ -100,21 +142,23 @@ impl RedisStore {
         }
     }
 
-    /// Reads the entries of one partition behind the number `behind`. Returns three numbers, which `page.lua` explains, and
-    /// the outcomes of the entries.
+    /// Reads the entries of one partition behind the number `behind`.
     pub(super) async fn part(
         &self,
         partition: &Partition,
         behind: u64,
         scope: LogScope,
-    ) -> Result<([u64; 3], Vec<Bytes>)> {
+    ) -> Result<Part> {
+        self.server.ask(self.call_for_part(partition, behind, scope)).await
+    }
+
+    fn call_for_part(&self, partition: &Partition, behind: u64, scope: LogScope) -> Command {
         let entries_max = (ENTRIES_MAX / self.names.partitions().len()).max(16) as u64;
         let call = self.server.call(Script::Page, &[&partition.outcomes, &partition.log]);
         let call = call.number(behind).number(entries_max).number(BYTES_MAX);
         // An empty writer id matches no outcome, so the script leaves nothing out.
         let writer = self.options.instance.to_be_bytes();
-        let call = call.arg(if scope == LogScope::Others { &writer[..] } else { &[] });
-        self.server.ask(call).await
+        call.arg(if scope == LogScope::Others { &writer[..] } else { &[] })
     }
 
     /// A hash of the servers' history. Errors must reach the caller: a guessed history could make a position of another

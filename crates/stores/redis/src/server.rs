@@ -114,6 +114,11 @@ impl Server {
         self.noted(self.request(&self.reads, vec![command], None).await.and_then(T::of))
     }
 
+    /// Sends commands that write nothing to a single server, in order and in one request. Returns all replies, also errors.
+    pub async fn ask_together(&self, commands: &[Command]) -> Result<Vec<Reply>> {
+        self.noted(self.reads.send(commands, 0, &mut false).await)
+    }
+
     /// Sends several commands at the same time, each as by [`ask`](Self::ask).
     pub async fn ask_each<T: FromReply>(
         &self,

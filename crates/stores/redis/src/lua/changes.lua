@@ -44,7 +44,7 @@ end
 
 -- Notes the commit with the log entry `number`, if all up to the `previous` one are noted. Sidecars before 0.6.0 note nothing, and
 -- this function may fail. The next pick then finds the gap, and notes all commits from there on.
-local function note_commit(lists, previous, number, outcome)
+local function note_commit(lists, previous, number, outcome, written)
     if tonumber(redis.call('MGET', lists .. 'noted')[1] or '') ~= previous then
         return
     end
@@ -53,7 +53,7 @@ local function note_commit(lists, previous, number, outcome)
     end
     if names('_aft.messages/') or names('_aft.acknowledged/') or names('_aft.groups/.state/') then
         local note = change_writer(lists)
-        for _, key in ipairs(select(2, read_commit(outcome))) do
+        for _, key in ipairs(written or select(2, read_commit(outcome))) do
             note(key)
         end
     end

@@ -20,7 +20,7 @@ if table.remove(ARGV) == '1' then
 end
 
 -- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number as a text.
--- `versions` is the place in KEYS of the first version.
+-- `versions` is the place in KEYS of the first version. `written` has the keys of the commit, if the caller knows them.
 --
 -- The deciding write is the last one. If a script fails (a missing permission, a key of another type), Redis
 -- does not undo the writes that the script has made. So an error must mean that nothing was decided. If the
@@ -32,14 +32,19 @@ end
 --
 -- KEYS: outcomes, log, sequence.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds.
-local function decide(versions)
+local function decide(versions, written)
+    local unwritten = {}
     for place = versions, #KEYS do
         local value = values[place - versions + 1]
         if value then
-            redis.call('MSET', KEYS[place], value)
+            unwritten[#unwritten + 1] = KEYS[place]
+            unwritten[#unwritten + 1] = value
         elseif redis.call('STRLEN', KEYS[place]) == 0 then
             return redis.error_reply('UNWRITTEN the versions of the commit are not there')
         end
+    end
+    for first = 1, #unwritten, PASSED_MAX do
+        redis.call('MSET', unpack(unwritten, first, math.min(first + PASSED_MAX - 1, #unwritten)))
     end
     local number = string.format('%.0f', redis.call('INCR', KEYS[3]))
     local previous = number - 1
@@ -55,7 +60,7 @@ local function decide(versions)
     end
     -- The commit is decided, so no error may end the script. A pick and the collector make up for one.
     if lists ~= '' then
-        pcall(note_commit, lists, previous, number, ARGV[2])
+        pcall(note_commit, lists, previous, number, ARGV[2], written)
     end
     if payload_keys[1] then
         pcall(delete_payloads, ARGV[2], unpack(payload_keys))

@@ -8,7 +8,8 @@
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most steps of indexing, most floors, the
 -- log entry up to which the caller has checked the ranges or an empty text, the version of the commit, the number of
 -- written keys that follow, the number of checked ranges, the sum of 1 if a read version may still arrive and of 2 if the
--- commit must be above the latest versions of its keys; then the written keys of a small commit; then the two bounds of
+-- commit must be above the latest versions of its keys, the number of the last checked keys that need no floor; then the
+-- written keys of a small commit; then the two bounds of
 -- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
 -- empty if none was found.
 local found = redis.call('HGET', KEYS[1], ARGV[1])
@@ -28,9 +29,10 @@ end
 local bounds = redis.call('HGET', KEYS[5], '')
 local floor = floor_above(KEYS[5], bounds, ARGV[3], ARGV[2])
 local may_arrive, is_latest = ARGV[11] % 2 == 1, tonumber(ARGV[11]) >= 2
+local first_range = 13 + ARGV[9]
+local written = ARGV[9] ~= '0' and {unpack(ARGV, 13, first_range - 1)}
 if is_latest then
-    local written = ARGV[9] ~= '0' and {unpack(ARGV, 12, 11 + ARGV[9])} or select(2, read_commit(ARGV[2]))
-    for _, latest in ipairs(get_fields(KEYS[6], written)) do
+    for _, latest in ipairs(get_fields(KEYS[6], written or select(2, read_commit(ARGV[2])))) do
         local timestamp = latest and string.match(latest, '^(0%d+)/') or ''
         if latest and #timestamp ~= 20 then
             return redis.error_reply('UNWRITTEN the latest version of a written key is damaged')
@@ -41,7 +43,6 @@ end
 if floor then
     return redis.error_reply('STALE ' .. floor)
 end
-local first_range = 12 + ARGV[9]
 local first_key = first_range + 2 * ARGV[10]
 local checked, is_checked, ranges, refusal = {}, {}, {}, nil
 for i = first_key, #ARGV, 2 do
@@ -71,6 +72,9 @@ end
 if refusal then
     return redis.error_reply(refusal)
 end
+for _ = 1, tonumber(ARGV[12]) do
+    checked[#checked] = nil
+end
 if checked[1] or ranges[1] then
     raise_floors(KEYS[5], bounds, ARGV[3], checked, ranges, tonumber(ARGV[6]))
 end
@@ -79,9 +83,9 @@ if #KEYS == 9 then
     redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
     return ARGV[1]
 end
-local reply, number = decide(10)
-if number and first_range > 12 then
+local reply, number = decide(10, written)
+if number and written then
     -- The commit is decided, so no error may end the script. After one, the next script indexes the commit.
-    pcall(index_last, KEYS[6], KEYS[7], KEYS[8], number, ARGV[8], {unpack(ARGV, 12, first_range - 1)})
+    pcall(index_last, KEYS[6], KEYS[7], KEYS[8], number, ARGV[8], written)
 end
 return reply

@@ -43,7 +43,7 @@ local function walk_log(outcomes, log, indexed, most, visitor)
     local behind, stopped = unpack(redis.call('MGET', indexed, partial))
     -- Above 2^53, a score cannot hold every integer. No commit gets such a number.
     local entries = redis.call('ZRANGEBYSCORE', log, '(' .. (behind or '0'), '(9007199254740992', 'WITHSCORES',
-        'LIMIT', 0, most)
+        'LIMIT', '0', most)
     if #entries == 0 then
         return false
     end

@@ -7,4 +7,4 @@
 if ARGV[1] ~= '0' and index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], ARGV[1]) then
     return {1, {}}
 end
-return {0, look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[7], {unpack(ARGV, 3)}, tonumber(ARGV[2]))}
+return {0, look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[7] and summary_reader(KEYS[7]), {unpack(ARGV, 3)}, tonumber(ARGV[2]))}

@@ -10,4 +10,4 @@ if index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], ARGV[1]) then
 end
 local keys = redis.call(ARGV[5], KEYS[4], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])
 local first = {unpack(keys, 1, math.min(#keys, tonumber(ARGV[6])))}
-return {0, keys, first[1] and look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[7], first, tonumber(ARGV[7])) or {}}
+return {0, keys, first[1] and look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[7] and summary_reader(KEYS[7]), first, tonumber(ARGV[7])) or {}}

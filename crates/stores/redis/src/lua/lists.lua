@@ -9,13 +9,16 @@ local WEEK_MS, IDLE_MS = 604800000, 600000
 -- The most lists that one call drops, and the most changed messages that a topic keeps for an idle list.
 local DROPPED_MAX, KEPT_MAX = 100, 10000
 
+-- Spelling a number costs as much as a command, also if Redis does it. So constants are texts, and no number is spelled twice.
+local spelled = {}
 local function digits(number)
-    return string.format('%.0f', number)
+    spelled[number] = spelled[number] or string.format('%.0f', number)
+    return spelled[number]
 end
 
 local function new_list(name)
     local topic, group = string.match(name, '^([^/]*)/(.*)$')
-    local list = {name = name, topic = topic, group = group, keys = {}}
+    local list = {name = name, topic = topic, group = group, keys = {}, entries = {}, first_ends = {}}
     for _, part in ipairs(PARTS) do
         list.keys[part] = LISTS .. part .. ':' .. name
     end
@@ -23,9 +26,10 @@ local function new_list(name)
     return list
 end
 
-local function read_list(name)
+-- `record` is the list's record, if the caller has read it.
+local function read_list(name, record)
     local list = new_list(name)
-    local record = redis.call('MGET', list.keys.list)[1] or ''
+    record = record or redis.call('MGET', list.keys.list)[1] or ''
     local shared, used_ms, position, unfilled = string.match(record, '^(%d) (%d+) (%d+) (.*)$')
     if not shared then
         return nil
@@ -129,8 +133,8 @@ end
 local function advance(list, position, now_ms, most)
     list.position = position
     write(list, 'ZADD', list.readers, position, list.group)
-    local slowest, reached = unpack(redis.call('ZRANGEBYSCORE', list.readers, '-inf', '+inf', 'WITHSCORES', 'LIMIT', 0, 1))
-    local passed = redis.call('ZRANGEBYSCORE', list.messages, '-inf', reached, 'LIMIT', 0, most)
+    local slowest, reached = unpack(redis.call('ZRANGEBYSCORE', list.readers, '-inf', '+inf', 'WITHSCORES', 'LIMIT', '0', '1'))
+    local passed = redis.call('ZRANGEBYSCORE', list.messages, '-inf', reached, 'LIMIT', '0', digits(most))
     if passed[1] then
         redis.call('ZREM', list.messages, unpack(passed))
     elseif slowest ~= list.group and redis.call('ZCARD', list.messages) > KEPT_MAX then

@@ -21,7 +21,11 @@ local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0
 
 local stored, ended, ranks = {}, {}, {}
 local summary_of = summary_reader(KEYS[9])
-local now_ns = string.format('%014.0f000000', now_ms)
+local now_ns = string.rep('0', 14 - #ARGV[7]) .. ARGV[7] .. '000000'
+local reserved_until_ms = tonumber(ARGV[9])
+spelled[most] = ARGV[1]
+spelled[now_ms] = ARGV[7]
+spelled[reserved_until_ms] = ARGV[9]
 
 local function id_of(head)
     return string.match(head, '/([^.]*)') or ''
@@ -37,9 +41,9 @@ function stored.has_value(key)
         return (value_end == '' or value_end > now_ns) and head
     end
     if not ended[head] then
-        local outcome = redis.call('HGET', KEYS[1], id_of(head)) or ''
+        local outcome = outcome_of(KEYS[1], head) or ''
         -- Without the tag of an `Expiry`, a large record need not be taken apart.
-        local _, keys = read_commit(string.find(outcome, '\242\1', 9, true) and outcome or '')
+        local keys = string.find(outcome, '\242\1', 9, true) and select(2, read_commit(outcome)) or {}
         ended[head] = #keys > 0 and ended_keys(outcome, keys, now_ns) or {}
     end
     return not ended[head][key] and head
@@ -47,7 +51,7 @@ end
 
 -- A commit stays in the log while it has a value. Adding 0 reads its score: users have no permission for `ZSCORE`.
 function stored.rank_of(head)
-    ranks[head] = ranks[head] or digits(tonumber(redis.call('ZADD', KEYS[2], 'XX', 'INCR', 0, id_of(head)) or '0'))
+    ranks[head] = ranks[head] or digits(tonumber(redis.call('ZADD', KEYS[2], 'XX', 'INCR', '0', id_of(head)) or '0'))
     return ranks[head]
 end
 
@@ -77,7 +81,7 @@ end
 -- Each of the next three functions takes at most `room` steps, and returns their number.
 
 local function take_in_messages(list, room)
-    local found = redis.call('ZRANGEBYSCORE', list.messages, '(' .. list.position, '+inf', 'WITHSCORES', 'LIMIT', 0, room)
+    local found = redis.call('ZRANGEBYSCORE', list.messages, '(' .. list.position, '+inf', 'WITHSCORES', 'LIMIT', '0', digits(room))
     for i = 1, #found, 2 do
         examine(list, found[i], now_ms, stored)
     end
@@ -88,7 +92,7 @@ local function take_in_messages(list, room)
 end
 
 local function take_in_own_changes(list, room)
-    local changes = redis.call('ZRANGEBYSCORE', list.keys.changes, '-inf', '+inf', 'LIMIT', 0, room)
+    local changes = redis.call('ZRANGEBYSCORE', list.keys.changes, '-inf', '+inf', 'LIMIT', '0', digits(room))
     for _, change in ipairs(changes) do
         local kind, name = string.match(change, '^(.)(.*)$')
         if kind == OF_MESSAGE then
@@ -110,7 +114,7 @@ local function fill(list, room)
     if list.unfilled == '' then
         return 0
     end
-    local keys = redis.call('ZRANGEBYLEX', KEYS[4], list.unfilled, '(_aft.messages/' .. list.topic .. '0', 'LIMIT', 0, room)
+    local keys = redis.call('ZRANGEBYLEX', KEYS[4], list.unfilled, '(_aft.messages/' .. list.topic .. '0', 'LIMIT', '0', digits(room))
     for _, key in ipairs(keys) do
         examine(list, string.match(key, '^[^/]*/[^/]*/(.*)$') or '', now_ms, stored)
     end
@@ -151,25 +155,20 @@ local function read_along(list, ids)
         table.insert(keys, acknowledgement .. '.deliveries')
         table.insert(keys, '_aft.messages/' .. path)
     end
-    return keys[1] and look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[9], keys, tonumber(ARGV[13])) or {}
-end
-
--- The first member of a sorted set, and its score.
-local function first_of(key, above)
-    return unpack(redis.call('ZRANGEBYSCORE', key, above or '-inf', '+inf', 'WITHSCORES', 'LIMIT', 0, 1))
+    return keys[1] and look_up(KEYS[1], KEYS[3], KEYS[6], summary_of, keys, tonumber(ARGV[13])) or {}
 end
 
 local function take(list, count)
-    local ids = redis.call('ZRANGEBYSCORE', list.keys.free, '-inf', '+inf', 'LIMIT', 0, count + 1)
+    local ids = redis.call('ZRANGEBYSCORE', list.keys.free, '-inf', '+inf', 'LIMIT', '0', digits(count + 1))
     local numbers = NOTHING[1]
     numbers[2] = ids[count + 1] and 1 or 0
     ids[count + 1] = nil
     for _, state in ipairs(WAITING) do
-        local id, score = first_of(list.keys[state])
-        if id then
+        local end_ms = list.first_ends[state]
+        if end_ms then
             numbers[3] = state == 'paused' and 1 or numbers[3]
             numbers[4] = state == 'reserved' and 1 or numbers[4]
-            numbers[6] = numbers[6] == 0 and tonumber(score) or math.min(numbers[6], tonumber(score))
+            numbers[6] = numbers[6] == 0 and end_ms or math.min(numbers[6], end_ms)
         end
     end
     for place = LANES_START, lanes_end do
@@ -180,7 +179,7 @@ local function take(list, count)
         leave(list, entry_of(list, id))
     end
     for _, id in ipairs(list.is_shared and ids or {}) do
-        set(list, entry_of(list, id), 'reserved', tonumber(ARGV[9]))
+        set(list, entry_of(list, id), 'reserved', reserved_until_ms)
     end
     return {numbers, ids, handled, {}, read_along(list, ids)}
 end
@@ -200,11 +199,13 @@ local function inspect()
 end
 
 local function serve()
+    local last, indexed, noted, record = unpack(redis.call('MGET', KEYS[7], KEYS[5], NOTED, LISTS .. 'list:' .. list_name))
+    local is_up_to_date = last and indexed == last and noted == last
     -- `has_value` needs the latest versions of all commits.
-    if index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) or note_commits() then
+    if not is_up_to_date and (index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) or note_commits()) then
         return BEHIND
     end
-    local list = read_list(list_name)
+    local list = read_list(list_name, record)
     -- Times from a clock that was ahead would hide messages.
     if not list or list.is_shared ~= is_shared or list.used_ms > now_ms + BACK_MAX_MS then
         list = create(list_name, is_shared, now_ms)

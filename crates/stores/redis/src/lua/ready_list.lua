@@ -13,6 +13,9 @@ local ID_MS = '^' .. string.rep('%d', 14)
 local RANK_DIGITS = 16
 
 local function tag(id, name)
+    if not string.find(id, '~', 1, true) then
+        return nil
+    end
     local tags, random = string.match(id, '^(.*)~([^~]*)$')
     return tags and #random == 8 and string.match(tags, '~' .. name .. '([^~]*)') or nil
 end
@@ -30,25 +33,34 @@ local function lane_member(lane, entry)
 end
 
 local function in_lane(list, lane, count)
-    local members = redis.call('ZRANGEBYLEX', list.keys.lanes, '[' .. lane .. ' ', '(' .. lane .. '!', 'LIMIT', 0, count)
+    local members = redis.call('ZRANGEBYLEX', list.keys.lanes, '[' .. lane .. ' ', '(' .. lane .. '!', 'LIMIT', '0', digits(count))
     return members[count] and string.sub(members[count], #lane + 2 + RANK_DIGITS)
 end
 
--- The entry of a message. It has no state if the list lacks it.
+-- The entry of a message. It has no state if the list lacks it. A call reads each entry once, and keeps it up to date.
 local function entry_of(list, id)
-    local state, at_ms, rank, place = string.match(redis.call('HGET', list.keys.entries, id) or '', '^(%a+) (%d+) (%d+) ?(%d*)$')
-    return {id = id, state = state, at_ms = tonumber(at_ms or '0'), rank = rank or '0', place_ms = tonumber(place or '')}
+    if not list.entries[id] then
+        local state, at_ms, rank, place = string.match(redis.call('HGET', list.keys.entries, id) or '', '^(%a+) (%d+) (%d+) ?(%d*)$')
+        list.entries[id] = {id = id, state = state, at_ms = tonumber(at_ms or '0'), rank = rank or '0', place_ms = tonumber(place or '')}
+    end
+    return list.entries[id]
 end
 
-local function set(list, entry, state, at_ms)
+local function leave_state(list, entry)
     if entry.state and entry.state ~= 'behind' then
         write(list, 'ZREM', list.keys[entry.state], entry.id)
     end
+end
+
+local function set(list, entry, state, at_ms)
+    leave_state(list, entry)
     local place = entry.place_ms and ' ' .. digits(entry.place_ms) or ''
     write(list, 'HSET', list.keys.entries, entry.id, state .. ' ' .. digits(at_ms) .. ' ' .. entry.rank .. place)
     if state ~= 'behind' then
         write(list, 'ZADD', list.keys[state], digits(at_ms), entry.id)
     end
+    entry.state = state
+    entry.at_ms = at_ms
 end
 
 -- Without `place_ms`, the message keeps its place. The first one is the time in the id.
@@ -77,25 +89,29 @@ local function join(list, entry, rank)
     local lane = lane_of(list, entry.id)
     if lane then
         local first = in_lane(list, lane, 1)
-        write(list, 'ZADD', list.keys.lanes, 0, lane_member(lane, entry))
+        write(list, 'ZADD', list.keys.lanes, '0', lane_member(lane, entry))
         if first and in_lane(list, lane, 1) ~= first then
             wake(list, first, 'free')
         end
     end
-    write(list, 'ZADD', list.keys.open, 0, entry.id)
+    write(list, 'ZADD', list.keys.open, '0', entry.id)
     line_up(list, entry)
 end
 
-local function leave(list, entry)
+-- With `handled_until_ms`, the entry stays in the state `handled`.
+local function leave(list, entry, handled_until_ms)
     if not entry.state then
         return
     end
-    write(list, 'HDEL', list.keys.entries, entry.id)
-    write(list, 'ZREM', list.keys.open, entry.id)
-    if entry.state ~= 'behind' then
-        write(list, 'ZREM', list.keys[entry.state], entry.id)
+    entry.place_ms = nil
+    if handled_until_ms then
+        set(list, entry, 'handled', handled_until_ms)
+    else
+        write(list, 'HDEL', list.keys.entries, entry.id)
+        leave_state(list, entry)
+        entry.state = nil
     end
-    entry.state, entry.place_ms = nil, nil
+    write(list, 'ZREM', list.keys.open, entry.id)
     local lane = lane_of(list, entry.id)
     if lane then
         write(list, 'ZREM', list.keys.lanes, lane_member(lane, entry))
@@ -116,8 +132,7 @@ local function examine(list, id, now_ms, stored)
         leave(list, entry)
     elseif stored.has_value('_aft.acknowledged/' .. path .. '/' .. list.group) then
         if is_listed then
-            leave(list, entry)
-            set(list, entry, 'handled', now_ms + HANDLED_FOR_MS)
+            leave(list, entry, now_ms + HANDLED_FOR_MS)
         end
     elseif not is_listed and is_delayed then
         set(list, entry, 'delayed', time_in(id) + 1)
@@ -159,8 +174,18 @@ local function obey(list, id, ticket, finding, until_ms, now_ms, stored)
     end
 end
 
+-- The first member of a sorted set, and its score.
+local function first_of(key, above)
+    return unpack(redis.call('ZRANGEBYSCORE', key, above or '-inf', '+inf', 'WITHSCORES', 'LIMIT', '0', '1'))
+end
+
+local function first_end(list, state)
+    local _, score = first_of(list.keys[state])
+    return score and tonumber(score)
+end
+
 local function due(list, state, now_ms, count)
-    return redis.call('ZRANGEBYSCORE', list.keys[state], '-inf', digits(now_ms), 'LIMIT', 0, count)
+    return redis.call('ZRANGEBYSCORE', list.keys[state], '-inf', digits(now_ms), 'LIMIT', '0', digits(count))
 end
 
 -- The rank of a delayed message that becomes due.
@@ -178,11 +203,13 @@ local function rank_when_due(list, id, stored)
     return behind and entry_of(list, behind).rank or stored.last_rank()
 end
 
--- Ends at most `most` waits. Returns their number.
+-- Ends at most `most` waits. Returns their number, and notes when the next wait of each state ends.
 local function end_waits(list, now_ms, most, stored)
     local count = 0
     for _, state in ipairs(WAITING) do
-        for _, id in ipairs(due(list, state, now_ms, most - count)) do
+        local end_ms = first_end(list, state)
+        local has_due = end_ms and end_ms <= now_ms
+        for _, id in ipairs(has_due and due(list, state, now_ms, most - count) or {}) do
             local entry = entry_of(list, id)
             if state == 'delayed' then
                 join(list, entry, rank_when_due(list, id, stored))
@@ -191,6 +218,10 @@ local function end_waits(list, now_ms, most, stored)
             end
             count = count + 1
         end
+        if has_due then
+            end_ms = first_end(list, state)
+        end
+        list.first_ends[state] = end_ms
     end
     return count
 end

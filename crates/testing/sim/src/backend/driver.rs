@@ -226,8 +226,7 @@ impl Driver {
                 // The node must know of the scan before the log is read. So this task waits until the event has arrived.
                 self.runtime.sleep(Duration::from_nanos(1)).await;
             }
-            let page = store.commits_since(&position, scope).await;
-            let reading = store.clock().await;
+            let (page, reading) = store.commits_and_clock(&position, scope).await;
             reading.into_iter().for_each(|reading| self.tell(Event::StoreClock(reading)));
             if store.failovers() != failovers {
                 let end = if self.skips_log { end_of_long_log(&*store, 0).await } else { None };
