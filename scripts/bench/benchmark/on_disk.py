@@ -11,7 +11,7 @@ import psycopg
 from benchmark import servers, work
 from benchmark.figure import RATE, Figure
 from benchmark.rig import Rig
-from benchmark.timing import PROCESSES, crowds, medians_us
+from benchmark.timing import PROCESSES, Work, crowds, medians_us
 
 TABLE = "CREATE TABLE accounts (name text PRIMARY KEY, balance bigint NOT NULL DEFAULT 0)"
 
@@ -72,3 +72,31 @@ def postgres(rig: Rig) -> list[Figure]:
     )
     title = f"transfers under ids on PostgreSQL, {PROCESSES} processes"
     return [Figure(title, RATE, own.per_s, "the same in SQL, by psycopg", peer.per_s, at_least=1)]
+
+
+def sql_emit(rig: Rig) -> list[Figure]:
+    """Many connections commit orders with `aft.emit`, and a sync takes 5 ms."""
+    url = rig.enter_context(servers.postgres("--commit_delay=5000", "--commit_siblings=0"))
+    client = rig.sidecar("--storage=postgres", f"--postgres-url={url}", "--create")
+    # From the first consumer on, each commit notes its messages for the ready lists.
+    list(client.consume("pay", "shop"))
+    with psycopg.connect(url) as database:
+        database.execute("CREATE TABLE orders (id bigserial PRIMARY KEY)")
+        database.execute("CREATE TABLE outbox (id bigserial PRIMARY KEY, payload text, key text)")
+
+    def connect(number: int) -> list[Work]:
+        database = psycopg.connect(url)
+
+        def order(send: bytes) -> None:
+            database.execute("INSERT INTO orders DEFAULT VALUES")
+            database.execute(send, [f"customer-{number}"])
+            database.commit()
+
+        return [
+            partial(order, b"SELECT aft.emit('pay', '30', key => %s)"),
+            partial(order, b"INSERT INTO outbox (payload, key) VALUES ('30', %s)"),
+        ]
+
+    own, peer = crowds(rig.effort, connect)
+    title = f"orders with a message from SQL, {PROCESSES} connections, a sync of 5 ms"
+    return [Figure(title, RATE, own.per_s, "a row in an outbox table", peer.per_s, at_least=0.5)]

@@ -31,6 +31,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         on_redis.hot_key,
         on_disk.embedded,
         on_disk.postgres,
+        on_disk.sql_emit,
         waits.watch,
         waits.idle_watches,
         waits.lock,

@@ -63,7 +63,7 @@ def redis(directory: Path) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def postgres() -> Iterator[str]:
+def postgres(*settings: str) -> Iterator[str]:
     """Run a PostgreSQL server that syncs its commits, and yield its URL."""
     found = shutil.which("initdb") or max(glob.glob("/usr/lib/postgresql/*/bin/initdb"), default="")
     if not found:
@@ -79,7 +79,7 @@ def postgres() -> Iterator[str]:
         create = [str(initdb), "--pgdata=data", "--auth=trust", "--username=bench", "--no-sync"]
         subprocess.run([*create, "--encoding=UTF8"], stdout=subprocess.DEVNULL, check=True, **owner)
         listen = ["-h", "127.0.0.1", "-p", str(port), "-k", place]
-        command = [str(initdb.with_name("postgres")), "-D", "data", *listen]
+        command = [str(initdb.with_name("postgres")), "-D", "data", *listen, *settings]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL, **owner) as server:
             try:
                 state = Path(place, "data/postmaster.pid")
