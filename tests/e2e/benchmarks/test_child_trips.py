@@ -1,6 +1,7 @@
 """How often a child of `aft.start` or a daemon calls its store. That decides a distant call's time."""
 
 import contextlib
+import re
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -122,7 +123,7 @@ def test_postgres_gets_prepared_statements_unless_a_pooler_is_in_between(stores,
         client.put_many(KEYS)
         for _ in range(TRIES):
             transfer_under_an_id(client, keys=["a", "b"])
-    texts = b"".join(requests).count(b'"aft".decide_outcome($1')
+    texts = b"".join(requests).count(b'"aft".decide_single($1')
     assert (texts > TRIES) == is_pooled
 
 
@@ -139,11 +140,10 @@ def test_a_page_with_values_takes_one_trip(counted, reverse):
     assert list(client.items("page/", reverse=reverse)) == expected
 
 
-def test_a_small_commit_on_redis_looks_up_no_key_that_it_overwrites(counted, kind):
+def test_a_small_commit_looks_up_no_key_that_it_overwrites(counted):
     client, trips = counted
-    look_up = 1 if kind == "postgres" else 0
-    assert trips(lambda: client.put("a", b"new")) == 1 + look_up
-    assert trips(lambda: client.run(in_batches)) == 3 + look_up
+    assert trips(lambda: client.put("a", b"new")) == 1
+    assert trips(lambda: client.run(in_batches)) == 3
     assert trips(lambda: client.put("a", bytes(300_000))) == 2
 
 
@@ -216,3 +216,12 @@ def test_a_chain_takes_no_more_trips_than_one_function(distant, isolation):
         # Two sidecars check in twice as often.
         allowed = trips(alone)
         until(lambda: trips(chain, 1) <= allowed, 60)
+
+
+def test_a_daemon_scans_the_log_of_redis_in_one_request(stores, start):
+    requests = []
+    scan = re.compile(rb"INFO\r\n.*replication.*EVALSHA.*TIME\r\n", re.DOTALL)
+    with relay(stores.url("redis"), requests.append) as counted:
+        daemon = start(*options_of(counted))
+        until(lambda: any(map(scan.search, requests)))
+        daemon.kill()

@@ -1,4 +1,4 @@
-"""A round leaves floors only for the keys that it writes: each floor adds to PostgreSQL's log."""
+"""A round leaves few floors: each floor adds to PostgreSQL's log."""
 
 from __future__ import annotations
 
@@ -17,6 +17,11 @@ ONLY_READ = """
     SELECT DISTINCT encode(key, 'escape') FROM aft.floors AS one
     WHERE key > '' AND key < '\\xfd'
         AND NOT EXISTS (SELECT FROM aft.versions WHERE key = one.key AND "timestamp" = one.floor)"""
+#: The keys that get no floor even from a commit that writes them.
+OF_DELIVERIES = {
+    "_aft.acknowledged/mails/1/g",
+    *(f"_aft.groups/.state/mails/g/{kind}/1" for kind in "ckm"),
+}
 #: Both guard a missing key at the timestamp 7, and write another key or the same one.
 COMMITS = {
     "alone": """SELECT aft.find_refusal(
@@ -32,7 +37,9 @@ READ_NEEDS_FLOOR = {
     "_aft.groups/.locks/report": True,
     "_aft.messages/mails.delayed/1~d": True,
     "_aft.messages/mails/1": False,
-    "_aft.acknowledged/mails/1/g": False,
+    "_aft.acknowledged/mails/1/g.deliveries": False,
+    "_aft.groups/.state/c/m": False,
+    **dict.fromkeys(OF_DELIVERIES, False),
     "_aft.groups/.state/mails/g": False,
     "_aft.groups/mails.declared/g": False,
 }
@@ -53,7 +60,7 @@ def test_a_delivery_leaves_no_floor_for_what_it_only_reads(stores: Stores, relea
 
 
 @pytest.mark.parametrize("way", COMMITS)
-def test_written_keys_and_the_reads_of_users_keep_their_floors(stores: Stores, way: str) -> None:
+def test_only_keys_of_the_queue_go_without_floors(stores: Stores, way: str) -> None:
     with aft.start(stores.url("postgres"), program=BINARY) as client:
         client.get("any")
 
@@ -65,4 +72,4 @@ def test_written_keys_and_the_reads_of_users_keep_their_floors(stores: Stores, w
         ).endswith("1")
 
     assert {key: has_floor(key, "other") for key in READ_NEEDS_FLOOR} == READ_NEEDS_FLOOR
-    assert all(has_floor(key, key) for key in READ_NEEDS_FLOOR)
+    assert {key for key in READ_NEEDS_FLOOR if not has_floor(key, key)} == OF_DELIVERIES

@@ -78,7 +78,8 @@ def test_a_pick_beside_an_open_snapshot_skips_the_handled_messages(
     jobs.send(new_ids(1, b"~kother"))
     assert len(jobs.take()) == 1
     jobs.send(new_ids(backlog))
-    snapshot(stores)
+    # A transaction that has written may still bring changes, so each pick looks for those, too.
+    snapshot(stores).execute("SELECT pg_current_xact_id()")
     for _ in range(10):
         ids = new_ids(100, tags)
         jobs.send(ids)

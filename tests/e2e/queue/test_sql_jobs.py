@@ -31,6 +31,8 @@ Connect = Callable[..., Database]
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 WAITING = "SELECT count(*) FROM pg_locks WHERE NOT granted AND pid = %s"
 STORE_LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = %s"
+TOTALS = """CREATE TABLE totals (id integer PRIMARY KEY, sum integer, note text);
+    INSERT INTO totals VALUES (1, 0), (2, 0), (3, 0)"""
 
 
 @pytest.fixture(scope="module")
@@ -427,3 +429,131 @@ def test_marks_leave_unless_their_message_can_come_again(
     pass_time("2 hours")
     assert value(database, query, [*kept, "young"]) == 0
     assert value(database, query, old) == len(old)
+
+
+def warnings_of(database: Database) -> list[str]:
+    """Collects the hints of the server's warnings."""
+    hints: list[str] = []
+    database.add_notice_handler(lambda notice: hints.append(notice.message_hint or ""))
+    return hints
+
+
+def after_a_wait(caller: Database, other: Database, statement: str) -> None:
+    """Run a statement that must wait for another transaction's update of `totals`."""
+    pid = caller.info.backend_pid
+    other.execute("BEGIN; UPDATE totals SET sum = sum + 1 WHERE id = 1")
+    with ThreadPoolExecutor() as pool:
+        done = pool.submit(caller.execute, statement.encode())
+        until(lambda: done.done() or value(other, WAITING, pid))
+        other.execute("COMMIT")
+        done.result()
+
+
+def test_a_call_that_the_server_evaluates_again_fails(
+    client: aft.Client[bytes], connect: Connect
+) -> None:
+    caller, other = connect(), connect()
+    caller.execute(TOTALS)
+    caller.execute("""
+        CREATE FUNCTION is_new(id text) RETURNS boolean LANGUAGE plpgsql AS
+            'BEGIN RETURN aft.once(id); END';
+        CREATE PROCEDURE count_sale(sale text) LANGUAGE plpgsql AS
+            'BEGIN UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once(sale); END';
+        PREPARE counting AS UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once($1)""")
+    for statement in [
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once('a')",
+        'UPDATE "totals" SET sum = sum + 1 /* ( */ WHERE (id + 0 = 1 AND ("aft"."once"(\'a;\')))',
+        "UPDATE totals SET sum = sum + CASE WHEN aft.once('a') THEN 1 ELSE 0 END WHERE id = 1",
+        "WITH gone AS (DELETE FROM totals WHERE id = 1 AND aft.once('a') RETURNING id) TABLE gone",
+        "SELECT FROM totals WHERE id = 1 AND aft.once('a') FOR UPDATE",
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND is_new('a')",
+        "CALL count_sale('a')",
+        "EXECUTE counting('a')",
+        "UPDATE totals SET note = aft.emit('t', sum)",
+        "SELECT aft.emit('t', 'p') FROM totals WHERE id = 1 FOR NO KEY UPDATE",
+    ]:
+        with pytest.raises(errors.CardinalityViolation, match=r"\(SELECT aft\.(once|emit)\("):
+            after_a_wait(caller, other, statement)
+    assert once(caller, "a")
+    assert payloads(client) == []
+
+
+def test_the_forms_in_the_hints_count_once(client: aft.Client[bytes], connect: Connect) -> None:
+    caller, other = connect(), connect()
+    caller.execute(TOTALS)
+    warnings = warnings_of(caller)
+    statements = [
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once('a'))",
+        """WITH fresh AS (SELECT * FROM unnest('{a,b,b}'::text[]) AS sale WHERE aft.once(sale))
+            UPDATE totals SET sum = sum + (SELECT count(*) FROM fresh) WHERE id = 1""",
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 RETURNING aft.emit('t', 'p')",
+        "UPDATE totals SET sum = sum + 1, note = (SELECT aft.emit('t', 'q')) WHERE id = 1",
+        "INSERT INTO totals SELECT 1 WHERE aft.once('c')"
+        " ON CONFLICT (id) DO UPDATE SET sum = totals.sum + 1",
+    ]
+    for statement in statements:
+        after_a_wait(caller, other, statement)
+    assert value(caller, "SELECT sum FROM totals WHERE id = 1") == 2 * len(statements)
+    assert (payloads(client), warnings) == ([b"p", b"q"], [])
+
+
+def test_equal_calls_for_different_rows_get_one_warning(
+    client: aft.Client[bytes], database: Database
+) -> None:
+    database.execute(TOTALS)
+    warnings = warnings_of(database)
+    assert database.execute("UPDATE totals SET sum = 1 WHERE aft.once('id-' || id / 2)").rowcount == 2
+    database.execute("UPDATE totals SET note = aft.emit('t', 'p') || aft.emit('t', 'p')")
+    database.execute("SELECT aft.emit('t', 'p') FROM totals ORDER BY sum FOR UPDATE")
+    assert (payloads(client), len(warnings)) == ([b"p"] * 9, 3)
+
+
+def test_bytes_without_a_type_ask_for_a_cast(client: aft.Client[bytes], database: Database) -> None:
+    for call in ("emit('t', %s)", "emit(payload => %s, topic => 't')"):
+        with pytest.raises(errors.IndeterminateDatatype, match="bytea"):
+            value(database, f"SELECT aft.{call}", r"\x41")
+    for cast in ("bytea", "varchar", "text"):
+        value(database, f"SELECT aft.emit(%s, %s::{cast})", "t", r"\x41")
+    emit(database, r"\xylophone")
+    assert payloads(client) == [b"A", rb"\x41", rb"\x41", rb"\xylophone"]
+
+
+def test_a_message_fails_if_its_trigger_would_not_run(
+    client: aft.Client[bytes], database: Database
+) -> None:
+    send, as_replica = "SELECT aft.emit('t', 'p');", "SET LOCAL session_replication_role = replica;"
+    for state, statements in [
+        ("DISABLE", send),
+        ("ENABLE", as_replica + send),
+        ("ENABLE", send + as_replica),
+    ]:
+        database.execute(f"ALTER TABLE aft.emit_rounds {state} TRIGGER ALL".encode())
+        with pytest.raises(errors.ObjectNotInPrerequisiteState) as refusal:
+            database.execute(statements.encode())
+    emit(database, "enabled")
+    database.execute(str(refusal.value.diag.message_hint).split("run ")[1].rstrip(".").encode())
+    database.execute((as_replica + send).encode())
+    assert payloads(client) == [b"enabled", b"p"]
+
+
+def test_a_held_cursor_ends_before_the_store_is_locked(
+    client: aft.Client[bytes], connect: Connect
+) -> None:
+    report, other = connect(), connect()
+    pid = report.info.backend_pid
+    other.execute("SELECT pg_advisory_lock(1)")
+    report.execute(
+        "BEGIN; DECLARE slow CURSOR WITH HOLD FOR SELECT pg_advisory_lock(1), aft.emit('t', 3)"
+    )
+    emit(report, 2)
+    with ThreadPoolExecutor() as pool:
+        committed = pool.submit(report.execute, "COMMIT")
+        until(lambda: value(other, WAITING, pid))
+        locks = value(other, STORE_LOCKS + " AND granted", pid)
+        if locks == 0:
+            emit(other, 1)
+        other.execute("SELECT pg_advisory_unlock(1)")
+        committed.result()
+    emit(report, 4)
+    assert (locks, payloads(client)) == (0, [b"1", b"2", b"3", b"4"])
+    assert value(report, "SELECT array_agg(name) FROM pg_cursors WHERE is_holdable") == ["slow"]

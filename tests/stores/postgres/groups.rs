@@ -91,7 +91,7 @@ async fn a_chain_of_commits_takes_effect_in_order_up_to_a_missing_link() {
     assert_eq!(server.sql("SELECT count(DISTINCT xmin::text) FROM aft.versions"), "2");
 
     // Without groups, each commit waits for the one before. That wait has a time limit, so the chain is short.
-    server.sql("DROP FUNCTION aft.decide_group");
+    server.sql("DROP FUNCTION aft.decide_group, aft.decide_together");
     let links = chain(links[19].commit.version.clone(), 3);
     let answers = join_all(links.iter().map(|link| store.commit(link.clone()))).await;
     assert_eq!(answers, links.iter().map(|link| Ok(committed(link))).collect::<Vec<_>>());

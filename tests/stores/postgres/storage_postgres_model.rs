@@ -134,6 +134,7 @@ impl Calls {
                 .into(),
             values: keys.iter().map(|key| self.value(key)).collect(),
             guards: (self.rng.u8(0..4) == 0).then(|| self.guards()),
+            is_latest: timestamp % 5 == 0,
             attempt: attempt.clone(),
         };
         Decision { id, record: attempt.to_string().into(), commit: Some(commit) }

@@ -41,6 +41,11 @@ pub trait Server: Debug + Send + Sync + 'static {
         self.run(call, send_within).await
     }
 
+    /// Whether the function that decides a commit obeys [`NewCommit::is_latest`].
+    fn checks_latest(&self) -> bool {
+        true
+    }
+
     /// See [`Storage::refused_logins`](aft_storage::Storage::refused_logins).
     fn refused_logins(&self) -> u64 {
         0
@@ -255,6 +260,8 @@ pub struct NewCommit {
     pub values: Vec<NewValue>,
     /// What the commit relies on. `None` for a commit without guards.
     pub guards: Option<StoredGuards>,
+    /// Whether the commit must be above all versions of the keys that it writes.
+    pub is_latest: bool,
 }
 
 /// A value that a commit writes.
@@ -500,6 +507,11 @@ impl Surveyed {
 }
 
 impl Decision {
+    /// See [`NewCommit::is_latest`].
+    pub fn is_latest(&self) -> bool {
+        self.commit.as_ref().is_some_and(|commit| commit.is_latest)
+    }
+
     /// The written values.
     pub(crate) fn values(&self) -> &[NewValue] {
         self.commit.as_ref().map_or(&[], |commit| &commit.values)

@@ -1,6 +1,6 @@
 //! Sends commits that wait together in one database transaction, and look-ups of outcomes in one statement.
 //!
-//! A group needs the store to itself until it is on the disk; `decide_group` in `schema.sql` says why. If the commits of other
+//! A group needs the store to itself until it is on the disk; `groups.sql` says why. If the commits of other
 //! sidecars do not allow that soon, this process sends its commits singly for a while. Those still share writes to the disk.
 
 use std::collections::{BTreeMap, BTreeSet};

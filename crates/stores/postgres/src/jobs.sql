@@ -1,8 +1,8 @@
 -- Jobs from SQL: the routines with which a program's own transaction sends messages and marks work as done.
 --
 -- The function emit only notes a message, and takes no lock. During the caller's COMMIT, a deferred trigger turns all notes into
--- one ordinary commit of the store. So a caller holds the store's lock only while the server writes the commit to its disk, and never
--- while the server waits for the caller.
+-- one ordinary commit of the store. So a caller holds the store's lock only while the server writes the commit to its disk, and shares
+-- the lock and that write with other commits.
 --
 -- A serializable caller must not read what other callers write, or the server would abort one of them. So these functions find
 -- their own rows by address (ctid), and read nothing else that callers write.
@@ -49,109 +49,6 @@ CREATE UNLOGGED TABLE IF NOT EXISTS aft.mark_walk (
     -- The marks that are kept since before this time have no message left.
     expired_before timestamptz
 );
-
--- XXH3 with 64 bits names the channels and the subjects of hints, and the server does not have it.
-
-CREATE OR REPLACE FUNCTION aft.hash_number(word bit(64)) RETURNS numeric LANGUAGE sql IMMUTABLE AS $$
-    SELECT (word::bigint + 18446744073709551616) % 18446744073709551616
-$$;
-
--- The low 64 bits of a number that is not negative.
-CREATE OR REPLACE FUNCTION aft.hash_word(number numeric) RETURNS bit(64) LANGUAGE sql IMMUTABLE AS $$
-    SELECT ((number + 9223372036854775808) % 18446744073709551616 - 9223372036854775808)::bigint::bit(64)
-$$;
-
--- Some bytes as a little-endian number.
-CREATE OR REPLACE FUNCTION aft.hash_read(bytes bytea, start integer, size integer) RETURNS bit(64) LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    word bigint := 0;
-BEGIN
-    FOR place IN REVERSE start + size - 1 .. start LOOP
-        word := word << 8 | get_byte(bytes, place);
-    END LOOP;
-    RETURN word::bit(64);
-END
-$$;
-
--- The two halves of a product, combined.
-CREATE OR REPLACE FUNCTION aft.hash_fold(one bit(64), other bit(64)) RETURNS numeric LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    product CONSTANT numeric := aft.hash_number(one) * aft.hash_number(other);
-BEGIN
-    RETURN aft.hash_number(aft.hash_word(product) # aft.hash_word(div(product, 18446744073709551616)));
-END
-$$;
-
--- The digest of 1 to 128 bytes, as 16 hexadecimal digits. NULL for more bytes.
-CREATE OR REPLACE FUNCTION aft.hash_text(bytes bytea) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    secret CONSTANT bytea := decode(
-        'b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671fcb79e64eccc0e578825ad07dccff7221b8084674f743248ee03590e6813a264c'
-        '3c2852bb91c300cb88d0658b1b532ea371644897a20df94e3819ef46a9deacd8a8fa763fe39c343ff9dcbbc7c70b4f1d8a51e04bcdb45931c89f7ec9d9787364',
-        'hex'
-    );
-    size CONSTANT integer := length(bytes);
-    word bit(64);
-    low bit(64);
-    high bit(64);
-    total numeric;
-    start integer;
-BEGIN
-    IF size > 128 THEN
-        RETURN NULL;
-    ELSIF size <= 3 THEN
-        word := (aft.hash_read(bytes, 0, 1) << 16) | (aft.hash_read(bytes, size / 2, 1) << 24) | aft.hash_read(bytes, size - 1, 1);
-        word := (word | (size << 8)::bit(64)) # aft.hash_read(secret, 0, 4) # aft.hash_read(secret, 4, 4);
-        word := aft.hash_word(aft.hash_number(word # (word >> 33)) * 14029467366897019727);
-        word := aft.hash_word(aft.hash_number(word # (word >> 29)) * 1609587929392839161);
-        word := word # (word >> 32);
-    ELSIF size <= 8 THEN
-        word := (aft.hash_read(bytes, 0, 4) << 32) | aft.hash_read(bytes, size - 4, 4);
-        word := word # aft.hash_read(secret, 8, 8) # aft.hash_read(secret, 16, 8);
-        word := word # ((word << 49) | (word >> 15)) # ((word << 24) | (word >> 40));
-        word := aft.hash_word(aft.hash_number(word) * 11507291218515648293);
-        word := aft.hash_word(aft.hash_number(word # ((word >> 35)::bigint + size)::bit(64)) * 11507291218515648293);
-        word := word # (word >> 28);
-    ELSE
-        IF size <= 16 THEN
-            low := aft.hash_read(bytes, 0, 8) # aft.hash_read(secret, 24, 8) # aft.hash_read(secret, 32, 8);
-            high := aft.hash_read(bytes, size - 8, 8) # aft.hash_read(secret, 40, 8) # aft.hash_read(secret, 48, 8);
-            total := size + aft.hash_number(aft.hash_read(int8send(low::bigint), 0, 8)) + aft.hash_number(high) + aft.hash_fold(low, high);
-        ELSE
-            total := size * 11400714785074694791;
-            -- The blocks of 16 bytes come in turn from the beginning and from the end.
-            FOR block IN 0 .. (size - 1) / 32 * 2 + 1 LOOP
-                start := CASE block % 2 WHEN 0 THEN block * 8 ELSE size - (block + 1) * 8 END;
-                low := aft.hash_read(bytes, start, 8) # aft.hash_read(secret, block * 16, 8);
-                high := aft.hash_read(bytes, start + 8, 8) # aft.hash_read(secret, block * 16 + 8, 8);
-                total := total + aft.hash_fold(low, high);
-            END LOOP;
-        END IF;
-        word := aft.hash_word(total);
-        word := aft.hash_word(aft.hash_number(word # (word >> 37)) * 1609587791953885689);
-        word := word # (word >> 32);
-    END IF;
-    RETURN encode(int8send(word::bigint), 'hex');
-END
-$$;
-
--- The hint of a commit with messages of these escaped topics. The sender is 0, and the subject 0 concerns all subscribers.
-CREATE OR REPLACE FUNCTION aft.emit_hint(topics text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    subjects_max CONSTANT integer := 64;
-    zero CONSTANT bytea := decode('00', 'hex');
-    hint text := '0';
-    topic text;
-BEGIN
-    IF cardinality(topics) > subjects_max THEN
-        RETURN '0 0';
-    END IF;
-    FOREACH topic IN ARRAY topics LOOP
-        hint := hint || ' ' || coalesce(aft.hash_text('topic' || zero || convert_to(topic, 'UTF8') || zero), '0');
-    END LOOP;
-    RETURN hint;
-END
-$$;
 
 -- A number that is not negative, as protobuf encodes it.
 CREATE OR REPLACE FUNCTION aft.emit_varint(number bigint) RETURNS bytea LANGUAGE plpgsql IMMUTABLE AS $$
@@ -227,6 +124,19 @@ BEGIN
 END
 $$;
 
+-- Fails if a new round would not queue the trigger, so that no commit would send the messages.
+CREATE OR REPLACE FUNCTION aft.emit_check_trigger() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM pg_trigger WHERE tgrelid = 'aft.emit_rounds'::regclass AND tgname = 'commit_messages'
+        AND (tgenabled = 'A' OR tgenabled = 'O' AND current_setting('session_replication_role') <> 'replica');
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'no message can be sent, because the trigger commit_messages is disabled or missing'
+            USING ERRCODE = 'object_not_in_prerequisite_state',
+                HINT = 'As the owner, run ALTER TABLE aft.emit_rounds ENABLE ALWAYS TRIGGER commit_messages.';
+    END IF;
+END
+$$;
+
 -- Sends a message if the caller's transaction commits, and returns its id.
 --
 -- One function takes all types of payloads, so that a GRANT needs only its name. A literal or a parameter without a type is a text.
@@ -242,13 +152,16 @@ DECLARE
     message aft.emitted;
     message_id text;
     address tid;
-    ignored text;
+    ignored text := aft.check_call('emit');
 BEGIN
     IF payload_type = 'bytea'::regtype THEN
         message.payload := payload;
     -- The cast of any other type could be a function of the caller, and would run with the privileges of the owner.
     ELSIF payload_type = ANY ('{text,varchar,bpchar,json,jsonb,int2,int4,int8,numeric,uuid}'::regtype[]) THEN
         message.payload := convert_to(payload::text, 'UTF8');
+        IF payload_type = 'text'::regtype AND payload::text COLLATE "C" ^@ E'\\x' THEN
+            ignored := aft.check_text_payload(payload::text COLLATE "C");
+        END IF;
     ELSE
         RAISE EXCEPTION 'the payload has the type %: cast it to bytea, text or jsonb', payload_type USING ERRCODE = 'datatype_mismatch';
     END IF;
@@ -278,49 +191,57 @@ BEGIN
     ignored := set_config(aft.emit_setting(), address::text, true);
     IF message.previous IS NULL THEN
         INSERT INTO aft.emit_rounds VALUES (address, 0);
+        ignored := aft.emit_check_trigger();
     END IF;
     RETURN message_id;
 END
 $$;
 
--- Returns the number for a new log entry. The caller must hold the store's lock alone; see decide_group.
+-- How many numbers of transactions the server has given since that of the caller.
 --
--- The transaction's own number is as old as its first write. The log's order is the order of delivery, so a message must have a
--- greater number than all that have committed before it. A subtransaction gets such a number when it deletes the last round.
-CREATE OR REPLACE FUNCTION aft.emit_entry(last_round tid) RETURNS bigint LANGUAGE plpgsql AS $$
+-- The log entry has the caller's number, because readers of the log watch only such numbers. But that number is as old as the first
+-- write, and a message must follow all that have committed before it. So its rank in a ready list is the log entry plus this lag.
+CREATE OR REPLACE FUNCTION aft.emit_lag(last_round tid) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
-    number bigint := pg_current_xact_id()::text::bigint;
+    lag bigint;
+BEGIN
+    DELETE FROM aft.emit_rounds WHERE ctid = last_round
+    RETURNING (xmax::text::bigint - pg_current_xact_id()::text::bigint) & 4294967295 INTO STRICT lag;
+    RETURN lag;
+-- The handler makes the block a subtransaction, which gets a new number.
+EXCEPTION WHEN no_data_found THEN
+    RAISE;
+END
+$$;
+
+-- Does for a restored dump what the start of a sidecar does, since a message may come first.
+CREATE OR REPLACE FUNCTION aft.emit_adopt_copy() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    lag_max CONSTANT bigint := 2147483648;
     base bigint;
     is_as_restored boolean;
     last_entry bigint;
 BEGIN
-    -- The handler makes the block a subtransaction.
-    BEGIN
-        DELETE FROM aft.emit_rounds WHERE ctid = last_round
-        RETURNING number + ((xmax::text::bigint - number) & 4294967295) INTO STRICT number;
-    EXCEPTION WHEN no_data_found THEN
-        RAISE;
-    END;
-    -- A sidecar that raises the base locks the table first, too.
-    LOCK TABLE aft.outcomes IN ROW EXCLUSIVE MODE;
-    SELECT log_base, ctid = '(0,1)' INTO STRICT base, is_as_restored FROM aft.store;
+    SELECT log_base, ctid = '(0,1)' INTO base, is_as_restored FROM aft.store;
+    IF NOT FOUND THEN
+        INSERT INTO aft.store (format) SELECT 2 WHERE NOT EXISTS (SELECT FROM aft.outcomes) ON CONFLICT DO NOTHING;
     -- A dump from another server may have greater numbers. A sidecar raises the base before it changes this row in any other way.
     -- So a serializable caller, which must not read the end of the log, does that only until then.
-    IF is_as_restored OR current_setting('transaction_isolation') <> 'serializable' THEN
-        SELECT entry INTO last_entry FROM aft.outcomes WHERE entry >= base + number ORDER BY entry DESC LIMIT 1;
+    ELSIF is_as_restored OR current_setting('transaction_isolation') <> 'serializable' THEN
+        SELECT entry INTO last_entry FROM aft.outcomes WHERE entry >= base + pg_snapshot_xmax(pg_current_snapshot())::text::bigint
+        ORDER BY entry DESC LIMIT 1;
     END IF;
     IF last_entry IS NOT NULL THEN
-        UPDATE aft.store SET log_base = last_entry RETURNING log_base INTO base;
+        PERFORM aft.lock_store(true);
+        LOCK TABLE aft.outcomes IN ROW EXCLUSIVE MODE;
+        UPDATE aft.store SET log_base = last_entry + lag_max WHERE log_base = base;
     END IF;
-    RETURN base + number;
 END
 $$;
 
--- Turns the transaction's messages into one commit of the store, as decide_outcome writes it. Its keys are new, so they have no floors.
+-- Turns the transaction's messages into one commit of the store, as decide_single writes it. Its keys are new, so they have no floors.
 CREATE OR REPLACE FUNCTION aft.emit_commit(first_message tid, last_round tid) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    -- The text is the name of the schema, with a dot and perhaps quotation marks. The planner computes its digest once.
-    channel CONSTANT text := 'aft_' || aft.hash_text(btrim('aft.'::bytea, '".'));
     committed_at CONSTANT bigint := aft.emit_time();
     -- The trigger of the ready lists knows this beginning.
     new_id CONSTANT text := 'sql-' || committed_at || '-' || left(gen_random_uuid()::text, 8);
@@ -328,8 +249,10 @@ DECLARE
     new_attempt CONSTANT text := new_id || '.00000000af7a77e5';
     messages tid[];
     new_write_set bytea;
-    hint text;
+    topics text[];
     new_entry bigint;
+    is_late boolean;
+    lag bigint;
     ignored text;
 BEGIN
     WITH RECURSIVE chain AS (
@@ -341,9 +264,9 @@ BEGIN
         ) AS earlier
     )
     -- The fields writeSet and fresh of a TransactionRecord.
-    SELECT array_agg(address ORDER BY number), aft.emit_hint(array_agg(DISTINCT topic)),
+    SELECT array_agg(address ORDER BY number), array_agg(DISTINCT topic),
         string_agg(aft.emit_field(5, key), '' ORDER BY number) || aft.emit_field(16, string_agg(aft.emit_varint(number - 1), '' ORDER BY number))
-    INTO messages, hint, new_write_set FROM chain HAVING count(*) > 0;
+    INTO messages, topics, new_write_set FROM chain HAVING count(*) > 0;
     IF messages[1] IS DISTINCT FROM first_message THEN
         RAISE EXCEPTION 'RESET ALL has discarded the messages of this transaction' USING ERRCODE = 'invalid_transaction_state';
     END IF;
@@ -352,28 +275,62 @@ BEGIN
     IF current_setting('synchronous_commit') <> 'remote_apply' THEN
         ignored := set_config('synchronous_commit', 'on', true);
     END IF;
-    -- The server also refuses to prepare a transaction with a notification. A prepared one would keep the store's lock.
-    ignored := pg_notify(channel || '_work', hint);
-    ignored := pg_notify(channel || '_commits', hint);
     WITH sent AS (DELETE FROM aft.emitted WHERE ctid = ANY (messages) RETURNING key, payload)
     INSERT INTO aft.versions (key, "timestamp", attempt, value, long_key)
     SELECT aft.ready_name(key), committed_at, new_attempt, payload, CASE WHEN aft.ready_name(key) <> key THEN key END FROM sent;
 
-    -- All other commits wait from here on, so no work for each message follows.
-    ignored := pg_advisory_xact_lock('aft.store'::regclass::oid::bigint);
-    IF committed_at < late_before AND late_before <= aft.emit_time() FROM aft.store THEN
+    ignored := aft.emit_adopt_copy();
+    -- Work that needs the store alone waits from here on, so no work for each message follows.
+    ignored := aft.lock_store(false);
+    -- A sidecar that raises the base locks the table first, too.
+    LOCK TABLE aft.outcomes IN ROW EXCLUSIVE MODE;
+    SELECT log_base + pg_current_xact_id()::text::bigint, committed_at < late_before AND late_before <= aft.emit_time()
+    INTO new_entry, is_late FROM aft.store;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'the table aft.store has lost its row; restore that row, or empty all tables of the store'
+            USING ERRCODE = 'object_not_in_prerequisite_state';
+    ELSIF is_late THEN
         RAISE EXCEPTION 'the messages have waited too long for the lock of the store; run the transaction again'
             USING ERRCODE = 'serialization_failure';
     END IF;
-    new_entry := aft.emit_entry(last_round);
+    lag := aft.emit_lag(last_round);
     -- The record has the fields id, timestamp, status (COMMITTED) and replicaId.
     INSERT INTO aft.outcomes (settled, entry, writer, versions, id, record, write_set)
     VALUES (
-        committed_at, new_entry, 0, cardinality(messages), new_id,
+        committed_at, new_entry, lag, cardinality(messages), new_id,
         aft.emit_field(1, convert_to(new_attempt, 'UTF8')) || decode('10', 'hex') || aft.emit_varint(committed_at) || decode('1801', 'hex')
             || aft.emit_field(4, 'sql'),
         new_write_set
     );
+    -- The server refuses to prepare a transaction with a notification. A prepared one would keep the store's lock.
+    ignored := aft.emit_notify(topics, current_query() ~* 'prepare.+transaction');
+END
+$$;
+
+-- Queues the trigger again; see emit_yields_to_cursors. A caller sees only its own messages, so any user may call this.
+CREATE OR REPLACE FUNCTION aft.emit_resume(first_message tid) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_tidscan = on AS $$
+BEGIN
+    INSERT INTO aft.emit_rounds SELECT ctid, 0 FROM aft.emitted WHERE ctid = first_message;
+END
+$$;
+
+-- Returns whether the messages must wait for the caller's cursors WITH HOLD.
+--
+-- COMMIT runs the deferred triggers, computes the remaining rows of all such cursors, and then runs the triggers that are new. So
+-- a cursor of the store queues the trigger again.
+CREATE OR REPLACE FUNCTION aft.emit_yields_to_cursors(first_message tid) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    own_name CONSTANT text := aft.emit_setting() || '_' || pg_current_xact_id()::text;
+    names CONSTANT text[] := ARRAY(SELECT name FROM pg_cursors WHERE is_holdable);
+BEGIN
+    IF own_name = ANY (names) THEN
+        EXECUTE format('CLOSE %I', own_name);
+    ELSIF cardinality(names) > 0 THEN
+        EXECUTE format('DECLARE %I NO SCROLL CURSOR WITH HOLD FOR SELECT aft.emit_resume(%L)', own_name, first_message);
+        RETURN true;
+    END IF;
+    RETURN false;
 END
 $$;
 
@@ -399,6 +356,10 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
+    -- The caller may have changed this setting since its first message.
+    IF current_setting('session_replication_role') = 'replica' THEN
+        ignored := aft.emit_check_trigger();
+    END IF;
     -- While the trigger is immediate, the INSERT below calls it at once. So only a COMMIT gets beyond round 0 at depth 1.
     IF pg_trigger_depth() > 1 THEN
         SET CONSTRAINTS aft.commit_messages DEFERRED;
@@ -413,7 +374,11 @@ BEGIN
     ELSIF current_query() ~* '^[[:space:]]*prepare[[:space:]]+transaction' THEN
         RAISE EXCEPTION 'a transaction that has sent a message cannot be prepared' USING ERRCODE = 'feature_not_supported';
     END IF;
-    ignored := aft.emit_commit(NEW.first_message, next_round);
+    IF aft.emit_yields_to_cursors(NEW.first_message) THEN
+        DELETE FROM aft.emit_rounds WHERE ctid = next_round;
+    ELSE
+        ignored := aft.emit_commit(NEW.first_message, next_round);
+    END IF;
     RETURN NULL;
 END
 $$;
@@ -427,6 +392,8 @@ $$;
 
 -- Returns true in exactly one transaction that commits. Waits while another running transaction has got true for this text.
 CREATE OR REPLACE FUNCTION aft.once(id text) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    ignored text := aft.check_call('once');
 BEGIN
     IF (octet_length(id) BETWEEN 1 AND 32768) IS NOT TRUE THEN
         RAISE EXCEPTION 'the id must not be empty or NULL, and has at most 32768 bytes' USING ERRCODE = 'invalid_parameter_value';
@@ -457,7 +424,7 @@ DECLARE
 BEGIN
     PERFORM aft.ready_check_caller();
     IF NOT EXISTS (SELECT FROM aft.marks WHERE kept_since < now() - lifetime)
-        OR NOT pg_try_advisory_xact_lock('aft.marks'::regclass::oid::integer, 0)
+        OR NOT pg_try_advisory_xact_lock(aft.lock_key('marks'))
     THEN
         RETURN false;
     END IF;
@@ -502,8 +469,8 @@ BEGIN
     IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.emit_rounds'::regclass) THEN
         RETURN;
     END IF;
-    CREATE INDEX marks_old ON aft.marks (kept_since);
-    CREATE INDEX marks_stems ON aft.marks USING gin (stems) WHERE stems IS NOT NULL;
+    CREATE INDEX IF NOT EXISTS marks_old ON aft.marks (kept_since);
+    CREATE INDEX IF NOT EXISTS marks_stems ON aft.marks USING gin (stems) WHERE stems IS NOT NULL;
     CREATE CONSTRAINT TRIGGER commit_messages AFTER INSERT ON aft.emit_rounds DEFERRABLE INITIALLY DEFERRED
     FOR EACH ROW EXECUTE FUNCTION aft.emit_round();
     ALTER TABLE aft.emit_rounds ENABLE ALWAYS TRIGGER commit_messages;
@@ -523,6 +490,6 @@ BEGIN
 END $$;
 
 -- These functions have the privileges of their caller, or check how they are called.
-GRANT EXECUTE ON FUNCTION aft.hash_number, aft.hash_word, aft.hash_read, aft.hash_fold, aft.hash_text, aft.emit_hint, aft.emit_varint,
-    aft.emit_field, aft.emit_time, aft.emit_setting, aft.emit_topic, aft.emit_id, aft.emit_entry, aft.emit_commit, aft.emit_round,
+GRANT EXECUTE ON FUNCTION aft.emit_varint, aft.emit_field, aft.emit_time, aft.emit_setting, aft.emit_topic, aft.emit_id,
+    aft.emit_check_trigger, aft.emit_lag, aft.emit_adopt_copy, aft.emit_commit, aft.emit_resume, aft.emit_yields_to_cursors, aft.emit_round,
     aft.id_stems, aft.forget_marks TO PUBLIC;

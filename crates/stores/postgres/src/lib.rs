@@ -1,7 +1,7 @@
 //! A store in PostgreSQL: tables and functions in one schema of a database.
 //!
-//! `schema.sql` has the tables. A commit is one call of the function `decide_outcome`, which runs in a database transaction of
-//! its own. Commits that wait together share a call of `decide_group` instead. The promises of [`Storage`] rest on that:
+//! `schema.sql` has the tables. A commit is one call of the function `decide_single`, which runs in a database transaction of
+//! its own. Commits that wait together share a call of `decide_together` instead. The promises of [`Storage`] rest on that:
 //!
 //! - **One outcome.** The outcomes have the transaction id as their primary key. Of two insertions of the same id, the
 //!   later one waits for the end of the first one, and then finds its outcome.
@@ -140,6 +140,33 @@ impl PostgresStore {
         }
     }
 
+    async fn decide_commit(
+        &self,
+        batch: CommitBatch,
+        is_latest: bool,
+    ) -> Result<Outcome, StorageError> {
+        codec::check(&batch)?;
+        check_size(&batch)?;
+        let CommitBatch { commit, values, guards, .. } = batch;
+        let (record, write_set) = split_record(&commit);
+        let new = NewCommit {
+            timestamp: commit.version.timestamp.0.cast_signed(),
+            attempt: commit.version.writer.clone(),
+            writer: self.writer,
+            write_set,
+            values: commit
+                .keys
+                .iter()
+                .zip(values)
+                .map(|(key, value)| new_value(key, value))
+                .collect(),
+            guards: guards.as_deref().map(StoredGuards::of),
+            is_latest,
+        };
+        let id = commit.version.writer.transaction_id();
+        self.decide(Decision { id, record, commit: Some(new) }, Outcome::Committed(commit)).await
+    }
+
     /// Proposes an outcome. Returns the outcome that the id has afterwards.
     async fn decide(&self, decision: Decision, outcome: Outcome) -> Result<Outcome, StorageError> {
         let decision = Arc::new(decision);
@@ -225,6 +252,7 @@ impl PostgresStore {
                 }
             }
         }
+        log::order_commits_from_sql(&mut commits);
         Ok(LogPage { commits, next: next.encode(), end: !is_cut, damaged })
     }
 
@@ -292,6 +320,7 @@ impl Storage for PostgresStore {
             lists_keys: true,
             guards: GuardSupport::KeysAndRanges,
             chains_commits: true,
+            checks_latest: self.server.server.checks_latest(),
             index_is_cache: true,
             sweep_interval: SWEEP_INTERVAL,
             ..Profile::default()
@@ -299,25 +328,11 @@ impl Storage for PostgresStore {
     }
 
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
-        codec::check(&batch)?;
-        check_size(&batch)?;
-        let CommitBatch { commit, values, guards, .. } = batch;
-        let (record, write_set) = split_record(&commit);
-        let new = NewCommit {
-            timestamp: commit.version.timestamp.0.cast_signed(),
-            attempt: commit.version.writer.clone(),
-            writer: self.writer,
-            write_set,
-            values: commit
-                .keys
-                .iter()
-                .zip(values)
-                .map(|(key, value)| new_value(key, value))
-                .collect(),
-            guards: guards.as_deref().map(StoredGuards::of),
-        };
-        let id = commit.version.writer.transaction_id();
-        self.decide(Decision { id, record, commit: Some(new) }, Outcome::Committed(commit)).await
+        self.decide_commit(batch, false).await
+    }
+
+    async fn commit_as_latest(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
+        self.decide_commit(batch, true).await
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {

@@ -21,8 +21,11 @@
 //! A promoted standby may lack the last commits, and gives their numbers again. The store notices by the time when the
 //! server started, and reads the log from the beginning.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use aft_core::Commit;
 use aft_storage::{LogPosition, StorageError};
 
 /// What a reader of the log has received: all commits before `end`, except those in `open`.
@@ -85,6 +88,17 @@ impl LogMark {
         bytes.put_i64(self.end);
         self.open.iter().for_each(|entry| bytes.put_i64(*entry));
         LogPosition(bytes.freeze())
+    }
+}
+
+/// Sorts a page's commits from SQL among themselves, for a process that makes its ready lists from the log. Their entries have the
+/// order in which the transactions began, and their timestamps that of the commits.
+pub(crate) fn order_commits_from_sql(commits: &mut [Arc<Commit>]) {
+    let mut sorted: Vec<_> =
+        commits.iter().filter(|commit| commit.is_from_sql()).cloned().collect();
+    sorted.sort_by_key(|commit| commit.version.timestamp);
+    for (place, commit) in commits.iter_mut().filter(|commit| commit.is_from_sql()).zip(sorted) {
+        *place = commit;
     }
 }
 

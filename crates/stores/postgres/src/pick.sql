@@ -3,9 +3,13 @@
 -- The first changes that wait in a list or an inbox. The planner puts this function in the place of its calls.
 CREATE OR REPLACE FUNCTION aft.ready_waiting(marks aft.ready_marks, box text, count_max integer) RETURNS TABLE (row_id tid)
 LANGUAGE sql STABLE AS $$
-    (SELECT ctid FROM aft.ready_changes WHERE list = box AND writer = ANY (marks.changes_open) LIMIT count_max)
-    UNION ALL
-    (SELECT ctid FROM aft.ready_changes WHERE list = box AND writer >= marks.changes_from ORDER BY writer LIMIT count_max)
+    -- One search for each open transaction, and one for all later ones. With `writer = ANY`, the plan may search the index only by
+    -- the list, and pass all its deleted rows.
+    SELECT change.ctid FROM (SELECT unnest(marks.changes_open || marks.changes_from)) AS searches (first), LATERAL (
+        SELECT ctid FROM aft.ready_changes
+        WHERE list = box AND writer BETWEEN first AND CASE WHEN first < marks.changes_from THEN first ELSE '9223372036854775807' END
+        ORDER BY writer
+    ) AS change
     LIMIT count_max
 $$;
 
@@ -31,7 +35,8 @@ DECLARE
     inbox CONSTANT text := aft.ready_inbox(its.topic);
     steps integer;
 BEGIN
-    IF NOT EXISTS (SELECT FROM aft.ready_waiting(marks, inbox, 1)) THEN
+    PERFORM FROM aft.ready_waiting(marks, inbox, 1);
+    IF NOT FOUND THEN
         RETURN true;
     END IF;
     -- The pick of another list may be doing the same. This one must see the result.
@@ -90,7 +95,10 @@ BEGIN
     -- A pick without changes leaves the mark alone, and so writes nothing. So does one that has not got as far as the mark.
     IF (steps > 0 OR marks.has_leftovers) AND (is_done OR last_writer >= marks.changes_from) THEN
         marks.changes_from := least(pg_snapshot_xmax(began), CASE WHEN NOT is_done THEN last_writer END);
-        marks.changes_open := ARRAY(SELECT running FROM pg_snapshot_xip(began) AS running WHERE running < marks.changes_from);
+        marks.changes_open := '{}';
+        IF pg_snapshot_xmin(began) < marks.changes_from THEN
+            marks.changes_open := ARRAY(SELECT running FROM pg_snapshot_xip(began) AS running WHERE running < marks.changes_from);
+        END IF;
     END IF;
     marks.has_leftovers := NOT is_done OR coalesce(has_late, false);
     IF messages IS NOT NULL THEN
@@ -121,7 +129,8 @@ BEGIN
     ids := coalesce(ids[1:count_max], '{}');
     marks.turns[slot] := turns[1];
     IF its.is_shared AND cardinality(ids) > 0 THEN
-        UPDATE aft.ready SET state = 'reserved', at_ms = reserved_until_ms WHERE ctid = ANY (row_ids[1:count_max]);
+        UPDATE aft.ready SET state = 'reserved', at_ms = reserved_until_ms, turn = int8send(reserved_until_ms) || id
+        WHERE ctid = ANY (row_ids[1:count_max]);
         marks.turns[slot] := turns[count_max + 1];
         marks := aft.ready_moved(marks, 'reserved', int8send(reserved_until_ms));
     END IF;
@@ -197,7 +206,7 @@ BEGIN
     INSERT INTO aft.ready_marks (list, version, changes_from, changes_open, server_start, turns, generation, due_count, moves)
     VALUES (its_list, pg_current_xact_id(), '0', '{}', pg_postmaster_start_time(), '{NULL,NULL,NULL,NULL,NULL,NULL}', 1, 0, 0);
     -- This waits for the commits whose trigger has not seen the list. Later commits wait for this transaction, so it must end soon.
-    PERFORM pg_advisory_xact_lock('aft.store'::regclass::oid::bigint);
+    PERFORM aft.lock_store(true);
 END
 $$;
 
@@ -213,6 +222,8 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bit
 DECLARE
     use_step_ms CONSTANT bigint := 30000;
     back_max_ms CONSTANT bigint := 60000;
+    sender_poll_ms CONSTANT bigint := 20;
+    has_senders boolean;
     its aft.ready_lists;
     stored aft.ready_marks;
     marks aft.ready_marks;
@@ -225,7 +236,8 @@ BEGIN
     ignored := set_config('synchronous_commit', 'off', true);
     is_behind := purpose <> 'drop';
     -- Commits wait for the new trigger, and a new list would wait for them. So this call ends here.
-    IF is_behind AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change' AND tgenabled = 'A') THEN
+    PERFORM FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change' AND tgenabled = 'A';
+    IF is_behind AND NOT FOUND THEN
         is_behind := CASE WHEN purpose = 'inspect' THEN true WHEN aft.ready_attach() THEN true END;
         RETURN;
     ELSIF purpose = 'inspect' THEN
@@ -244,6 +256,8 @@ BEGIN
         RETURN;
     END IF;
 
+    -- A running commit from SQL may send no hint; see emit_notify. This test comes first, so the list takes in each one that it misses.
+    has_senders := aft.is_locked('sending/' || encode(its_topic, 'escape'));
     step := aft.ready_catch_up(its, stored, now_ms);
     marks := step.marks;
     IF step.is_done THEN
@@ -263,6 +277,9 @@ BEGIN
         END IF;
         -- A turn begins with its time.
         next_ms := ('x' || encode(substring(first_end FOR 8), 'hex'))::bit(64)::bigint;
+        IF has_senders THEN
+            next_ms := least(next_ms, now_ms + sender_poll_ms);
+        END IF;
         has_paused := marks.turns[aft.ready_slot('paused')] IS NOT NULL;
         has_reserved := marks.turns[aft.ready_slot('reserved')] IS NOT NULL;
         FOREACH its_lane IN ARRAY coalesce(lanes, '{}') LOOP

@@ -2,7 +2,7 @@
 -- aft-storage defines them. This file has their tables, and what commits do. ready_entries.sql and pick.sql follow it.
 --
 -- The lists are only an index: a list that is missing is built anew from the table versions. So their tables write no log. A crash
--- or a failover empties all of them together, and this file replaces those of an older version.
+-- or a failover empties all of them together, and this file replaces those of version 0.5.0.
 --
 -- A commit only notes its keys in ready_changes, so commits wait neither for each other nor for a pick. All else is the work
 -- of the function pick, of which one call runs at a time for each list.
@@ -62,7 +62,7 @@ CREATE INDEX ready_changes_order ON aft.ready_changes (list, writer);
 CREATE UNLOGGED TABLE aft.ready (
     -- When the state ends. Of a free message: its place, or its rank if the group is not shared. 0 for behind.
     at_ms bigint NOT NULL,
-    -- The log entry of the message's commit. A delayed message gets its rank when it becomes due.
+    -- The number that the message's commit has drawn, as a rule its log entry. A delayed message gets its rank when it becomes due.
     rank bigint NOT NULL,
     -- The place of a message that has come again. It outlasts a reservation.
     again_ms bigint,
@@ -76,8 +76,8 @@ CREATE UNLOGGED TABLE aft.ready (
     state text COLLATE "C" NOT NULL,
     -- Only while a message with a key is due and unhandled, in a shared group.
     lane text COLLATE "C",
-    -- The order of the entries in one state.
-    turn bytea GENERATED ALWAYS AS (int8send(at_ms) || id) STORED
+    -- The order of the entries in one state: int8send(at_ms) || id. The server would plan a generated column for each statement.
+    turn bytea
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000);
 -- The lock of a list keeps its ids unique. A unique index would examine all old versions of a row at each update.
 CREATE INDEX ready_ids ON aft.ready (list, id);
@@ -123,6 +123,15 @@ BEGIN
     END LOOP;
 END $$;
 
+-- LIST FUNCTIONS: a store of version 0.6.0 keeps its lists, and gets everything from here on.
+
+-- A pick reads its marks before it calls a function that changes entries. So no older form of those runs after this transaction.
+DO $$
+BEGIN
+    LOCK TABLE aft.ready_marks;
+    ALTER TABLE aft.ready ALTER turn DROP EXPRESSION IF EXISTS;
+END $$;
+
 -- The inbox of a topic has the changes of commits that cannot tell which lists exist. No digest begins with a slash.
 CREATE OR REPLACE FUNCTION aft.ready_inbox(its_topic bytea) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT '/' || encode(sha256(its_topic), 'hex')
@@ -164,11 +173,13 @@ BEGIN
         INSERT INTO aft.ready_changes (list, kind, name, topic, group_name)
         VALUES (aft.ready_inbox(change_topic), change_kind, decode(change_name, 'escape'), change_topic, decode(change_group, 'escape'));
         RETURN NULL;
+    ELSIF change_group IS NOT NULL THEN
+        INSERT INTO aft.ready_changes (list, kind, name) SELECT list, change_kind, decode(change_name, 'escape') FROM aft.ready_lists
+        WHERE topic = change_topic AND group_name = decode(change_group, 'escape') AND NOT is_stale;
+        RETURN NULL;
     END IF;
-    FOR one IN
-        SELECT list, used_ms FROM aft.ready_lists
-        WHERE topic = change_topic AND NOT is_stale AND (change_group IS NULL OR group_name = decode(change_group, 'escape'))
-    LOOP
+    -- Only messages reach a list that nobody uses.
+    FOR one IN SELECT list, used_ms FROM aft.ready_lists WHERE topic = change_topic AND NOT is_stale LOOP
         INSERT INTO aft.ready_changes (list, kind, name) VALUES (one.list, change_kind, decode(change_name, 'escape'));
         IF one.used_ms < date_part('epoch', now()) * 1000 - week_ms THEN
             UPDATE aft.ready_lists SET is_stale = true
@@ -186,7 +197,7 @@ DECLARE
     enabled "char";
 BEGIN
     -- Consumers that begin at once take turns.
-    PERFORM pg_advisory_xact_lock('aft.store'::regclass::oid::integer, -2);
+    PERFORM pg_advisory_xact_lock(aft.lock_key('attaching'));
     SELECT tgenabled INTO enabled FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change';
     IF enabled = 'A' THEN
         RETURN true;

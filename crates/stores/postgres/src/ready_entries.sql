@@ -3,7 +3,7 @@
 -- Each function that changes entries takes the list's row of ready_marks, and returns it with the changes. Each ORDER BY fits one
 -- index only, so a plan that was made for small tables stays good. In the names of keys, \056 is a dot.
 
--- The planner puts the next six functions in the place of their calls.
+-- The planner puts the next seven functions in the place of their calls.
 
 -- The text behind a tag in the id of a message.
 CREATE OR REPLACE FUNCTION aft.ready_tag(message bytea, name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
@@ -25,6 +25,12 @@ $$;
 CREATE OR REPLACE FUNCTION aft.ready_writer(whole_key bytea, now_ms bigint) RETURNS TABLE (attempt text) LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN expires IS NULL OR expires > now_ms * 1000000 THEN one.attempt END
     FROM aft.versions AS one WHERE key = aft.ready_name(whole_key) ORDER BY "timestamp" DESC, one.attempt DESC LIMIT 1
+$$;
+
+-- The rank of the messages that an attempt has written. The function emit_lag explains those from SQL.
+CREATE OR REPLACE FUNCTION aft.ready_rank(attempt text) RETURNS TABLE (rank bigint) LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN id ^@ 'sql-' AND writer >> 31 = 0 THEN entry + writer ELSE entry END
+    FROM aft.outcomes WHERE id = split_part(attempt, '.', 1) COLLATE "C"
 $$;
 
 -- The index of a state in the column turns of ready_marks.
@@ -80,11 +86,13 @@ $$;
 CREATE OR REPLACE FUNCTION aft.ready_wake(its aft.ready_lists, INOUT marks aft.ready_marks, message bytea, states text[], place_ms bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
+    sent_ms CONSTANT bigint := aft.ready_time(message);
     woken record;
 BEGIN
     UPDATE aft.ready SET
         state = CASE WHEN is_first THEN 'free' ELSE 'behind' END,
-        at_ms = CASE WHEN NOT is_first THEN 0 WHEN its.is_shared THEN coalesce(place_ms, again_ms, aft.ready_time(id)) ELSE rank END,
+        at_ms = CASE WHEN NOT is_first THEN 0 WHEN its.is_shared THEN coalesce(place_ms, again_ms, sent_ms) ELSE rank END,
+        turn = int8send(CASE WHEN NOT is_first THEN 0 WHEN its.is_shared THEN coalesce(place_ms, again_ms, sent_ms) ELSE rank END) || id,
         again_ms = coalesce(place_ms, again_ms)
     WHERE list = its.list AND id = message AND array_position(states, state) IS NOT NULL
     RETURNING state, turn INTO woken;
@@ -101,19 +109,17 @@ DECLARE
     its_lane CONSTANT text := CASE WHEN its.is_shared THEN aft.ready_tag(message, 'k') END;
     first CONSTANT aft.ready := CASE WHEN its_lane IS NOT NULL THEN aft.ready_first(marks, its_lane) END;
     leads CONSTANT boolean := first.id IS NULL OR (its_rank, message) < (first.rank, first.id);
-    joined record;
+    its_state CONSTANT text := CASE WHEN leads THEN 'free' ELSE 'behind' END;
+    place CONSTANT bigint := CASE WHEN NOT leads THEN 0 WHEN its.is_shared THEN aft.ready_time(message) ELSE its_rank END;
+    its_turn CONSTANT bytea := int8send(place) || message;
 BEGIN
     IF leads AND first.id IS NOT NULL THEN
         UPDATE aft.ready SET is_first = false WHERE list = its.list AND id = first.id;
         marks := aft.ready_wake(its, marks, first.id, '{free}', NULL);
     END IF;
-    INSERT INTO aft.ready (list, id, rank, generation, lane, is_first, state, at_ms)
-    VALUES (
-        its.list, message, its_rank, marks.generation, its_lane, leads, CASE WHEN leads THEN 'free' ELSE 'behind' END,
-        CASE WHEN NOT leads THEN 0 WHEN its.is_shared THEN aft.ready_time(message) ELSE its_rank END
-    )
-    RETURNING state, turn INTO joined;
-    marks := aft.ready_moved(marks, joined.state, joined.turn);
+    INSERT INTO aft.ready (list, id, rank, generation, lane, is_first, state, at_ms, turn)
+    VALUES (its.list, message, its_rank, marks.generation, its_lane, leads, its_state, place, its_turn);
+    marks := aft.ready_moved(marks, its_state, its_turn);
     marks.due_count := marks.due_count + 1;
 END
 $$;
@@ -161,7 +167,8 @@ $$;
 CREATE OR REPLACE FUNCTION aft.ready_set_aside(INOUT marks aft.ready_marks, message bytea, its_state text, until_ms bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO aft.ready (list, id, rank, generation, state, at_ms) VALUES (marks.list, message, 0, 0, its_state, until_ms);
+    INSERT INTO aft.ready (list, id, rank, generation, state, at_ms, turn)
+    VALUES (marks.list, message, 0, 0, its_state, until_ms, int8send(until_ms) || message);
     marks := aft.ready_moved(marks, its_state, int8send(until_ms) || message);
 END
 $$;
@@ -175,34 +182,48 @@ DECLARE
     -- The new messages without a tag. They depend on no other one, so one statement adds them.
     plain bytea[];
     plain_ranks bigint[];
+    plain_places bigint[];
+    place bigint;
     first_turn bytea;
 BEGIN
     FOR one IN
-        SELECT message, state, stored.attempt IS NOT NULL AS is_stored, acknowledged.attempt IS NOT NULL AS is_handled,
+        SELECT message, listed.*, stored.attempt IS NOT NULL AS is_stored, acknowledged.attempt IS NOT NULL AS is_handled,
             CASE WHEN stored.attempt IS NOT NULL AND acknowledged.attempt IS NULL AND coalesce(state, 'handled') = 'handled' THEN coalesce(
-                (SELECT entry FROM aft.outcomes WHERE id = split_part(stored.attempt, '.', 1) COLLATE "C"), 0
+                (SELECT rank FROM aft.ready_rank(stored.attempt)), 0
             ) END AS new_rank
         FROM (
             SELECT message, its.topic || CASE WHEN aft.ready_tag(message, 'd') IS NULL THEN '/'::bytea ELSE '.delayed/' END || message
             FROM (SELECT unnest(messages)) AS given (message) OFFSET 0
         ) AS named (message, path)
-        LEFT JOIN LATERAL (SELECT state FROM aft.ready WHERE list = its.list AND id = message LIMIT 1) AS listed ON true
+        LEFT JOIN LATERAL (SELECT ctid AS row_id, state FROM aft.ready WHERE list = its.list AND id = message LIMIT 1) AS listed ON true
         LEFT JOIN aft.ready_writer('_aft\056messages/' || path, now_ms) AS stored ON true
         LEFT JOIN aft.ready_writer('_aft\056acknowledged/' || path || '/' || its.group_name, now_ms) AS acknowledged ON true
     LOOP
         IF one.state IS NOT NULL THEN
             -- Such an entry fits its keys already.
             CONTINUE WHEN one.is_stored AND one.is_handled = (one.state = 'handled');
+            -- A message without a tag is due, and in no lane. So no other entry depends on this one.
+            IF one.is_stored AND one.is_handled AND one.message NOT LIKE '%~%' THEN
+                place := now_ms + handled_for_ms;
+                UPDATE aft.ready SET state = 'handled', generation = 0, at_ms = place, turn = int8send(place) || id WHERE ctid = one.row_id;
+                marks := aft.ready_moved(marks, 'handled', int8send(place));
+                marks.due_count := marks.due_count - 1;
+                CONTINUE;
+            END IF;
             marks := aft.ready_leave(its, marks, one.message);
             IF one.is_stored AND one.is_handled THEN
                 marks := aft.ready_set_aside(marks, one.message, 'handled', now_ms + handled_for_ms);
             END IF;
         END IF;
-        IF one.new_rank IS NULL OR aft.ready_tag(one.message, 'o') <> its.list THEN
-            CONTINUE;
-        ELSIF one.message NOT LIKE '%~%' THEN
+        CONTINUE WHEN one.new_rank IS NULL;
+        IF one.message NOT LIKE '%~%' THEN
             plain := array_append(plain, one.message);
             plain_ranks := array_append(plain_ranks, one.new_rank);
+            place := CASE WHEN its.is_shared THEN aft.ready_time(one.message) ELSE one.new_rank END;
+            plain_places := array_append(plain_places, place);
+            first_turn := least(first_turn, int8send(place) || one.message);
+        ELSIF aft.ready_tag(one.message, 'o') <> its.list THEN
+            CONTINUE;
         ELSIF aft.ready_tag(one.message, 'd') IS NOT NULL THEN
             marks := aft.ready_set_aside(marks, one.message, 'delayed', aft.ready_time(one.message) + 1);
         ELSE
@@ -210,13 +231,9 @@ BEGIN
         END IF;
     END LOOP;
     IF plain IS NOT NULL THEN
-        WITH added AS (
-            INSERT INTO aft.ready (list, id, rank, generation, state, at_ms)
-            SELECT its.list, id, rank, marks.generation, 'free', CASE WHEN its.is_shared THEN aft.ready_time(id) ELSE rank END
-            FROM (SELECT unnest(plain), unnest(plain_ranks)) AS given (id, rank)
-            RETURNING turn
-        )
-        SELECT turn INTO first_turn FROM added ORDER BY turn LIMIT 1;
+        INSERT INTO aft.ready (list, id, rank, generation, state, at_ms, turn)
+        SELECT its.list, id, rank, marks.generation, 'free', at_ms, int8send(at_ms) || id
+        FROM (SELECT unnest(plain), unnest(plain_ranks), unnest(plain_places)) AS given (id, rank, at_ms);
         marks := aft.ready_moved(marks, 'free', first_turn);
         marks.moves := marks.moves + cardinality(plain);
         marks.due_count := marks.due_count + cardinality(plain);
@@ -264,14 +281,19 @@ CREATE OR REPLACE FUNCTION aft.ready_end_waits(its aft.ready_lists, INOUT marks 
 DECLARE
     steps_max CONSTANT integer := 1000;
     waiting text;
+    its_generation bigint;
     slot integer;
     first record;
 BEGIN
     FOREACH waiting IN ARRAY '{delayed,reserved,held,paused}'::text[] LOOP
         slot := aft.ready_slot(waiting);
         CONTINUE WHEN marks.turns[slot] IS NULL;
+        its_generation := CASE waiting WHEN 'delayed' THEN 0 ELSE marks.generation END;
         FOR step IN 0 .. steps_max LOOP
-            SELECT * INTO first FROM aft.ready_in_state(marks, waiting, 1);
+            -- With a state that is no constant, ready_in_state would take longer to start.
+            SELECT ctid AS row_id, id, at_ms, turn INTO first FROM aft.ready
+            WHERE state = waiting AND state <> 'behind' AND list = its.list AND generation = its_generation AND turn >= marks.turns[slot]
+            ORDER BY turn;
             marks.turns[slot] := first.turn;
             EXIT WHEN NOT FOUND OR first.at_ms > now_ms OR step = steps_max;
             IF waiting = 'delayed' THEN
@@ -309,7 +331,8 @@ BEGIN
         IF is_unchanged AND findings[place] IN ('gone', 'free') THEN
             marks := aft.ready_wake(its, marks, judged[place], '{reserved,held}', NULL);
         ELSIF is_unchanged THEN
-            UPDATE aft.ready SET state = findings[place], at_ms = ends_ms[place] WHERE list = its.list AND id = judged[place];
+            UPDATE aft.ready SET state = findings[place], at_ms = ends_ms[place], turn = int8send(ends_ms[place]) || id
+            WHERE list = its.list AND id = judged[place];
             marks := aft.ready_moved(marks, findings[place], int8send(ends_ms[place]) || judged[place]);
         END IF;
     END LOOP;
@@ -338,7 +361,7 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.ready_tag, aft.ready_time, aft.ready_name, aft.ready_writer, aft.ready_slot, aft.ready_in_state,
+GRANT EXECUTE ON FUNCTION aft.ready_tag, aft.ready_time, aft.ready_name, aft.ready_writer, aft.ready_rank, aft.ready_slot, aft.ready_in_state,
     aft.ready_moved, aft.ready_first, aft.ready_second, aft.ready_wake, aft.ready_join, aft.ready_move_up, aft.ready_repair_lane,
     aft.ready_leave, aft.ready_set_aside, aft.ready_examine_all, aft.ready_examine_hold, aft.ready_rank_before, aft.ready_end_waits,
     aft.ready_obey, aft.ready_renew TO PUBLIC;

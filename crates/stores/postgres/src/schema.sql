@@ -1,4 +1,4 @@
--- The store's tables and functions in the schema "aft", format 2.
+-- The store's tables and functions in the schema "aft", format 2. groups.sql follows this file.
 --
 -- No index is on a column that an update changes, except when a commit leaves the log. So most updates are cheap (HOT).
 
@@ -22,7 +22,7 @@ CREATE TABLE aft.outcomes (
     settled bigint NOT NULL,
     -- Number of the entry in the commit log. NULL: the outcome is not in the log.
     entry bigint,
-    -- The process that committed.
+    -- The process that committed. For messages from SQL, the result of the function emit_lag.
     writer bigint,
     -- How many versions of the commit are stored.
     versions integer NOT NULL,
@@ -169,18 +169,57 @@ $$;
 -- The function has the privileges of its caller. Users of the store have no grant for it.
 GRANT EXECUTE ON FUNCTION aft.raise_floors TO PUBLIC;
 
--- COMMITS: an amendment also replaces all further functions. Their older forms are slower, and take the same locks.
+-- COMMITS: an amendment also replaces all further functions. Their older forms are slower.
 --
 -- Starting a statement costs more than its few rows do. So these functions assign the result of a call in place of PERFORM, and
 -- call unnest in the list of a SELECT, where it stores no rows.
 
--- Whether a key gets a floor from a commit that relies on the key and does not write it. The function of this name in the module
--- `queue` of the crate aft-storage gives the reason. \056 is a dot.
+-- The key of an advisory lock. Other programs lock the numbers of their rows, which do not reach a digest of 64 bits.
+CREATE OR REPLACE FUNCTION aft.lock_key(name text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended(name COLLATE "C", 'aft.store'::regclass::oid::bigint)
+$$;
+
+-- Takes the lock of the store until the end of the transaction. Each commit holds this lock, as a rule together with others.
+--
+-- Sidecars before 0.7.0 wait for commits by an older lock, whose small key another program may use, too.
+CREATE OR REPLACE FUNCTION aft.lock_store(is_alone boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    older_key CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
+    has_older boolean;
+    ignored text;
+BEGIN
+    IF is_alone THEN
+        ignored := pg_advisory_xact_lock(aft.lock_key('store'));
+        has_older := pg_try_advisory_xact_lock(older_key);
+    ELSE
+        ignored := pg_advisory_xact_lock_shared(aft.lock_key('store'));
+        has_older := pg_try_advisory_xact_lock_shared(older_key);
+    END IF;
+    IF has_older THEN
+        RETURN;
+    ELSIF to_regproc('aft.older_commits_have_ended') IS NULL THEN
+        -- The holder may be a commit in a function that the amendment has just replaced.
+        ignored := CASE WHEN is_alone THEN pg_advisory_xact_lock(older_key) ELSE pg_advisory_xact_lock_shared(older_key) END;
+    ELSE
+        -- The holder is another program, or an older sidecar that moves the horizon. Only that sidecar updates this table next.
+        LOCK TABLE aft.store IN SHARE MODE;
+    END IF;
+END
+$$;
+
+-- Whether a key gets a floor from a commit that relies on the key: if the commit only reads it, and if it also writes it. The
+-- functions of these names in the module `queue` of the crate aft-storage give the reasons. \056 is a dot.
 CREATE OR REPLACE FUNCTION aft.read_needs_floor(key bytea) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT NOT (
         substring(key FOR 12) = '_aft\056groups/'::bytea AND substring(key FROM 13 FOR 7) <> '.locks/'::bytea
         OR substring(key FOR 18) = '_aft\056acknowledged/'::bytea
         OR substring(key FOR 14) = '_aft\056messages/'::bytea AND position('.delayed'::bytea IN key) = 0
+    )
+$$;
+CREATE OR REPLACE FUNCTION aft.update_needs_floor(key bytea) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT NOT (
+        key LIKE '\\_aft\056groups/.state/%' AND key LIKE ANY ('{%/%/%/%/c/%,%/%/%/%/k/%,%/%/%/%/m/%}')
+        OR key LIKE '\\_aft\056acknowledged/%' AND key NOT LIKE '%.deliveries'
     )
 $$;
 
@@ -203,48 +242,57 @@ CREATE OR REPLACE FUNCTION aft.find_refusal(
 ) RETURNS bytea LANGUAGE plpgsql AS $$
 DECLARE
     one_second CONSTANT bigint := 1000000000;
-    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
     is_large CONSTANT boolean := cardinality(new_keys || read_keys) > 256;
+    is_changed boolean;
     latest_at bigint;
     latest_attempt text COLLATE "C";
+    read_key bytea;
+    floored_keys bytea[];
     ignored text;
     greatest_floor bigint;
-    range_floor bigint;
     newer_keys bytea[];
 BEGIN
     -- The locks last until the end of the transaction. Commits that write a key exclude each other, and those that rely on
     -- the key. So each of the statements below sees all commits that matter.
     IF cardinality(range_starts) > 0 OR is_large THEN
         -- The server has room for a few thousand locks only, so one lock stands for all keys.
-        ignored := pg_advisory_xact_lock(store_lock);
+        ignored := aft.lock_store(true);
     ELSE
         -- The caller holds the shared lock of the store. All commits lock their keys in the same order.
         PERFORM CASE WHEN key = ANY (new_keys) THEN pg_advisory_xact_lock(key_lock) ELSE pg_advisory_xact_lock_shared(key_lock) END
         FROM (
-            SELECT key, hashtextextended(encode(key, 'hex'), store_lock) FROM (SELECT unnest(new_keys || read_keys)) AS keys (key)
+            SELECT key, aft.lock_key(encode(key, 'hex')) FROM (SELECT unnest(new_keys || read_keys)) AS keys (key)
             ORDER BY 2 OFFSET 0
         ) AS locks (key, key_lock);
     END IF;
 
-    FOR place IN 1 .. coalesce(cardinality(read_keys), 0) LOOP
-        SELECT "timestamp", attempt INTO latest_at, latest_attempt FROM aft.versions WHERE key = read_keys[place]
-        ORDER BY "timestamp" DESC, attempt DESC LIMIT 1;
-        CONTINUE WHEN coalesce(latest_at, -1) = read_timestamps[place] AND coalesce(latest_attempt, '') = read_attempts[place];
-        IF (latest_at, latest_attempt) > (read_timestamps[place], read_attempts[place] COLLATE "C") THEN
-            newer_keys := array_append(newer_keys, read_keys[place]);
-        ELSIF is_exact THEN
-            RETURN '\x02';
-        END IF;
-    END LOOP;
+    -- Most guards hold, and one statement shows that for all.
+    IF cardinality(read_keys) > 0 THEN
+        SELECT true INTO is_changed FROM (SELECT unnest(read_keys), unnest(read_timestamps), unnest(read_attempts)) AS read (key, at, attempt)
+        WHERE NOT coalesce((
+            SELECT "timestamp" = read.at AND attempt = read.attempt COLLATE "C" FROM aft.versions WHERE key = read.key
+            ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
+        ), read.attempt = '');
+    END IF;
+    IF is_changed THEN
+        FOR place IN 1 .. cardinality(read_keys) LOOP
+            SELECT "timestamp", attempt INTO latest_at, latest_attempt FROM aft.versions WHERE key = read_keys[place]
+            ORDER BY "timestamp" DESC, attempt DESC LIMIT 1;
+            CONTINUE WHEN coalesce(latest_at, -1) = read_timestamps[place] AND coalesce(latest_attempt, '') = read_attempts[place];
+            IF (latest_at, latest_attempt) > (read_timestamps[place], read_attempts[place] COLLATE "C") THEN
+                newer_keys := array_append(newer_keys, read_keys[place]);
+            ELSIF is_exact THEN
+                RETURN '\x02';
+            END IF;
+        END LOOP;
+    END IF;
 
     -- Few commits meet a floor, and a look for any one is cheaper than a look for the greatest one.
-    SELECT floor INTO greatest_floor FROM aft.floors WHERE key = ANY (new_keys) AND floor >= committed_at;
+    SELECT floor INTO greatest_floor FROM aft.floors WHERE key = ANY (new_keys) AND floor >= committed_at
+    UNION ALL (SELECT floor FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC);
     IF FOUND THEN
-        SELECT max((SELECT floor FROM aft.floors WHERE key = written.key ORDER BY floor DESC LIMIT 1))
+        SELECT max((SELECT floor FROM aft.floors WHERE key = written.key AND floor >= committed_at ORDER BY floor DESC LIMIT 1))
         INTO greatest_floor FROM unnest(new_keys) AS written (key);
-    END IF;
-    SELECT floor INTO range_floor FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC;
-    IF range_floor IS NOT NULL THEN
         -- If many ranges were listed after the commit has drawn its timestamp, they count for all keys.
         WITH recent AS (SELECT * FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC LIMIT 257)
         SELECT greatest(greatest_floor, max(floor)) INTO greatest_floor FROM recent
@@ -278,16 +326,18 @@ BEGIN
         );
     END IF;
 
-    IF cardinality(read_keys) > 0 AND (is_large OR NOT read_keys <@ new_keys) THEN
-        read_keys := ARRAY(
-            SELECT key FROM (SELECT unnest(read_keys)) AS read (key) WHERE aft.read_needs_floor(key) OR key IN (SELECT unnest(new_keys))
-        );
-    END IF;
-    IF cardinality(read_keys) > 0 AND NOT is_large AND read_keys <@ new_keys THEN
+    FOREACH read_key IN ARRAY coalesce(read_keys, '{}') LOOP
+        -- The first test spares the keys of users the second one.
+        IF read_key LIKE '\\_aft\056%' THEN
+            CONTINUE WHEN NOT (aft.read_needs_floor(read_key) OR aft.update_needs_floor(read_key) AND read_key = ANY (new_keys));
+        END IF;
+        floored_keys := array_append(floored_keys, read_key);
+    END LOOP;
+    IF NOT is_large AND floored_keys <@ new_keys THEN
         -- The commit is above all floors of these keys. The function collect deletes the lower ones, many at a time.
-        INSERT INTO aft.floors (key, floor) SELECT unnest(read_keys), committed_at ON CONFLICT DO NOTHING;
-    ELSIF cardinality(read_keys) > 0 THEN
-        ignored := aft.raise_floors(read_keys, array_fill(committed_at, ARRAY[cardinality(read_keys)]));
+        INSERT INTO aft.floors (key, floor) SELECT unnest(floored_keys), committed_at ON CONFLICT DO NOTHING;
+    ELSIF floored_keys IS NOT NULL THEN
+        ignored := aft.raise_floors(floored_keys, array_fill(committed_at, ARRAY[cardinality(floored_keys)]));
     END IF;
     FOR place IN 1 .. coalesce(cardinality(range_starts), 0) LOOP
         -- A sweep deletes the older floors of the range.
@@ -311,16 +361,17 @@ $$;
 -- outcome: 0 if the caller must call enable_guards first, or the answers of find_refusal.
 --
 -- For ABORTED, committed_at and all arguments behind it are NULL. new_expiries and new_long_keys are NULL if they would
--- contain nothing else. The arguments from read_keys on are those of find_refusal, and NULL for a commit without guards.
-CREATE OR REPLACE FUNCTION aft.decide_outcome(
+-- contain nothing else. The arguments from read_keys to is_exact are those of find_refusal, and NULL for a commit without guards.
+-- With is_latest, the versions of the written keys count as floors.
+CREATE OR REPLACE FUNCTION aft.decide_single(
     new_id text, id_made_at bigint, new_record bytea,
     committed_at bigint, new_write_set bytea, new_writer bigint, new_attempt text,
     new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
-    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[], is_exact boolean
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[], is_exact boolean,
+    is_latest boolean
 ) RETURNS bytea LANGUAGE plpgsql SET lock_timeout = '2s'
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
     day CONSTANT bigint := 86400000000000;
     now_at CONSTANT bigint := (date_part('epoch', clock_timestamp()) * 1000000000)::bigint;
     -- A node whose clock is far ahead must not keep its outcomes for years.
@@ -329,6 +380,7 @@ DECLARE
     found_outcome bytea;
     is_late boolean;
     must_check boolean;
+    later_at bigint;
     ignored text;
     refusal bytea;
 BEGIN
@@ -344,15 +396,11 @@ BEGIN
     -- A warning is the only sign of a canceled wait for the standbys.
     ignored := set_config('client_min_messages', 'warning', true);
 
-    -- The lock comes before the transaction has a number; see decide_group. It is the one that find_refusal needs.
+    -- The lock comes before the transaction has a number; see decide_together. It is the one that find_refusal needs.
     IF key_count + coalesce(cardinality(read_keys), 0) > 256 OR cardinality(range_starts) > 0 THEN
         SELECT has_guards INTO must_check FROM aft.store;
     END IF;
-    IF must_check THEN
-        ignored := pg_advisory_xact_lock(store_lock);
-    ELSE
-        ignored := pg_advisory_xact_lock_shared(store_lock);
-    END IF;
+    ignored := aft.lock_store(must_check IS TRUE);
 
     -- If another transaction is inserting the same id, this waits for its end.
     INSERT INTO aft.outcomes (settled, entry, writer, versions, id, record, write_set)
@@ -365,20 +413,34 @@ BEGIN
     IF NOT FOUND THEN
         -- The lock is a write. So the reply waits until the earlier outcome is durable and replicated, too.
         SELECT record || coalesce(write_set, '') INTO found_outcome FROM aft.outcomes WHERE id = new_id FOR KEY SHARE;
-        IF NOT FOUND THEN
-            RAISE EXCEPTION 'the outcome was forgotten during this call' USING ERRCODE = 'serialization_failure';
+        IF FOUND THEN
+            RETURN found_outcome;
+        ELSIF NOT EXISTS (SELECT FROM aft.store) THEN
+            RAISE EXCEPTION 'the table aft.store was emptied; start a sidecar as its owner';
         END IF;
-        RETURN found_outcome;
+        RAISE EXCEPTION 'the outcome was forgotten during this call' USING ERRCODE = 'serialization_failure';
     END IF;
 
     -- This comes after the insertion: if an outcome of this id was forgotten before it, this statement sees the time.
     -- It also sees the call of enable_guards that the insertion has waited for.
     -- A late_before in the future is from a sweep with a wrong clock. It would refuse every commit.
-    SELECT committed_at < late_before AND late_before <= now_at, has_guards INTO is_late, must_check FROM aft.store;
+    IF is_latest THEN
+        -- The insertion has also waited for earlier copies of this call, so none of them can commit after a refusal.
+        SELECT committed_at < late_before AND late_before <= now_at, has_guards,
+            (SELECT "timestamp" FROM aft.versions WHERE key = ANY (new_keys) AND "timestamp" >= committed_at LIMIT 1)
+        INTO is_late, must_check, later_at FROM aft.store;
+    ELSE
+        SELECT committed_at < late_before AND late_before <= now_at, has_guards INTO is_late, must_check FROM aft.store;
+    END IF;
     IF is_late THEN
         RAISE EXCEPTION 'the outcome of the id may be forgotten' USING ERRCODE = 'LATE1';
     END IF;
-    IF must_check AND committed_at IS NOT NULL THEN
+    IF later_at IS NOT NULL THEN
+        refusal := '\x01'::bytea || int8send(greatest(
+            (SELECT max("timestamp") FROM aft.versions WHERE key = ANY (new_keys) AND "timestamp" >= later_at),
+            (SELECT max(floor) FROM aft.floors WHERE key = ANY (new_keys) AND floor > later_at)
+        ));
+    ELSIF must_check AND committed_at IS NOT NULL THEN
         refusal := aft.find_refusal(
             committed_at, new_keys, new_long_keys, read_keys, read_timestamps, read_attempts, range_starts, range_ends, is_exact
         );
@@ -396,9 +458,22 @@ BEGIN
     RETURN NULL;
 END
 $$;
-GRANT EXECUTE ON FUNCTION aft.read_needs_floor, aft.find_refusal, aft.decide_outcome TO PUBLIC;
 
--- The same two functions as versions before 0.5.0 know them.
+-- The same as versions 0.5.0 and 0.6.0 know it.
+CREATE OR REPLACE FUNCTION aft.decide_outcome(
+    new_id text, id_made_at bigint, new_record bytea,
+    committed_at bigint, new_write_set bytea, new_writer bigint, new_attempt text,
+    new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[], is_exact boolean
+) RETURNS bytea LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN aft.decide_single($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, false);
+END
+$$;
+GRANT EXECUTE ON FUNCTION aft.lock_key, aft.lock_store, aft.read_needs_floor, aft.update_needs_floor, aft.find_refusal, aft.decide_single,
+    aft.decide_outcome TO PUBLIC;
+
+-- The functions find_refusal and decide_single as versions before 0.5.0 know them.
 CREATE OR REPLACE FUNCTION aft.check_guards(
     committed_at bigint, new_keys bytea[], new_long_keys bytea[],
     read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
@@ -415,7 +490,7 @@ CREATE OR REPLACE FUNCTION aft.decide(
     read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
 ) RETURNS bytea LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, false);
+    RETURN aft.decide_single($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, false, false);
 END
 $$;
 
@@ -532,120 +607,3 @@ BEGIN
     RETURN cardinality(forgotten);
 END
 $$;
-
--- GROUPS: the amendment adds the rest when no call of the older function decide runs any more.
-
--- Decides several commits in one database transaction, so that they share the statements and the write to the disk. No two
--- commits have the same id, and none relies on a range. A commit relies on a key that an earlier one writes only if it has read
--- that version; then `follows` has the place of the earlier commit. It writes a key on which an earlier one relies only above that one.
---
--- Returns an answer for each commit: NULL if this call decided, an answer of find_refusal, or 3 if the caller must ask the
--- function decide. Returns NULL and does nothing if other commits keep the store busy.
---
--- Each written key and each read key has the place of its commit, from 1, in written_by or read_by. A read version that must_exist
--- and has not arrived makes the answer 3.
---
--- Each log entry needs a transaction number of its own, so the entries get those of subtransactions. A snapshot does not list
--- these numbers as running. A reader of the log would pass them, if a commit with a greater number became visible first. So a group
--- holds the lock of the store alone, and the function decide takes this lock before it has a number.
-CREATE OR REPLACE FUNCTION aft.decide_group(
-    new_ids text[], ids_made_at bigint[], new_records bytea[],
-    timestamps bigint[], new_write_sets bytea[], new_writers bigint[], new_attempts text[], key_counts integer[], follows integer[],
-    written_by integer[], new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
-    read_by integer[], read_keys bytea[], read_timestamps bigint[], read_attempts text[], must_exist boolean[]
-) RETURNS bytea[] LANGUAGE plpgsql SET lock_timeout = '10ms'
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
-DECLARE
-    day CONSTANT bigint := 86400000000000;
-    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
-    now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
-    answers bytea[];
-    early integer[];
-    recorded_at bigint;
-    next_number bigint;
-BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        RETURN NULL;
-    END IF;
-    IF NOT pg_try_advisory_xact_lock(store_lock) THEN
-        BEGIN
-            PERFORM pg_advisory_xact_lock(store_lock);
-        EXCEPTION WHEN lock_not_available THEN
-            RETURN NULL;
-        END;
-    END IF;
-    PERFORM set_config('lock_timeout', '2s', true);
-
-    IF true = ANY (must_exist) THEN
-        early := ARRAY(
-            SELECT place
-            FROM unnest(read_by, read_keys, read_timestamps, read_attempts, must_exist) AS read (place, key, at, attempt, must)
-            WHERE must AND (
-                SELECT true FROM aft.versions AS found WHERE found.key = read.key
-                    AND (found."timestamp", found.attempt) >= (read.at, read.attempt COLLATE "C")
-                LIMIT 1
-            ) IS NULL
-        );
-    END IF;
-    -- One statement sees both a forgotten outcome and the time that refuses its commit.
-    SELECT ARRAY(
-        SELECT CASE
-            WHEN new.at < late_before OR NOT has_guards AND new.place = ANY (read_by)
-                OR new.at <= (SELECT floor FROM aft.range_floors ORDER BY floor DESC LIMIT 1)
-                OR (SELECT true FROM aft.outcomes WHERE id = new.id COLLATE "C")
-                OR new.place = ANY (early)
-            THEN '\x03'::bytea
-            WHEN has_guards THEN coalesce((
-                SELECT '\x01'::bytea || int8send(max((
-                    SELECT floor FROM aft.floors WHERE key = written.key AND floor >= new.at ORDER BY floor DESC LIMIT 1
-                )))
-                FROM unnest(written_by, new_keys) AS written (place, key) WHERE written.place = new.place
-            ), (
-                SELECT '\x02'::bytea || string_agg(int4send(length(read.key)) || read.key, '' ORDER BY read.key)
-                FROM unnest(read_by, read_keys, read_timestamps, read_attempts) AS read (place, key, "timestamp", attempt)
-                WHERE read.place = new.place AND (
-                    SELECT true FROM aft.versions AS later WHERE later.key = read.key
-                        AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
-                    LIMIT 1
-                )
-            ))
-        END
-        FROM unnest(new_ids, timestamps) WITH ORDINALITY AS new (id, at, place) ORDER BY new.place
-    ) INTO answers FROM aft.store;
-
-    FOR place IN 1 .. cardinality(new_ids) LOOP
-        IF answers[follows[place]] IS NOT NULL THEN
-            answers[place] := '\x03';
-        END IF;
-        CONTINUE WHEN answers[place] IS NOT NULL;
-        next_number := coalesce(next_number, pg_current_xact_id()::text::bigint);
-        recorded_at := least(timestamps[place], now_at + day / 24);
-        -- The handler makes the block a subtransaction. Its number, of which xmin has 32 bits, serves the next commit.
-        BEGIN
-            INSERT INTO aft.outcomes (settled, entry, writer, versions, id, record, write_set)
-            SELECT
-                greatest(recorded_at, CASE WHEN ids_made_at[place] <= recorded_at + day THEN ids_made_at[place] END),
-                CASE WHEN key_counts[place] > 0 THEN log_base + next_number END,
-                new_writers[place], key_counts[place], new_ids[place], new_records[place],
-                CASE WHEN key_counts[place] > 0 THEN new_write_sets[place] END
-            FROM aft.store
-            RETURNING next_number + ((xmin::text::bigint - next_number) & 4294967295) INTO STRICT next_number;
-        EXCEPTION WHEN unique_violation THEN
-            RAISE;
-        END;
-    END LOOP;
-    INSERT INTO aft.versions (key, "timestamp", attempt, value, expires, long_key)
-    SELECT key, timestamps[place], new_attempts[place], value, expires, long_key
-    FROM unnest(written_by, new_keys, new_values, new_expiries, new_long_keys) AS written (place, key, value, expires, long_key)
-    WHERE answers[place] IS NULL;
-    IF cardinality(read_keys) > 0 THEN
-        PERFORM aft.raise_floors(array_agg(key), array_agg(floor)) FROM (
-            SELECT key, max(timestamps[place]) AS floor FROM unnest(read_by, read_keys) AS read (place, key)
-            WHERE answers[place] IS NULL AND (aft.read_needs_floor(key) OR (place, key) IN (SELECT unnest(written_by), unnest(new_keys)))
-            GROUP BY key
-        ) AS raised;
-    END IF;
-    RETURN answers;
-END
-$$;
-GRANT EXECUTE ON FUNCTION aft.decide_group TO PUBLIC;

@@ -14,7 +14,7 @@ use crate::call::{Decision, Failure, NewCommit, NewValue, Reply, StoredGuards};
 /// The answer of the function `decide_group` for a commit about which only the function `decide` can tell.
 const ASK_ALONE: &[u8] = &[3];
 
-/// Calls the function `decide_outcome`, or `decide`.
+/// Calls the function `decide_single`, or an older form.
 pub(super) async fn decide(
     client: Frequent<'_>,
     statement: &str,
@@ -24,7 +24,7 @@ pub(super) async fn decide(
     let commit = decision.commit.as_ref();
     let values = commit.map(|commit| Columns::of(commit.values.iter()));
     let guards = decision.guards().map(|guards| GuardColumns::of([guards].into_iter()));
-    let parameters: [Parameter<'_>; 16] = [
+    let parameters: [Parameter<'_>; 17] = [
         (&decision.id.as_str(), Type::TEXT),
         (&made, Type::INT8),
         (&&decision.record[..], Type::BYTEA),
@@ -41,11 +41,12 @@ pub(super) async fn decide(
         (&guards.as_ref().map(|guards| &guards.attempts), Type::TEXT_ARRAY),
         (&guards.as_ref().map(|guards| &guards.range_starts), Type::BYTEA_ARRAY),
         (&guards.as_ref().map(|guards| &guards.range_ends), Type::BYTEA_ARRAY),
+        (&decision.is_latest(), Type::BOOL),
     ];
     decided(bytes(&only(client.query_typed(statement, &parameters).await?)?, 0)?)
 }
 
-/// Calls the function `decide_group`.
+/// Calls the function `decide_together`, or its older form.
 pub(super) async fn decide_group(
     client: Frequent<'_>,
     statement: &str,
@@ -62,6 +63,7 @@ pub(super) async fn decide_group(
     let attempts: Vec<_> = commits.iter().map(|commit| commit.attempt.as_str()).collect();
     let count = |commit: &&NewCommit| i32::try_from(commit.values.len()).unwrap_or(i32::MAX);
     let key_counts: Vec<_> = commits.iter().map(count).collect();
+    let are_latest: Vec<_> = commits.iter().map(|commit| commit.is_latest).collect();
     let written_by = places(group, |one| one.values().len());
     let values = Columns::of(group.iter().flat_map(|one| one.values()));
     let read_by = places(group, |one| one.read_keys().count());
@@ -71,7 +73,7 @@ pub(super) async fn decide_group(
     let follows: Vec<_> =
         behind().map(|(one, earlier)| one.follows(earlier).map(from_one)).collect();
     let must_exist: Vec<_> = behind().flat_map(|(one, earlier)| one.must_exist(earlier)).collect();
-    let parameters: [Parameter<'_>; 19] = [
+    let parameters: [Parameter<'_>; 20] = [
         (&ids, Type::TEXT_ARRAY),
         (&made, Type::INT8_ARRAY),
         (&records, Type::BYTEA_ARRAY),
@@ -91,6 +93,7 @@ pub(super) async fn decide_group(
         (&guards.timestamps, Type::INT8_ARRAY),
         (&guards.attempts, Type::TEXT_ARRAY),
         (&must_exist, Type::BOOL_ARRAY),
+        (&are_latest, Type::BOOL_ARRAY),
     ];
     let row = only(client.query_typed(statement, &parameters).await?)?;
     let Some(answers) = row.try_get::<_, Option<Vec<Option<&[u8]>>>>(0)? else {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_postgres::Error;
 use tokio_postgres::types::Type;
 use xxhash_rust::xxh3::xxh3_64;
@@ -35,6 +35,10 @@ const END_IF_FROZEN: &str = "SET tcp_user_timeout = '60s'";
 const FOLLOWER_KNOWN_WITHIN: Duration = Duration::from_millis(2_500);
 /// Until then, a subscriber to all commits looks this often.
 const LOOK_EACH: Duration = Duration::from_millis(250);
+/// The hint with which a commit from SQL speaks for others of any topic; see `emit_notify` in `hints.sql`.
+const FOR_ALL_TOPICS: &str = "1 0";
+/// That hint costs each idle group a round, so a subscriber passes it on at most this often.
+const FOR_ALL_TOPICS_EACH: Duration = Duration::from_millis(50);
 
 /// The channels of one store.
 pub(super) struct Channels {
@@ -135,16 +139,37 @@ struct Listener {
     work: String,
     /// Until this time, other sidecars may not know that all commits are wanted. They send on `work` in any case.
     known_at: Option<Instant>,
+    /// The earliest time for the next [`FOR_ALL_TOPICS`], and whether one waits for that time.
+    all_topics_at: Instant,
+    owes_all_topics: bool,
 }
 
 impl Listener {
+    async fn receive(&mut self) -> Option<String> {
+        while !self.owes_all_topics || Instant::now() < self.all_topics_at {
+            let arrival = self.session.notifications.recv();
+            let text = match self.owes_all_topics {
+                true => timeout_at(self.all_topics_at, arrival).await,
+                false => Ok(arrival.await),
+            };
+            match text {
+                Ok(Some(text)) if text == FOR_ALL_TOPICS => self.owes_all_topics = true,
+                Ok(text) => return text,
+                Err(_) => break,
+            }
+        }
+        self.owes_all_topics = false;
+        self.all_topics_at = Instant::now() + FOR_ALL_TOPICS_EACH;
+        Some(FOR_ALL_TOPICS.to_owned())
+    }
+
     /// The next text. Hints without subjects stand in for those that are not sent yet.
     async fn next(&mut self) -> Option<String> {
-        let Some(known_at) = self.known_at else { return self.session.notifications.recv().await };
+        let Some(known_at) = self.known_at else { return self.receive().await };
         if Instant::now() >= known_at {
             self.known_at = None;
             self.session.client.batch_execute(&format!("UNLISTEN {}", self.work)).await.ok()?;
-        } else if let Ok(text) = timeout(LOOK_EACH, self.session.notifications.recv()).await {
+        } else if let Ok(text) = timeout(LOOK_EACH, self.receive()).await {
             return text;
         }
         Some(Hint::default().encode(0))
@@ -170,6 +195,13 @@ impl PostgresServer {
         set.map_err(|error| Fault::from(error).failure)?;
         let known_at = (reach == Reach::Commits).then(|| Instant::now() + FOLLOWER_KNOWN_WITHIN);
         let next = async |mut listener: Listener| Some((listener.next().await?, listener));
-        Ok(stream::unfold(Listener { session, work, known_at }, next).boxed())
+        let listener = Listener {
+            session,
+            work,
+            known_at,
+            all_topics_at: Instant::now(),
+            owes_all_topics: false,
+        };
+        Ok(stream::unfold(listener, next).boxed())
     }
 }

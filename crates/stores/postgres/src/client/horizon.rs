@@ -19,11 +19,13 @@ use crate::sweep::signed;
 
 const READ: &str = "SELECT substring(key FROM 2) FROM aft.floors WHERE key >= '\\xfd' AND key < '\\xfe' ORDER BY key LIMIT 1";
 /// Each commit holds this lock from before it compares its timestamp until its end. So no commit that has passed the old mark
-/// becomes visible after the new one. A crash that loses the record also loses all later deletions, so the reply need not wait
-/// for the disk.
-const WAIT_FOR_COMMITS: &str = "
-    SET LOCAL lock_timeout = '200ms'; SET LOCAL synchronous_commit = off;
-    SELECT FROM pg_advisory_xact_lock('aft.store'::regclass::oid::bigint);";
+/// becomes visible after the new one.
+const WAIT_FOR_COMMITS: &str = "SELECT FROM aft.lock_store(true);";
+/// The same for a store before version 0.7.0.
+const WAIT_BY_OLDER_LOCK: &str =
+    "SELECT FROM pg_advisory_xact_lock('aft.store'::regclass::oid::bigint);";
+/// A crash that loses the record also loses all later deletions, so the reply need not wait for the disk.
+const SETTINGS: &str = "SET LOCAL lock_timeout = '200ms'; SET LOCAL synchronous_commit = off;";
 
 /// A condition for `DECIDE_ABORTED`: the id that was made at `$2` is young enough, although commits of its age are refused.
 /// If `late_before` is above the record, then a sidecar before 0.5.0 has raised it, and has forgotten outcomes.
@@ -43,11 +45,13 @@ pub(super) use id_is_above_horizon;
 pub(super) struct HorizonStatements {
     schema: String,
     read: String,
+    wait: &'static str,
 }
 
 impl HorizonStatements {
-    pub fn new(schema: &str) -> Self {
-        Self { schema: schema.to_owned(), read: in_schema(READ, schema) }
+    pub fn new(schema: &str, has_wide_lock: bool) -> Self {
+        let wait = if has_wide_lock { WAIT_FOR_COMMITS } else { WAIT_BY_OLDER_LOCK };
+        Self { schema: schema.to_owned(), read: in_schema(READ, schema), wait }
     }
 
     pub async fn read(&self, client: &Client) -> Result<Reply, Fault> {
@@ -67,8 +71,9 @@ impl HorizonStatements {
             false => format!("greatest(late_before, {mark})"),
         };
         let (old, new) = (hex(old), hex(&new.encode()));
+        let wait = self.wait;
         let statements = format!(
-            "{WAIT_FOR_COMMITS}
+            "{SETTINGS} {wait}
             WITH unchanged AS (
                 SELECT WHERE coalesce(({READ}), '') = decode('{old}', 'hex')
             ), gone AS (

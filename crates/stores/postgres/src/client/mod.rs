@@ -71,7 +71,7 @@ struct Connected {
     sessions: Sessions,
     seat: Seat,
     /// The statements for each of [`Amendment::ALL`].
-    statements: [Statements; 3],
+    statements: [Statements; Amendment::ALL.len()],
     amendment: Mutex<Amendment>,
     channels: hints::Channels,
     /// A pooler in statement mode has refused `BEGIN`. A hint then takes a round trip of its own.
@@ -102,6 +102,10 @@ impl Server for PostgresServer {
         // In a task of its own, because a session is only free again when its statement has ended.
         self.0.runtime.spawn(self.0.clone().serve(request, send_within));
         reply.await.unwrap_or_else(|_| Err(Failure::Unknown("the task was stopped".to_owned())))
+    }
+
+    fn checks_latest(&self) -> bool {
+        *self.0.amendment.lock() >= Amendment::WideLock
     }
 
     fn refused_logins(&self) -> u64 {

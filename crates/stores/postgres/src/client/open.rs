@@ -95,6 +95,16 @@ pub enum OpenError {
         /// The statements that upgrade the tables.
         sql: String,
     },
+    /// The table `store` lacks its row.
+    #[error(
+        "the table {schema}.store at {address} has no row, as in a copy of only the schema. If the other tables are empty too, start one sidecar as their owner. Otherwise restore that row, or drop the schema"
+    )]
+    Emptied {
+        /// The servers, without passwords.
+        address: String,
+        /// The schema.
+        schema: String,
+    },
     /// The user lacks privileges.
     #[error(
         "PostgreSQL at {address} does not give this user all privileges; the owner of the tables must run: {}",
@@ -149,8 +159,8 @@ pub async fn open_ephemeral(
     let mut opening = Opening::connect(options, true).await?;
     let amended = in_time(options, schema::amended(opening.client(), &options.schema)).await?;
     let amendment = match opening.go_on(amended).await? {
-        Ok(Amended { format: FORMAT, amendment, may_amend })
-            if amendment == Amendment::Excerpts || !may_amend || only_reads =>
+        Ok(Amended { format: FORMAT, amendment, may_amend, .. })
+            if amendment == Amendment::NEWEST || !may_amend || only_reads =>
         {
             amendment
         }
@@ -255,11 +265,24 @@ impl<'a> Opening<'a> {
             self.upgrade().await?;
             found = self.look().await?;
         }
-        self.check(&found).await?;
+        match self.check(&found).await {
+            Err(OpenError::Emptied { .. }) => self.complete_copy(&found).await?,
+            checked => checked?,
+        }
         let amendment = self.amend().await?;
         let raised = schema::raise_log_base(self.client(), &options.schema).await;
         raised.map_err(|error| failed(options, error))?;
         Ok(amendment)
+    }
+
+    /// Makes an empty store of a copy of only the schema, if this user may.
+    async fn complete_copy(&mut self, found: &Found) -> Result<(), OpenError> {
+        let completed = schema::complete_copy(self.client(), &self.options.schema).await;
+        let refusal = self.go_on(completed).await?.err().map(|error| failed(self.options, error));
+        match refusal.filter(OpenError::may_pass) {
+            Some(passing) => Err(passing),
+            None => self.check(found).await,
+        }
     }
 
     /// Creates the tables. Returns what exists then.
@@ -279,13 +302,17 @@ impl<'a> Opening<'a> {
     async fn amend(&mut self) -> Result<Amendment, OpenError> {
         let options = self.options;
         let found = schema::amended(self.client(), &options.schema).await;
-        let Amended { amendment, may_amend, .. } = found.map_err(|error| failed(options, error))?;
-        if amendment == Amendment::Excerpts {
+        let Amended { mut amendment, may_amend, .. } =
+            found.map_err(|error| failed(options, error))?;
+        if amendment == Amendment::NEWEST {
             return Ok(amendment);
         }
         let why = if may_amend {
             let amended = schema::amend(self.client(), &options.schema).await;
-            let Err(error) = self.go_on(amended).await? else { return Ok(Amendment::Excerpts) };
+            let Err(error) = self.go_on(amended).await? else { return Ok(Amendment::NEWEST) };
+            // The first steps may have succeeded.
+            let reached = schema::amended(self.client(), &options.schema).await;
+            amendment = reached.map_err(|error| failed(options, error))?.amendment;
             fault::Fault::from(error).failure.text().to_owned()
         } else {
             "this user does not own them".to_owned()
@@ -353,7 +380,9 @@ impl<'a> Opening<'a> {
         let format = format.map_err(|error| failed(options, error))?;
         let place = || format!("the schema {:?} at {}", options.schema, options.address);
         refuse_newer(format.max(0) as u64, FORMAT as u64, place)?;
-        // A store without a number was emptied.
+        if format == 0 {
+            return Err(OpenError::Emptied { address: address(), schema: options.schema.clone() });
+        }
         if (1..FORMAT).contains(&format) {
             let (schema, sql) = (options.schema.clone(), schema::upgrade_sql(&options.schema));
             return Err(OpenError::Older { address: address(), schema, found: format, sql });

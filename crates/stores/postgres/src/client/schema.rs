@@ -10,7 +10,7 @@ use super::statements::{Parameter, in_schema};
 pub(crate) use crate::FORMAT;
 
 /// The tables and functions, for the schema `aft`.
-const SQL: &str = include_str!("../schema.sql");
+const SQL: &str = concat!(include_str!("../schema.sql"), include_str!("../groups.sql"));
 /// The ready lists: their tables, the changes of their entries, and the requests to them.
 const READY: &str = concat!(
     include_str!("../ready.sql"),
@@ -18,7 +18,23 @@ const READY: &str = concat!(
     include_str!("../pick.sql")
 );
 /// The routines for the users' own SQL.
-const JOBS: &str = include_str!("../jobs.sql");
+const JOBS: &str = concat!(
+    include_str!("../hints.sql"),
+    include_str!("../call_checks.sql"),
+    include_str!("../jobs.sql")
+);
+/// The last step of [`Amendment::WideLock`]. It waits for the commits that still run in replaced functions, and know only the older
+/// lock. From then on, the function `lock_store` does not wait for that lock.
+const RETIRE_OLDER_LOCK: &str = "
+SELECT pg_advisory_xact_lock('aft.store'::regclass::oid::bigint);
+DROP FUNCTION IF EXISTS aft.emit_entry;
+CREATE OR REPLACE FUNCTION aft.older_commits_have_ended() RETURNS void LANGUAGE sql AS '';
+GRANT EXECUTE ON FUNCTION aft.older_commits_have_ended TO PUBLIC;
+";
+/// The function that this step leaves.
+const MARK_OF_WIDE_LOCK: &str = "older_commits_have_ended";
+/// Begins the part of [`READY`] that keeps the tables.
+const LIST_FUNCTIONS: &str = "-- LIST FUNCTIONS:";
 /// A store that has this function has [`Amendment::ReadyLists`].
 const MARK_OF_READY_LISTS: &str = PLANNED[PLANNED.len() - 1].name;
 /// A store that has this procedure, too, has [`Amendment::Excerpts`].
@@ -34,7 +50,7 @@ const LISTING: &str = "-- LISTING:";
 /// Begins the functions in [`SQL`] that decide outcomes, or delete garbage.
 const COMMITS: &str = "-- COMMITS:";
 /// Begins the second step of the amendment.
-const GROUPS: &str = "-- GROUPS:";
+const GROUPS: &str = "-- Groups of commits.";
 /// Begins a transaction that changes the store beside running commits. They wait while the transaction waits for a lock.
 const BESIDE_COMMITS: &str =
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms';";
@@ -66,10 +82,13 @@ pub(crate) enum Amendment {
     ReadyLists,
     /// That of version 0.6.0: the look-ups that omit large write sets, new ready lists, fewer floors, and the routines for jobs.
     Excerpts,
+    /// That of version 0.7.0: a lock with a key of 64 bits, which commits from SQL share, and commits that check the latest versions.
+    WideLock,
 }
 
 impl Amendment {
-    pub const ALL: [Self; 3] = [Self::None, Self::ReadyLists, Self::Excerpts];
+    pub const ALL: [Self; 4] = [Self::None, Self::ReadyLists, Self::Excerpts, Self::WideLock];
+    pub const NEWEST: Self = Self::WideLock;
 
     /// The amendment before this one.
     pub fn before(self) -> Option<Self> {
@@ -85,6 +104,8 @@ pub(crate) struct Amended {
     pub amendment: Amendment,
     /// Whether this user may add the rest.
     pub may_amend: bool,
+    /// Whether at most [`RETIRE_OLDER_LOCK`] is left to do.
+    has_newest_functions: bool,
 }
 
 /// What exists, and what the user may do with it.
@@ -145,13 +166,19 @@ pub(crate) async fn look(client: &Client, schema: &str) -> Result<Found, Error> 
 /// The statements that make the schema. One message runs them in one database transaction.
 pub(crate) fn sql(schema: &str, has_schema: bool) -> String {
     let first = if has_schema { String::new() } else { format!("CREATE SCHEMA \"{schema}\";\n") };
-    first + &in_schema(SQL, schema) + &additions(schema, Amendment::None)
+    first
+        + &in_schema(SQL, schema)
+        + &additions(schema, Amendment::None)
+        + &in_schema(RETIRE_OLDER_LOCK, schema)
 }
 
 /// The statements that upgrade the schema from the format before. One message runs them in one database transaction.
 pub(crate) fn upgrade_sql(schema: &str) -> String {
     let tables = in_schema(UPGRADE, schema) + "\n" + &sql_from(ALSO_IN_UPGRADE, schema);
-    tables + &additions(schema, Amendment::None) + &hand_over(schema)
+    tables
+        + &additions(schema, Amendment::None)
+        + &in_schema(RETIRE_OLDER_LOCK, schema)
+        + &hand_over(schema)
 }
 
 /// What a store lacks that has this amendment.
@@ -159,10 +186,11 @@ fn additions(schema: &str, found: Amendment) -> String {
     let first =
         if found < Amendment::ReadyLists { faster_functions(schema) } else { String::new() };
     let look_ups = definitions(&PLANNED_FOR_EXCERPTS);
+    let lists = if found < Amendment::Excerpts { READY } else { part_from(LIST_FUNCTIONS, READY) };
     first
         + "\n"
         + &sql_from(COMMITS, schema)
-        + &in_schema(&format!("\n{look_ups}{READY}{JOBS}"), schema)
+        + &in_schema(&format!("\n{look_ups}{lists}{JOBS}"), schema)
 }
 
 fn definitions(statements: &[Planned]) -> String {
@@ -171,7 +199,14 @@ fn definitions(statements: &[Planned]) -> String {
 
 /// The statement that gives all tables and routines to the owner of the store.
 fn hand_over(schema: &str) -> String {
-    let all = [SQL, READY, JOBS, &definitions(&PLANNED), &definitions(&PLANNED_FOR_EXCERPTS)];
+    let all = [
+        SQL,
+        READY,
+        JOBS,
+        RETIRE_OLDER_LOCK,
+        &definitions(&PLANNED),
+        &definitions(&PLANNED_FOR_EXCERPTS),
+    ];
     in_schema(&owners::hand_over(&all.concat()), schema)
 }
 
@@ -190,37 +225,60 @@ async fn has_function(client: &Client, schema: &str, name: &str) -> Result<bool,
 }
 
 fn sql_from(mark: &str, schema: &str) -> String {
-    in_schema(SQL.find(mark).and_then(|place| SQL.get(place..)).unwrap_or_default(), schema)
+    in_schema(part_from(mark, SQL), schema)
+}
+
+fn part_from<'a>(mark: &str, text: &'a str) -> &'a str {
+    text.find(mark).and_then(|place| text.get(place..)).unwrap_or_default()
 }
 
 /// Which format and amendment the store has. Fails for a store without tables.
 pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Error> {
+    // The restore of an older dump replaces functions, and leaves the newer ones alone. So the last column reads a function's text.
     let statement = "
         SELECT pg_has_role(relowner, 'USAGE') AND pg_has_role(proowner, 'USAGE')
             AND has_schema_privilege(n.oid, 'CREATE'),
-            ARRAY(SELECT proname::text FROM pg_proc WHERE pronamespace = n.oid AND proname IN ($2, $3)),
-            coalesce((SELECT format FROM aft.store), 0)
+            ARRAY(SELECT proname::text FROM pg_proc WHERE pronamespace = n.oid AND proname IN ($2, $3, $4)),
+            coalesce((SELECT format FROM aft.store), 0),
+            NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'emit_commit' AND prosrc LIKE '%emit_entry%')
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
         WHERE nspname = $1";
-    let parameters: [Parameter<'_>; 3] = [
+    let parameters: [Parameter<'_>; 4] = [
         (&schema, Type::TEXT),
         (&MARK_OF_READY_LISTS, Type::TEXT),
         (&MARK_OF_EXCERPTS, Type::TEXT),
+        (&MARK_OF_WIDE_LOCK, Type::TEXT),
     ];
     let rows = client.query_typed(&in_schema(statement, schema), &parameters).await?;
     let Some(row) = rows.first() else {
-        return Ok(Amended { format: 0, amendment: Amendment::None, may_amend: false });
+        return Ok(Amended {
+            format: 0,
+            amendment: Amendment::None,
+            may_amend: false,
+            has_newest_functions: false,
+        });
     };
     let marks: Vec<&str> = row.try_get(1)?;
-    let amendment = match (marks.contains(&MARK_OF_READY_LISTS), marks.contains(&MARK_OF_EXCERPTS))
-    {
-        (true, true) => Amendment::Excerpts,
-        (true, false) => Amendment::ReadyLists,
-        (false, _) => Amendment::None,
+    let has_lists = marks.contains(&MARK_OF_READY_LISTS);
+    let has_excerpts = has_lists && marks.contains(&MARK_OF_EXCERPTS);
+    let has_newest_functions = has_excerpts && row.try_get::<_, bool>(3)?;
+    let amendment = if has_newest_functions && marks.contains(&MARK_OF_WIDE_LOCK) {
+        Amendment::WideLock
+    } else if has_excerpts {
+        Amendment::Excerpts
+    } else if has_lists {
+        Amendment::ReadyLists
+    } else {
+        Amendment::None
     };
-    Ok(Amended { format: row.try_get(2)?, amendment, may_amend: row.try_get(0)? })
+    Ok(Amended {
+        format: row.try_get(2)?,
+        amendment,
+        may_amend: row.try_get(0)?,
+        has_newest_functions,
+    })
 }
 
 /// Amends the store. Its format stays the same, so all versions that know this format work beside each other.
@@ -232,12 +290,21 @@ pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
     let turn =
         in_schema("SELECT pg_advisory_xact_lock('aft.store'::regclass::oid::integer, -2);", schema);
     client.batch_execute(&format!("{BESIDE_COMMITS} {turn}")).await?;
-    let found = amended(client, schema).await?.amendment;
-    if found == Amendment::Excerpts {
+    let found = amended(client, schema).await?;
+    if found.amendment == Amendment::NEWEST {
         return Ok(());
     }
-    let statements = additions(schema, found) + &hand_over(schema);
-    client.batch_execute(&format!("{BESIDE_COMMITS} {turn}\n{statements}")).await
+    let owned = hand_over(schema);
+    if !found.has_newest_functions {
+        let unmark =
+            in_schema(&format!("DROP FUNCTION IF EXISTS aft.{MARK_OF_WIDE_LOCK};"), schema);
+        let statements = additions(schema, found.amendment);
+        client
+            .batch_execute(&format!("{BESIDE_COMMITS} {turn} {unmark}\n{statements}{owned}"))
+            .await?;
+    }
+    let retire = in_schema(RETIRE_OLDER_LOCK, schema);
+    client.batch_execute(&format!("{BESIDE_COMMITS} {turn}{retire}{owned}")).await
 }
 
 /// The steps of the amendment that version 0.3.0 knows.
@@ -259,6 +326,15 @@ pub(crate) async fn format(client: &Client, schema: &str) -> Result<i32, Error> 
     rows.first().map_or(Ok(0), |row| row.try_get(0))
 }
 
+/// Gives the table `store` its row, if the store has no data. A copy of only the schema lacks that row.
+pub(crate) async fn complete_copy(client: &Client, schema: &str) -> Result<(), Error> {
+    // Tables of the format before lack the column `has_guards`, so they get no wrong number.
+    let statement = format!(
+        "INSERT INTO aft.store (format, has_guards) SELECT {FORMAT}, false WHERE NOT EXISTS (SELECT FROM aft.outcomes) ON CONFLICT DO NOTHING"
+    );
+    client.batch_execute(&in_schema(&statement, schema)).await
+}
+
 /// Makes sure that new log entries get greater numbers than all stored ones.
 ///
 /// The number of an entry contains the number of a database transaction. Another server, to which the tables were copied
@@ -273,9 +349,10 @@ pub(crate) async fn raise_log_base(client: &Client, schema: &str) -> Result<(), 
         return Ok(());
     }
     // Readers would miss a commit that has its number from the old base, and ends later. The lock waits for such commits.
+    // The rank of a message from SQL is up to 2^31 above its entry.
     let raise = format!(
         "{BESIDE_COMMITS} LOCK TABLE aft.outcomes IN SHARE ROW EXCLUSIVE MODE;
-        UPDATE aft.store SET log_base = {last} WHERE {is_low}"
+        UPDATE aft.store SET log_base = {last} + 2147483648 WHERE {is_low}"
     );
     client.batch_execute(&in_schema(&raise, schema)).await
 }

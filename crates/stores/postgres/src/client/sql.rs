@@ -83,7 +83,9 @@ pub(super) const ABOUT_SERVER: &str = concat!(
 );
 /// The statements that decide hold locks until the server has sent their answers. So they cut an answer to this number of bytes.
 pub(super) const DECIDED_BYTES_MAX: usize = 4096;
-pub(super) const DECIDE: &str = "SELECT substr(aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, true), 1, 4096)";
+pub(super) const DECIDE: &str = "SELECT substr(aft.decide_single($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, true, $17), 1, 4096)";
+/// The same for a store of version 0.5.0 or 0.6.0, without the check of the latest versions.
+pub(super) const DECIDE_OUTCOME: &str = "SELECT substr(aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, true), 1, 4096)";
 /// The same for a store without the amendment. The server must have the versions on which the commit relies, and the function
 /// `decide` looks only for newer ones. A version with a value stays until a newer one has arrived.
 pub(super) const DECIDE_UNAMENDED: &str = concat!(
@@ -97,6 +99,9 @@ pub(super) const DECIDE_UNAMENDED: &str = concat!(
     ) THEN substr(aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16), 1, 4096) ELSE '\\x02' END WHERE ",
     waits_for_standbys!()
 );
+/// That check, for a sidecar under which an older dump was restored. It gives the refusal, or NULL.
+pub(super) const LATER_VERSION: &str = "SELECT '\\x01'::bytea || int8send(max(timestamp)) FROM aft.versions
+    WHERE key = ANY ($8) AND timestamp >= $4 AND NOT EXISTS (SELECT FROM aft.outcomes WHERE id = $1)";
 /// For ABORTED. The function `decide` refuses only late commits, but an id that is as old may have had a commit as its outcome.
 pub(super) const DECIDE_ABORTED: &str = concat!(
     "SELECT CASE WHEN NOT EXISTS (SELECT FROM aft.outcomes WHERE id = $1) AND EXISTS (
@@ -107,18 +112,30 @@ pub(super) const DECIDE_ABORTED: &str = concat!(
     waits_for_standbys!()
 );
 /// If the refusals are too long, their commits ask alone.
-pub(super) const DECIDE_GROUP: &str = concat!(
-    "SELECT CASE WHEN pg_column_size(answers) > 4096
-        THEN ARRAY(SELECT CASE WHEN answer IS NOT NULL THEN '\\x03'::bytea END FROM unnest(answers) AS answer) ELSE answers END
-    FROM aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) AS answers WHERE ",
-    waits_for_standbys!()
+macro_rules! group_answers {
+    ($call:literal) => {
+        concat!(
+            "SELECT CASE WHEN pg_column_size(answers) > 4096
+        THEN ARRAY(SELECT CASE WHEN answer IS NOT NULL THEN '\\x03'::bytea END FROM unnest(answers) AS answer) ELSE answers END FROM ",
+            $call,
+            " AS answers WHERE ",
+            waits_for_standbys!()
+        )
+    };
+}
+pub(super) const DECIDE_TOGETHER: &str = group_answers!(
+    "aft.decide_together($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20)"
+);
+/// The same for a store before version 0.7.0, without the check of the latest versions.
+pub(super) const DECIDE_GROUP: &str = group_answers!(
+    "aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)"
 );
 /// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
 /// blocks no update of the row. It changes no data, so it is also taken on a server that is set to take no writes.
 /// A backend waits for absent standbys even after its client has ended. The advisory locks let at most three of them do so.
 pub(super) const CONFIRM: &str = concat!(
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL lock_timeout = '500ms';
-    SELECT FROM pg_advisory_xact_lock('aft.store'::regclass::oid::integer, pg_backend_pid() % 3); SELECT ",
+    SELECT FROM pg_advisory_xact_lock(hashtextextended('confirming/' || pg_backend_pid() % 3, 'aft.store'::regclass::oid::bigint)); SELECT ",
     primary!(),
     " FROM aft.store WHERE ",
     waits_for_standbys!(),

@@ -18,7 +18,7 @@ use super::lookups::{latest, older, page, records, survey};
 use super::prepared::Frequent;
 use super::schema::Amendment;
 use super::{ready, sql};
-use crate::call::{Call, Failure, Primary, Reply, Status, StoredRecord};
+use crate::call::{Call, Decision, Failure, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 
@@ -33,6 +33,8 @@ pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 pub(crate) struct Statements {
     amendment: Amendment,
     decide: String,
+    /// For a commit with [`is_latest`](crate::call::NewCommit::is_latest), if the store's function cannot check that.
+    look_and_decide: Option<String>,
     decide_aborted: String,
     decide_group: String,
     confirm: String,
@@ -72,12 +74,25 @@ impl Statements {
         let text = |text| in_schema(text, schema);
         let is_amended = amendment >= Amendment::ReadyLists;
         let has_excerpts = amendment >= Amendment::Excerpts;
+        let has_wide_lock = amendment >= Amendment::WideLock;
+        let decide = text(match amendment {
+            Amendment::None => sql::DECIDE_UNAMENDED,
+            Amendment::ReadyLists | Amendment::Excerpts => sql::DECIDE_OUTCOME,
+            Amendment::WideLock => sql::DECIDE,
+        });
+        let look_and_decide =
+            format!("SELECT coalesce(({}), ({decide}))", text(sql::LATER_VERSION));
         Self {
             amendment,
             survey: sql::PLANNED_SURVEY.statement(schema, has_excerpts),
-            decide: text(if is_amended { sql::DECIDE } else { sql::DECIDE_UNAMENDED }),
+            decide,
+            look_and_decide: (!has_wide_lock).then_some(look_and_decide),
             decide_aborted: text(sql::DECIDE_ABORTED),
-            decide_group: text(sql::DECIDE_GROUP),
+            decide_group: text(if has_wide_lock {
+                sql::DECIDE_TOGETHER
+            } else {
+                sql::DECIDE_GROUP
+            }),
             confirm: text(sql::CONFIRM),
             enable_guards: text(sql::ENABLE_GUARDS),
             outcomes: sql::PLANNED_OUTCOMES.statement(schema, is_amended),
@@ -97,7 +112,7 @@ impl Statements {
             forget_marks: text(sql::FORGET_MARKS),
             forget_floors: text(sql::FORGET_FLOORS),
             collector: CollectorStatements::new(schema),
-            horizon: HorizonStatements::new(schema),
+            horizon: HorizonStatements::new(schema, has_wide_lock),
             pick: text(if has_excerpts { ready::PICK_AND_LOOK_UP } else { ready::PICK }),
             usage: text(sql::USAGE),
             status: sql::PLANNED_STATUS.statement(schema, is_amended),
@@ -108,7 +123,9 @@ impl Statements {
     pub async fn run(&self, session: Frequent<'_>, call: &Call) -> Result<Reply, Fault> {
         // The server would keep a plan that it has made for small tables, so only calls of functions are prepared.
         let is_function = match call {
-            Call::Decide(decision) => decision.commit.is_some(),
+            Call::Decide(decision) => {
+                decision.commit.is_some() && self.with_look(decision).is_none()
+            }
             Call::Keys { reverse, .. } => !reverse,
             Call::ReadLatest(..) | Call::Page(_) | Call::Survey(_) => {
                 self.amendment >= Amendment::Excerpts
@@ -124,6 +141,11 @@ impl Statements {
         };
         let prepared = session.prepared.filter(|_| is_function && self.amendment > Amendment::None);
         self.send(Frequent { prepared, ..session }, call).await
+    }
+
+    /// The statement for a commit that needs a look at the latest versions first.
+    fn with_look(&self, decision: &Decision) -> Option<&String> {
+        self.look_and_decide.as_ref().filter(|_| decision.is_latest())
     }
 
     /// Whether the statement of a call commits by itself, and so cannot run in a transaction.
@@ -153,9 +175,14 @@ impl Statements {
     async fn send(&self, client: Frequent<'_>, call: &Call) -> Result<Reply, Fault> {
         match call {
             Call::Decide(decision) if decision.commit.is_some() => {
-                decide(client, &self.decide, decision).await
+                decide(client, self.with_look(decision).unwrap_or(&self.decide), decision).await
             }
             Call::Decide(decision) => decide(client, &self.decide_aborted, decision).await,
+            Call::DecideGroup(group)
+                if group.iter().any(|commit| self.with_look(commit).is_some()) =>
+            {
+                Ok(Reply::Busy)
+            }
             Call::DecideGroup(group) => decide_group(client, &self.decide_group, group).await,
             Call::EnableGuards => {
                 client.query_typed(&self.enable_guards, &[]).await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use aft_core::AttemptId;
-use aft_storage::queue::read_needs_floor;
+use aft_storage::queue::needs_floor;
 
 use super::Tables;
 use crate::call::{Decision, NewCommit, Reply, StoredGuards};
@@ -47,7 +47,7 @@ impl Floors {
         let timestamp = commit.timestamp;
         let written: BTreeSet<_> = commit.values.iter().map(|value| &value.key).collect();
         let read = guards.reads.iter().map(|(key, _)| key);
-        for key in read.filter(|key| written.contains(key) || read_needs_floor(key)) {
+        for key in read.filter(|key| needs_floor(key, written.contains(key))) {
             let floor = self.keys.entry(key.clone()).or_insert(timestamp);
             *floor = timestamp.max(*floor);
         }
@@ -74,6 +74,15 @@ impl Tables {
         let newer = self.newer_keys(guards, commit.timestamp);
         (!newer.is_empty())
             .then(|| Reply::Overtaken(newer.into_iter().take(REPORTED_MAX).collect()))
+    }
+
+    /// The greatest timestamp or floor of the written keys, if the commit must be above their versions and is not.
+    pub(super) fn later_version(&self, commit: &NewCommit) -> Option<i64> {
+        let keys = || commit.values.iter().map(|written| &written.key);
+        let latest = keys().filter_map(|key| self.versions.get(key)?.last_key_value());
+        let latest = latest.map(|((timestamp, _), _)| *timestamp).max()?;
+        let floors = keys().filter_map(|key| self.floors.keys.get(key).copied());
+        (commit.is_latest && latest >= commit.timestamp).then(|| floors.fold(latest, i64::max))
     }
 
     /// Whether a commit relies on a version that neither the tables nor the `earlier` commits of its group have.

@@ -232,6 +232,7 @@ impl Tables {
                     && self.floors.is_above_all_ranges(commit.timestamp)
                     && (self.floors.is_enabled || decision.read_keys().next().is_none())
                     && !self.is_early(decision, earlier)
+                    && self.later_version(commit).is_none()
                     && decision.follows(earlier).is_none_or(is_decided)
             });
             replies.push(commit.map(|commit| self.refusal(commit).unwrap_or(Reply::Outcome(None))));
@@ -259,6 +260,9 @@ impl Tables {
         let made = made.filter(|made| !self.id_is_above_horizon(*made));
         if commit.map(|commit| commit.timestamp).or(made).is_some_and(is_late) {
             return Err(Failure::Late);
+        }
+        if let Some(later) = commit.and_then(|commit| self.later_version(commit)) {
+            return Ok(Reply::Stale(later));
         }
         if decision.guards().is_some() && !self.floors.is_enabled {
             return Ok(Reply::NoGuards);

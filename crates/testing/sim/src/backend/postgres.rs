@@ -117,6 +117,7 @@ fn decision_of_sql(commit: &Commit, values: Vec<Bytes>) -> Decision {
         write_set: write_set.encode_to_vec().into(),
         values: values.collect(),
         guards: None,
+        is_latest: false,
     };
     Decision {
         id: commit.version.writer.transaction_id(),

@@ -1,0 +1,137 @@
+-- Finds calls of the functions emit and once that would silently do something else than their author means.
+--
+-- At read committed, a statement that has waited for a row evaluates its conditions and values again. The server does not tell a
+-- function of that. So the statement's text gives a warning, and the server's counters give an error if they show the repetition.
+
+-- The query levels of some SQL, with semicolons in between. The character 1 stands for each match of `calls`.
+CREATE OR REPLACE FUNCTION aft.check_levels(code text, calls text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    literal_or_comment CONSTANT text := $r$'[^']*'|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/$r$;
+    query_start CONSTANT text := $r$\s*(?:select|with|insert|update|delete)\M$r$;
+    subquery CONSTANT text := '[(](' || query_start || '[^()]*)[)]';
+    levels text := '';
+    before text;
+BEGIN
+    code := regexp_replace(regexp_replace(code, literal_or_comment, ' ', 'g'), calls, chr(1) || '(', 'gi');
+    -- Each pass takes the innermost parentheses away. A subquery becomes a level of its own.
+    WHILE code IS DISTINCT FROM before LOOP
+        before := code;
+        code := regexp_replace(code, '[(](?!' || query_start || ')([^()]*)[)]', $r$ \1 $r$, 'gi');
+        levels := levels || ';' || array_to_string(ARRAY(SELECT parts[1] FROM regexp_matches(code, subquery, 'gi') AS parts), ';');
+        code := regexp_replace(code, subquery, ' ', 'gi');
+    END LOOP;
+    RETURN code || levels;
+END
+$$;
+
+-- Whether a running statement locks rows at the query level at which it calls a function of the call stack.
+CREATE OR REPLACE FUNCTION aft.check_may_repeat(routine text, stack text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 100000;
+    locking_word CONSTANT text := $r$\m(?:update|delete|merge|share)\M$r$;
+    -- These clauses run when the row is locked.
+    late_clause CONSTANT text := $r$\m(?:returning|do\s+update)\M[^;]*$r$;
+    call_in_change CONSTANT text := $r$\m(?:update\M[^;]*\mset|delete\s+from|merge\s+into)\M[^;]*\u0001$r$;
+    call_before_lock CONSTANT text := $r$\u0001[^;]*\mfor\s+(?:(?:no\s+)?key\s+)?(?:update|share)\M$r$;
+    code text := left(coalesce(current_query(), ''), characters_max);
+    calls text;
+BEGIN
+    IF code ~* $r$^\s*execute\s$r$ THEN
+        SELECT coalesce(min(statement), '') INTO code FROM pg_prepared_statements
+        WHERE lower(name) = substring(lower(code) FROM $r$execute\s+"?(\w+)$r$);
+    END IF;
+    IF code !~* locking_word AND stack !~* locking_word THEN
+        RETURN false;
+    END IF;
+    SELECT concat_ws(E'\n;', code, string_agg(parts[1], E'\n;')) INTO code
+    FROM regexp_matches(stack, $r$SQL statement "(.*?)"\nPL/pgSQL$r$, 'g') AS parts;
+    SELECT format($r$\m(?:%s)"?\s*\($r$, concat_ws('|', routine, string_agg(parts[1], '|'))) INTO calls
+    FROM regexp_matches(stack, $r$SQL function (?:[^ (]+\.)?"?(\w+)$r$, 'g') AS parts;
+    -- The statement that has fired a trigger ends here.
+    IF code !~* calls THEN
+        RETURN false;
+    END IF;
+    code := regexp_replace(aft.check_levels(code, calls), late_clause, '', 'gi');
+    RETURN code ~* call_in_change OR code ~* call_before_lock;
+END
+$$;
+
+-- The tables in which the transaction changes or locks rows, and their indexes. Those of emit and once do not count.
+CREATE OR REPLACE FUNCTION aft.check_relations() RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT DISTINCT relation::bigint FROM pg_locks
+        WHERE pid = pg_backend_pid() AND mode IN ('RowExclusiveLock', 'RowShareLock') AND (
+            SELECT relkind IN ('r', 'i')
+                AND coalesce(indrelid, oid) NOT IN ('aft.marks'::regclass, 'aft.emitted'::regclass, 'aft.emit_rounds'::regclass)
+            FROM pg_class LEFT JOIN pg_index ON indexrelid = oid WHERE oid = relation
+        )
+    );
+END
+$$;
+
+-- Warns once in a statement that may evaluate a call of this routine again, and fails if the statement does so.
+CREATE OR REPLACE FUNCTION aft.check_call(routine text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    -- The server reads the row, follows it to its new version, and locks that one.
+    recheck_pages_min CONSTANT integer := 3;
+    -- The setting has the digest of the statement. If that may repeat a call, the last pages and steps follow, and then the relations.
+    setting CONSTANT text := 'aft_call.' || routine;
+    noted bigint[] := nullif(current_setting(setting, true), '');
+    stack text;
+    digest bigint;
+    advice text;
+    pages bigint;
+    steps bigint;
+    ignored text;
+BEGIN
+    -- At these levels, the statement fails after such a wait.
+    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        RETURN;
+    END IF;
+    GET DIAGNOSTICS stack = PG_CONTEXT;
+    digest := hashtextextended(stack, (date_part('epoch', statement_timestamp()) * 1000000)::bigint);
+    IF noted[1] IS DISTINCT FROM digest THEN
+        noted := CASE WHEN aft.check_may_repeat(routine, stack) THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
+        ignored := set_config(setting, noted::text, true);
+    END IF;
+    IF cardinality(noted) <= 3 THEN
+        RETURN;
+    END IF;
+
+    advice := replace(CASE routine
+        WHEN 'once' THEN 'Write (SELECT aft.once($1)). For a batch, write WITH fresh AS (SELECT * FROM batch WHERE aft.once(id)) in front.'
+        ELSE 'Call aft.emit in RETURNING, or in a statement of its own. For one message, (SELECT aft.emit($1, $2)) is right, too.'
+    END, '"', '');
+    SELECT sum(pg_stat_get_xact_blocks_fetched(relation)), sum(
+        pg_stat_get_xact_numscans(relation) + pg_stat_get_xact_tuples_returned(relation) + pg_stat_get_xact_tuples_fetched(relation)
+        + pg_stat_get_xact_tuples_inserted(relation) + pg_stat_get_xact_tuples_updated(relation) + pg_stat_get_xact_tuples_deleted(relation)
+    ) INTO pages, steps FROM unnest(noted[4:]) AS relation;
+    IF noted[2] IS NULL THEN
+        RAISE WARNING 'this statement locks rows, so PostgreSQL may call % twice for a row, or for a row that it then skips', routine
+            USING HINT = advice;
+    -- Since the last call, the statement has read pages, but has neither found a further row nor changed one.
+    ELSIF steps = noted[3] AND pages >= noted[2] + recheck_pages_min THEN
+        RAISE EXCEPTION 'PostgreSQL has called % twice for a row, because another transaction has changed that row', routine
+            USING ERRCODE = 'cardinality_violation', HINT = advice;
+    END IF;
+    ignored := set_config(setting, (ARRAY[digest, pages, steps] || noted[4:])::text, true);
+END
+$$;
+
+-- Some drivers spell bytes in hexadecimal digits, and give them no type. The server then takes them for a text.
+CREATE OR REPLACE FUNCTION aft.check_text_payload(payload text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    before_payload CONSTANT text := $r$\memit"?\s*\((?:[^,]*,|(?:[^;]*,)?\s*payload\s*(?:=>|:=))\s*$r$;
+    problem CONSTANT text := 'the payload is a text that spells bytes in hexadecimal digits: cast it to bytea, or to varchar if it is a text';
+BEGIN
+    IF payload !~ $r$^\\x(?:[0-9a-fA-F]{2})*\Z$r$ THEN
+        RETURN;
+    ELSIF current_query() ~* (before_payload || $r$\$\d+\s*[,)]$r$) THEN
+        RAISE EXCEPTION USING MESSAGE = problem, ERRCODE = 'indeterminate_datatype';
+    END IF;
+    RAISE WARNING USING MESSAGE = problem;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION aft.check_levels, aft.check_may_repeat, aft.check_relations, aft.check_call, aft.check_text_payload TO PUBLIC;
