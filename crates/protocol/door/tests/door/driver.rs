@@ -34,6 +34,8 @@ pub struct Driver {
     /// The commits that the node has sent, and the keys that the door has read or listed.
     pub commits: usize,
     pub keys_read: usize,
+    /// The bytes of the keys and values in those commits.
+    pub committed_bytes: usize,
 }
 
 impl Driver {
@@ -68,6 +70,7 @@ impl Driver {
             responses,
             commits: 0,
             keys_read: 0,
+            committed_bytes: 0,
         }
     }
 
@@ -248,7 +251,13 @@ impl Driver {
                     drop(self.door.single_step_answered(request_id, answer))
                 }
                 Effect::Store { op, request } => {
-                    self.commits += usize::from(matches!(request, StoreRequest::Commit(..)));
+                    if let StoreRequest::Commit(batch, _) = &request {
+                        let writes = batch.commit.keys.iter().zip(&batch.values);
+                        self.committed_bytes += writes
+                            .map(|(written, value)| written.key.as_str().len() + value.len())
+                            .sum::<usize>();
+                        self.commits += 1;
+                    }
                     self.in_flight.push((op, request));
                 }
                 Effect::Send { message, .. } => self.sent.push(message),

@@ -1,8 +1,10 @@
 //! A door and its node on the store in memory, driven by hand.
 
+mod additions;
 mod advice;
 mod allocations;
 mod bad_days;
+mod chains;
 mod contention;
 mod driver;
 mod first_reads;
