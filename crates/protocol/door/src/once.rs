@@ -331,9 +331,11 @@ fn check_value(task: &Task, name: &str, result: &StoredResult) -> Result<(), Fai
 }
 
 /// The answer to a request whose id has taken effect in the commit of `token`: the result, and the results of the steps.
+/// `first_fingerprint` is that of the chain's first function, if the request is of a later one.
 pub(crate) async fn replay(
     task: &Task,
     plan: &Plan,
+    first_fingerprint: Bytes,
     name: &TransactionId,
     token: Option<&SessionToken>,
 ) -> Result<(StoredResult, Vec<StepResult>), Failure> {
@@ -354,6 +356,7 @@ pub(crate) async fn replay(
         identity.fingerprint = fingerprint;
     }
     identity.compare(&Identity::new(&plan.once))?;
+    identity.compare(&Identity { fingerprint: first_fingerprint, ..Identity::default() })?;
     if !is_known {
         compare_by_effect(task, plan, name, token, &result).await?;
     }

@@ -631,7 +631,10 @@ impl Request<'_> {
         self.reply.attempt.clear();
         // A commit may have taken longer than a read is allowed to.
         self.task.restart_deadline();
-        let (result, results) = once::replay(&self.task, self.plan, name, token.as_ref()).await?;
+        let header = Box::pin(self.header_of_first_id()).await;
+        let fingerprint = header.map(|header| header.fingerprint).unwrap_or_default();
+        let (result, results) =
+            once::replay(&self.task, self.plan, fingerprint, name, token.as_ref()).await?;
         (self.reply.result, self.reply.results) = (Some(result), results);
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message;
 
 use super::contents::keys;
@@ -39,6 +40,8 @@ pub(crate) struct Header {
     pub(crate) beginning: Beginning,
     /// The least time for which the id protects, as the tokens tell it.
     pub(crate) remember: Duration,
+    /// The fingerprint with which the first function has begun.
+    pub(crate) fingerprint: Bytes,
     pub(super) moment: Timestamp,
     pub(super) way: Way,
     /// Whether an earlier function has passed over a newer version because of the moment.
@@ -135,17 +138,6 @@ fn of_two_tries(lineage: &Lineage) -> Failure {
 }
 
 impl Header {
-    /// The header with which a first function ends.
-    pub(super) fn first(
-        first: Attempt,
-        id: String,
-        beginning: Beginning,
-        moment: Timestamp,
-        way: Way,
-    ) -> Self {
-        Self { first, id, beginning, remember: Duration::ZERO, moment, way, has_passed_over: false }
-    }
-
     /// Refuses a transaction that belongs to another owner.
     fn of(caller: &Caller, envelope: &Envelope, sealed: &Sealed) -> Result<Self, Failure> {
         let after_beginning = |offset_ns| Timestamp(sealed.began_ns.wrapping_add_signed(offset_ns));
@@ -160,6 +152,7 @@ impl Header {
                 history: sealed.history,
             },
             remember: Duration::from_millis(sealed.remember_ms),
+            fingerprint: sealed.fingerprint.clone(),
             moment: after_beginning(sealed.moment_ns),
             way: match (sealed.prefers_newest, sealed.prefers_moment) {
                 (true, _) => Way::Newest,

@@ -96,7 +96,16 @@ pub(crate) async fn seal(
     let now = session.iter().map(|token| token.at).fold(packed.moment, Timestamp::max);
     let header = match function {
         Some(function) => later_header(function, id, &packed, &session, now),
-        None => Header::first(attempt.clone(), id, packed.beginning, now, way),
+        None => Header {
+            first: attempt.clone(),
+            id,
+            beginning: packed.beginning,
+            remember: plan.once.remember,
+            fingerprint: plan.once.fingerprint.clone(),
+            moment: now,
+            way,
+            has_passed_over: false,
+        },
     };
     let demands = demands_of(plan, function, &packed);
     let mut record = match function {
@@ -234,6 +243,7 @@ fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Seal
         history: beginning.history,
         prefers_newest: header.way == Way::Newest,
         prefers_moment: header.way == Way::AtMoment,
+        fingerprint: header.fingerprint.clone(),
         has_passed_over: header.has_passed_over,
         reads_fresh: demands.reads_fresh,
         remember_ms: u64::try_from(demands.remember.as_millis()).unwrap_or(u64::MAX),

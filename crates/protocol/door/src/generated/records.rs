@@ -234,6 +234,9 @@ pub struct Sealed {
     /// Named functions prefer the moment in this try.
     #[prost(bool, tag = "13")]
     pub prefers_moment: bool,
+    /// That of the first function. Another try of the id may commit other work.
+    #[prost(bytes = "bytes", tag = "14")]
+    pub fingerprint: ::prost::bytes::Bytes,
 }
 /// Runs that wait in the store together. The fields are those of Sealed.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -45,7 +45,7 @@ impl Request<'_> {
     }
 
     /// `None` if the function runs under an id of its own, or if its tokens cannot be read.
-    async fn header_of_first_id(&self) -> Option<Header> {
+    pub(super) async fn header_of_first_id(&self) -> Option<Header> {
         match (&self.function, &self.plan.target) {
             (Some(function), _) => function.has_relatives().then(|| function.header.clone()),
             (None, Target::Resumed) => self.plan.resume.as_ref()?.tokens.header(&self.task).await,

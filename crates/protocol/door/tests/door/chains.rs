@@ -53,7 +53,7 @@ fn child() -> Driver {
 fn cost_of(steps: usize, is_wide: bool, has_names: bool) -> (usize, u128) {
     let mut driver = child();
     let name = |number: usize| if has_names { format!("line/{number}") } else { String::new() };
-    let shared = put((0..steps).map(|row| format!("shared/{row}")));
+    let shared = put((0..steps / 10).map(|row| format!("shared/{row:0500}")));
     let mut before = token_of(driver.ask(1, first("import", &name(0), shared)));
     let mut ends = Vec::new();
     for number in 1..=steps {
@@ -65,7 +65,7 @@ fn cost_of(steps: usize, is_wide: bool, has_names: bool) -> (usize, u128) {
     let mut joiner = driver.beside();
     assert_eq!(joiner.ask(1, last(&ends)).error, None);
     let rounds = (joiner.elapsed - driver.elapsed).as_millis();
-    for key in ["shared/0".to_owned(), format!("{:0100}", 1), format!("{steps:0100}")] {
+    for key in [format!("shared/{:0500}", 0), format!("{:0100}", 1), format!("{steps:0100}")] {
         assert!(value(&mut joiner, &key).is_some(), "{key}");
     }
     (driver.committed_bytes + joiner.committed_bytes, rounds)
@@ -121,6 +121,7 @@ fn a_child_replaces_a_secret_that_the_store_has_lost() {
     token_of(warm.ask(1, first("before", "reserve", put(["order"]))));
     warm.lose_store_unnoticed();
     warm.elapsed += Duration::from_secs(31);
+    warm.round();
     let token = token_of(warm.ask(1, first("after", "reserve", put(["order"]))));
     assert_eq!(warm.beside().ask(1, last(&token)).error, None);
 }
