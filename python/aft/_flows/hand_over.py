@@ -84,6 +84,8 @@ def resume_request(settings: Settings, sidecar: Sidecar, tokens: Sequence[Token]
     sees_own_commits = step.is_alone and sidecar.is_local and session.seen is session.news
     if not sees_own_commits:
         resume.session.extend(session.commits())
+    if not step.is_alone:
+        session.tell_times(resume.session_times)
     if step.name:
         request.function.CopyFrom(step.message())
     # The sidecar may have been upgraded since it has told its features.

@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 
 from aft._protocol.encoding import AFTER, field
 from aft._wire import aft_pb2 as wire
+from aft._wire import v1_pb2 as v1
 
 Place: TypeAlias = tuple[str, int]
 """The incarnation of a commit, and its number there."""
@@ -29,6 +30,9 @@ RECENT_S = 2.0
 
 INCARNATIONS_MAX = 8
 """The most incarnations with a cumulative token. The one that has been unused longest is left out."""
+
+TIMES_MAX = 512
+"""The most commits whose timestamps a step tells."""
 
 CUMULATIVE = 2
 """The timestamp in a cumulative token: see docs/api.md."""
@@ -56,6 +60,9 @@ class Session:
         self.news = object()
         #: The `news` that the own node has caught up with. Calls then need not name the session.
         self.seen = None if self._earlier else self.news
+        #: The timestamps of the latest commits, and a time that no other commit exceeds.
+        self._times_ns: dict[int, None] = {}
+        self._others_up_to_ns = time.time_ns() if self._earlier else 0
         for commit in recent:
             self.add(commit)
 
@@ -68,7 +75,14 @@ class Session:
         """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
         if not commit:
             return
-        now_s, place = time.monotonic(), place_of(commit)
+        now_s = time.monotonic()
+        token = wire.CommitToken.FromString(commit)
+        place = (token.incarnation, token.number) if token.node else None
+        if token.timestamp == CUMULATIVE:
+            self._others_up_to_ns = max(self._others_up_to_ns, time.time_ns())
+        self._times_ns[token.timestamp] = None
+        if len(self._times_ns) > TIMES_MAX:
+            self._drop_older_times()
         self._recent.setdefault(commit, now_s)
         is_foreign = not (is_local and place)
         if is_foreign:
@@ -100,6 +114,18 @@ class Session:
         # In this order, a commit that another thread moves meanwhile is in at least one of both.
         return (*self._earlier.copy().values(), *recent)
 
+    def tell_times(self, times: v1.SessionTimes) -> None:
+        """Let the sidecar tell this client's commits from the others behind a cumulative token."""
+        # In this order, a time that another thread drops meanwhile is in at least one of both.
+        times.latest_ns.extend(self._times_ns.copy())
+        times.others_up_to_ns = self._others_up_to_ns
+
+    def _drop_older_times(self) -> None:
+        older = sorted(self._times_ns.copy())[: -TIMES_MAX // 2]
+        self._others_up_to_ns = max([self._others_up_to_ns, *older[-1:]])
+        for time_ns in older:
+            self._times_ns.pop(time_ns, None)
+
     def _shorten(self) -> None:
         recent, old_s = list(self._recent.copy().items()), time.monotonic() - RECENT_S
         # Several commits leave at once, so most transactions pay nothing here.
@@ -117,12 +143,6 @@ class Session:
             token.timestamp = CUMULATIVE
             self._earlier[token.incarnation, token.number] = token.SerializeToString()
         _keep_greatest(self._earlier)
-
-
-def place_of(token: bytes) -> Place | None:
-    """Give the place of a commit; ``None`` if its token does not tell where it was made."""
-    parsed = wire.CommitToken.FromString(token)
-    return (parsed.incarnation, parsed.number) if parsed.node else None
 
 
 def _keep_greatest(tokens: dict[Place, bytes]) -> None:

@@ -669,14 +669,16 @@ class Release(_message.Message):
     def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ..., token: _Optional[int] = ..., gives_up: bool = ...) -> None: ...
 
 class Resume(_message.Message):
-    __slots__ = ["is_alone", "session", "tokens"]
+    __slots__ = ["is_alone", "session", "session_times", "tokens"]
     IS_ALONE_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
+    SESSION_TIMES_FIELD_NUMBER: _ClassVar[int]
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     is_alone: bool
     session: _containers.RepeatedScalarFieldContainer[bytes]
+    session_times: SessionTimes
     tokens: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, tokens: _Optional[_Iterable[str]] = ..., is_alone: bool = ..., session: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    def __init__(self, tokens: _Optional[_Iterable[str]] = ..., is_alone: bool = ..., session: _Optional[_Iterable[bytes]] = ..., session_times: _Optional[_Union[SessionTimes, _Mapping]] = ...) -> None: ...
 
 class Retry(_message.Message):
     __slots__ = ["pause_ms", "wait_ms"]
@@ -739,6 +741,14 @@ class Seal(_message.Message):
     chars_max: int
     insists: bool
     def __init__(self, chars_max: _Optional[int] = ..., insists: bool = ...) -> None: ...
+
+class SessionTimes(_message.Message):
+    __slots__ = ["latest_ns", "others_up_to_ns"]
+    LATEST_NS_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_UP_TO_NS_FIELD_NUMBER: _ClassVar[int]
+    latest_ns: _containers.RepeatedScalarFieldContainer[int]
+    others_up_to_ns: int
+    def __init__(self, latest_ns: _Optional[_Iterable[int]] = ..., others_up_to_ns: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
     __slots__ = ["after", "id"]

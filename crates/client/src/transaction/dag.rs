@@ -58,7 +58,7 @@ impl Client {
         let resume = Some(v1::Resume {
             tokens: texts,
             is_alone: is_last || self.is_fresh,
-            session: Vec::new(),
+            ..v1::Resume::default()
         });
         TransactRequest { resume, fresh: self.is_fresh, ..TransactRequest::default() }
     }

@@ -31,15 +31,20 @@ impl Task {
             reads.keys.retain(|(key, _)| key == only);
             reads.ranges.clear();
         }
+        self.confirm_all(&reads).await
+    }
+
+    /// Fails with a conflict if one of these reads is outdated.
+    pub(crate) async fn confirm_all(&self, reads: &ReadsToCheck) -> Result<(), Failure> {
         if reads.keys.is_empty() && reads.ranges.is_empty() {
             return Ok(());
         }
         self.refresh().await?;
         for part in reads.keys.chunks(KEYS_AT_ONCE) {
-            self.confirm_keys(part, &reads).await?;
+            self.confirm_keys(part, reads).await?;
         }
         for range in &reads.ranges {
-            self.confirm_range(range.clone(), &reads).await?;
+            self.confirm_range(range.clone(), reads).await?;
         }
         Ok(())
     }

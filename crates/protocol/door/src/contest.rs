@@ -101,7 +101,10 @@ impl Contest {
 /// that wait for a key already.
 fn contended(state: &State, plan: &Plan) -> Vec<Subject> {
     if plan.is_whole() {
-        return plan.steps.iter().filter_map(Step::guarded_key).map(Subject::Key).collect();
+        // The commit takes a turn for its additions. It must not wait for that one while it holds another.
+        let guarded: Vec<_> = plan.steps.iter().filter_map(Step::guarded_key).collect();
+        let added = plan.steps.iter().filter_map(Step::added_key).filter(|_| !guarded.is_empty());
+        return guarded.iter().chain(added).cloned().map(Subject::Key).collect();
     }
     let read =
         plan.steps.iter().filter(|_| matches!(plan.end, End::None)).flat_map(Step::read_keys);

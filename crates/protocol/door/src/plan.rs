@@ -59,6 +59,7 @@ pub(crate) struct Resume {
     pub(crate) is_alone: bool,
     /// The client's own commits.
     pub(crate) session: Vec<SessionToken>,
+    pub(crate) session_times: Option<v1::SessionTimes>,
 }
 
 /// What the earlier requests of a running attempt have left for its token.
@@ -389,10 +390,14 @@ impl Resume {
         if matches!(target, Target::New(_)) && (caller.is_remote || caller.rights.is_some()) {
             return Err(invalid("request", "resume with begin is only for the socket `call`"));
         }
+        if resume.session_times.as_ref().is_some_and(|times| times.latest_ns.len() > NAMES_MAX) {
+            return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
+        }
         Ok(Self {
             tokens: Tokens::parse(&resume.tokens)?,
             is_alone: resume.is_alone,
             session: session(&resume.session)?,
+            session_times: resume.session_times.clone(),
         })
     }
 }

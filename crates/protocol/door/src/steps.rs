@@ -122,8 +122,12 @@ impl Step {
 
     /// The keys that this step puts, deletes or adds to.
     pub(crate) fn written_keys(&self) -> impl Iterator<Item = &Key> {
-        let added = if let Self::Accumulate { key, .. } = self { Some(key) } else { None };
-        self.changes().iter().map(|change| &change.key).chain(added)
+        self.changes().iter().map(|change| &change.key).chain(self.added_key())
+    }
+
+    /// The key of an addition.
+    pub(crate) fn added_key(&self) -> Option<&Key> {
+        if let Self::Accumulate { key, .. } = self { Some(key) } else { None }
     }
 
     /// The key and the value of a put that writes nothing else.

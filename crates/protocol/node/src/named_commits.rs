@@ -43,7 +43,9 @@ pub(crate) async fn any_undone(
             Ordering::Less => false,
         };
         let id = version.writer.transaction_id();
-        if !is_explained && !matches!(store.outcome(&id).await?, Some(Outcome::Committed(_))) {
+        // The id of a lost commit may have committed again, with other values.
+        let is_its_commit = |outcome| matches!(outcome, Outcome::Committed(commit) if commit.version.timestamp == version.timestamp);
+        if !is_explained && !store.outcome(&id).await?.is_some_and(is_its_commit) {
             return Ok(true);
         }
     }

@@ -414,6 +414,20 @@ pub struct Resume {
     /// later functions, and other keys keep the versions on which the branches agree.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub session: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// A cumulative token in `session` also stands for the commits of other clients. With this field, those keep no branch from
+    /// agreeing. A function that is alone does not need it.
+    #[prost(message, optional, tag = "4")]
+    pub session_times: ::core::option::Option<SessionTimes>,
+}
+/// The timestamps of a client's own commits.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionTimes {
+    /// Those of the latest commits, at most 1,024.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub latest_ns: ::prost::alloc::vec::Vec<u64>,
+    /// No other commit of the client has a greater timestamp. 0 if it has no other commit.
+    #[prost(fixed64, tag = "2")]
+    pub others_up_to_ns: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Seal {

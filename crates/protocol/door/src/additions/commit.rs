@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::{Addition, OUT_OF_RANGE};
+use super::{Addition, BUSY_SUM, OUT_OF_RANGE};
 use crate::attempt::{Attempt, Verdict};
 use crate::plan::Commit;
 use crate::task::Task;
 use crate::turns::Subject;
 use aft_api::v1::Failure;
 use aft_core::{AttemptId, Key};
-use aft_node::{Isolation, NewValue, ReadValue, Refusal, SumBase, ValueSource};
+use aft_node::{Isolation, NewValue, ReadValue, ReadsToCheck, Refusal, SumBase, ValueSource};
 
 /// The longest pause between two rounds, as a multiple of a round's time. Pauses keep the sidecars of a busy key apart.
 const PAUSE_ROUNDS_MAX: u32 = 8;
@@ -20,6 +20,34 @@ type Sum = (Key, NewValue, SumBase);
 
 /// Commits the attempt. After a failure, the attempt has ended, or its outcome is not known yet.
 pub(crate) async fn commit(
+    task: &Task,
+    attempt: &Attempt,
+    commit: &Commit,
+    isolation: Isolation,
+    additions: Vec<(Key, Addition)>,
+) -> Result<Verdict, Failure> {
+    let txn = attempt.stored.clone();
+    let reads = task.consult(move |_, node| node.reads_to_check(&txn)).await;
+    match (commit_with_sums(task, attempt, commit, isolation, additions).await?, reads) {
+        // With newer reads, the function might not have added at all. So a conflict comes before a refusal.
+        (Verdict::Aborted(refusal), Some(reads)) if rests_on_value(&refusal) => {
+            let confirmed = task.with_new_deadline().confirm_all(&guarded(reads, isolation)).await;
+            Ok(Verdict::Aborted(confirmed.err().unwrap_or(refusal)))
+        }
+        (verdict, _) => Ok(verdict),
+    }
+}
+
+/// The reads that a commit guards at a level.
+fn guarded(mut reads: ReadsToCheck, isolation: Isolation) -> ReadsToCheck {
+    if isolation < Isolation::Serializable {
+        reads.keys.retain(|(key, _)| reads.written.binary_search(key).is_ok());
+        reads.ranges.clear();
+    }
+    reads
+}
+
+async fn commit_with_sums(
     task: &Task,
     attempt: &Attempt,
     commit: &Commit,
@@ -100,7 +128,12 @@ async fn commit_in_rounds(
         let now = task.now().elapsed;
         if now >= last_round_at(task) {
             // The node answers with the conflict. The id stays open, so tokens stay good.
-            return task.abort(attempt).await;
+            return Ok(match task.abort(attempt).await? {
+                Verdict::Aborted(conflict) => {
+                    Verdict::Aborted(Failure { reason: BUSY_SUM.to_owned(), ..conflict })
+                }
+                committed => committed,
+            });
         }
         // The first conflict may only say that this node had not heard of a commit.
         let longest = (now - began).max(ROUND_TIME_MIN) * conflicts.min(PAUSE_ROUNDS_MAX);

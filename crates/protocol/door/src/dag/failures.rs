@@ -1,16 +1,17 @@
 //! What follows the failure of a later function: which step has caused it, and what lets the next try succeed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::lineage::{Lineage, Run};
 use super::role::{Kind, culprit, label};
-use super::{Function, notes, read_commits};
-use crate::additions::OUT_OF_RANGE;
+use super::{Function, notes, overlaps, read_commits};
+use crate::additions::{BUSY_SUM, OUT_OF_RANGE};
 use crate::attempt::Verdict;
 use crate::failure::is_fault_of_program;
-use crate::records::Way;
+use crate::records::{AbortNote, Way};
 use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::reserved::TOKENS;
@@ -20,6 +21,8 @@ use aft_node::{Isolation, Lifetime, NewValue, Refusal, ValueSource};
 
 /// Branches of a younger transaction have not lost a version. They have disagreed about a commit that was under way.
 const LOSES_VERSIONS_FROM: Duration = Duration::from_secs(1);
+/// The most keys in a note.
+const UPDATED_KEYS_MAX: usize = 1_000;
 
 impl Function {
     /// Names the step that has caused a failure, and says so if no run with the same tokens can commit.
@@ -29,12 +32,13 @@ impl Function {
             return self.blame_adder(&lineage, failure);
         }
         let is_about_reads =
-            matches!(failure.error_code(), ErrorCode::Conflict | ErrorCode::Aborted);
+            matches!(failure.error_code(), ErrorCode::Conflict | ErrorCode::Aborted)
+                && failure.reason != BUSY_SUM;
         if !is_about_reads || is_fault_of_program(failure) || failure.key.is_empty() {
             return;
         }
         let mut reader = lineage.first_reader_of(&failure.key);
-        if reader.is_none() && !lineage.adds_to(&failure.key) {
+        if reader.is_none() {
             reader = binding_reader(task, &lineage, &failure.key).await;
         }
         let role = reader.map_or(self.role.as_deref(), |run| run.contents.function.as_ref());
@@ -63,7 +67,12 @@ impl Function {
         task: &Task,
         failure: &Failure,
     ) -> Result<Verdict, Failure> {
-        notes::abort(task, self.header.stored_id(), Way::Usual, Some(failure.clone())).await
+        notes::abort(
+            task,
+            self.header.stored_id(),
+            AbortNote { failure: Some(failure.clone()), ..AbortNote::default() },
+        )
+        .await
     }
 
     /// Does what lets the next try of the transaction succeed, after a request has failed.
@@ -72,46 +81,62 @@ impl Function {
         if let Ok(age) = task.consult(move |now, node| node.age_of(now, beginning)).await {
             keep_versions_for_retry(task, age, failure).await;
         }
-        let Some(way) = self.other_way(failure).filter(|_| self.has_relatives()) else { return };
+        let Some(note) = self.other_way(failure).filter(|_| self.has_relatives()) else { return };
         if task.caller.is_read_only() {
             return;
         }
         // Without the outcome, the next try only fails as this one did.
-        let _ = notes::abort(task, self.header.stored_id(), way, None).await;
+        let _ = notes::abort(task, self.header.stored_id(), note).await;
     }
 
     /// How the next try must choose its versions, if this one has failed because of its choice.
     ///
     /// Versions at the moment let branches agree, but an update of a busy key then always meets a conflict. Only the first step
     /// under a successor looks for a note, so the change of the way uses the id up.
-    fn other_way(&self, failure: &Failure) -> Option<Way> {
+    fn other_way(&self, failure: &Failure) -> Option<AbortNote> {
         let lineage = self.lineage();
-        let mut roles = lineage.contents().flat_map(|contents| &contents.function);
-        // A plan or a scheduler knows its branches, and chooses for itself.
-        if roles.any(|role| role.call > 0 || role.has_siblings) {
+        let is_owned = self.role.as_ref().is_some_and(|role| role.call > 0 || role.has_siblings);
+        if is_owned || lineage.runs.iter().any(Run::knows_siblings) {
             return None;
+        }
+        let way = self.header.way;
+        // A scan could not keep to the moment on a later page.
+        if has_reason(failure, Refusal::Collected) {
+            return (way == Way::Usual && self.has_passed_over()).then(|| Way::Newest.into());
         }
         if has_reason(failure, Refusal::Conflict) {
             let is_of_earlier_read = failure.culprit.is_some() && self.header.has_passed_over;
-            return (is_of_earlier_read || self.has_passed_over()).then_some(Way::Newest);
+            return (is_of_earlier_read || self.has_passed_over())
+                .then(|| after_conflict(way, &lineage, &failure.key));
+        }
+        // Released branches agree beside a writer that shares their client. With its commits, they might never do so.
+        if has_reason(failure, Refusal::Fractured)
+            && lineage.contents().any(|contents| contents.has_later_session)
+        {
+            return Some(Way::WithoutSessions.into());
         }
         let has_names = lineage.runs.iter().any(|run| run.kind() == Kind::Named);
-        let has_read_newest =
-            self.header.way == Way::Newest || (has_names && self.header.way == Way::Usual);
+        let has_read_newest = way == Way::Newest || (has_names && way == Way::Usual);
         let has_disagreed = has_reason(failure, Refusal::Fractured) && has_read_newest;
-        (has_disagreed && self.isolation < Isolation::Serializable).then_some(Way::AtMoment)
+        (has_disagreed && self.isolation < Isolation::Serializable).then(|| Way::AtMoment.into())
     }
+}
+
+/// Branches that have disagreed before keep the moment, but for the keys that the transaction updates.
+fn after_conflict(way: Way, lineage: &Lineage, key: &str) -> AbortNote {
+    let mut updated: BTreeSet<_> = lineage.updated_keys().iter().map(String::as_str).collect();
+    let is_new_key = updated.insert(key);
+    updated.extend(overlaps::outdated_updates(lineage).into_iter().map(|(key, _)| key));
+    let has_disagreed = matches!(way, Way::AtMoment | Way::WithoutSessions);
+    if !has_disagreed || !is_new_key || updated.len() > UPDATED_KEYS_MAX {
+        return Way::Newest.into();
+    }
+    AbortNote { updated: updated.into_iter().map(str::to_owned).collect(), ..way.into() }
 }
 
 impl Run {
     fn adds_to(&self, key: &str) -> bool {
         self.contents.additions.iter().any(|addition| addition.key == key)
-    }
-}
-
-impl Lineage {
-    fn adds_to(&self, key: &str) -> bool {
-        self.runs.iter().any(|run| run.adds_to(key))
     }
 }
 

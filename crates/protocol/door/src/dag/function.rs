@@ -7,7 +7,7 @@ use dashu_int::IBig;
 use parking_lot::Mutex;
 
 use super::ancestry::Ancestry;
-use super::contents::key;
+use super::contents::{key, keys};
 use super::lineage::Lineage;
 use super::loading::Loader;
 use super::opening::{Header, Opened, Tokens, of_two_transactions};
@@ -54,6 +54,8 @@ struct Progress {
     listed: Vec<ScanRange>,
     /// Whether this run has passed over a newer version because of the moment.
     has_passed_over: bool,
+    /// As in the record of the run.
+    has_later_session: bool,
 }
 
 /// What the earlier functions have written.
@@ -130,7 +132,9 @@ impl Function {
             // Released programs rely on the moment for their branches.
             Kind::Unnamed => self.header.way != Way::Newest,
             // A step cannot know of its siblings. So it reads as one block does, until branches have disagreed.
-            Kind::Planned | Kind::Named => has_siblings || self.header.way == Way::AtMoment,
+            Kind::Planned | Kind::Named => {
+                has_siblings || matches!(self.header.way, Way::AtMoment | Way::WithoutSessions)
+            }
         }
     }
 
@@ -149,14 +153,18 @@ impl Function {
         unpacking.moment = has_moment.then_some(moment);
         self.progress.lock().unfetched = inheritance.staged.drain(..).collect();
         unpack(task, txn, unpacking, inheritance).await?;
-        if let Some(resume) =
-            plan.resume.as_ref().filter(|resume| has_moment && !resume.session.is_empty())
-        {
-            let keys =
-                own_commits::written_after(task, moment, &resume.session, &self.session).await;
-            let txn = txn.clone();
-            task.consult(move |_, node| node.read_newest(&txn, keys)).await;
-        }
+        let Some(resume) = plan.resume.as_ref().filter(|_| has_moment) else { return Ok(()) };
+        let updated = keys(self.lineage().updated_keys().iter())?;
+        let is_unnamed = Kind::of(self.role.as_deref()) == Kind::Unnamed;
+        let written = match self.header.way {
+            Way::WithoutSessions if is_unnamed => Some(Vec::new()),
+            _ => own_commits::written_after(task, moment, resume, &self.session).await,
+        };
+        self.progress.lock().has_later_session =
+            is_unnamed && written.as_ref().is_none_or(|keys| !keys.is_empty());
+        let newest = written.map(|written| [written, updated].concat());
+        let txn = txn.clone();
+        task.consult(move |_, node| node.read_newest(&txn, newest)).await;
         Ok(())
     }
 
@@ -268,12 +276,17 @@ impl Function {
     pub(super) fn record(
         &self,
         task: &Task,
-        packed: Packed,
+        mut packed: Packed,
         additions: Vec<v1::Accumulate>,
     ) -> Result<Record, Failure> {
         let progress = self.progress.lock();
         let run = Ended { role: self.role.as_deref(), increments: &progress.increments, additions };
+        // Released programs update keys from the moment. Only the try that overrules their sessions must not.
+        if Kind::of(run.role) == Kind::Unnamed && self.header.way != Way::WithoutSessions {
+            packed.passed_over.clear();
+        }
         let mut record = Record::new(task, &progress.lineage, run, packed)?;
+        record.contents.has_later_session = progress.has_later_session;
         // A sidecar of release 0.6.0 judges no earlier join again.
         if let Some((_, Some(Tolerated { lost: Some(lost), .. }))) = &progress.judged {
             record.contents.lost.clone_from(lost);

@@ -38,6 +38,11 @@ impl Run {
         self.contents.function.as_ref().map_or((0, ""), |role| (role.call, &role.name))
     }
 
+    /// Whether a plan or a scheduler has chosen how this run reads.
+    pub(super) fn knows_siblings(&self) -> bool {
+        self.contents.function.as_ref().is_some_and(|role| role.call > 0 || role.has_siblings)
+    }
+
     pub(super) fn is_root(&self) -> bool {
         self.contents.parents.is_empty()
     }
@@ -93,6 +98,11 @@ impl Lineage {
     /// Whether any two runs are parallel.
     pub(super) fn has_branches(&self) -> bool {
         self.parents.iter().enumerate().skip(1).any(|(run, parents)| !parents.contains(&(run - 1)))
+    }
+
+    /// The keys for which the moment of this try does not count.
+    pub(super) fn updated_keys(&self) -> &[String] {
+        self.runs.first().map_or(&[], |first| &first.contents.updated)
     }
 
     /// The first run that has read a key from the store.

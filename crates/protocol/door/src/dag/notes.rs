@@ -13,6 +13,12 @@ use aft_api::v1::{self, Failure};
 use aft_core::{Key, TransactionId};
 use aft_node::{Event, Lifetime, NewValue, Refusal, TokenRequest};
 
+impl From<Way> for AbortNote {
+    fn from(next_way: Way) -> Self {
+        Self { next_way: next_way.into(), ..Self::default() }
+    }
+}
+
 fn key_of(id: &TransactionId) -> Result<Key, Failure> {
     Key::parse(&format!("{TOKENS}aborted/{id}")).map_err(|_| mismatch())
 }
@@ -21,10 +27,9 @@ fn key_of(id: &TransactionId) -> Result<Key, Failure> {
 pub(super) async fn abort(
     task: &Task,
     id: TransactionId,
-    next_way: Way,
-    failure: Option<Failure>,
+    note: AbortNote,
 ) -> Result<Verdict, Failure> {
-    let note = AbortNote { next_way: next_way.into(), failure }.encode_to_vec();
+    let note = note.encode_to_vec();
     // The note comes first, so each function that learns of the abort finds it.
     if !note.is_empty()
         && let Err(failure) = store(task, &id, note).await
@@ -59,10 +64,10 @@ pub(crate) async fn abort_by_step(
         culprit: Some(culprit(role)),
         ..refused(&Refusal::SettledAborted)
     });
-    abort(task, id, Way::Usual, failure).await
+    abort(task, id, AbortNote { failure, ..AbortNote::default() }).await
 }
 
-async fn read(task: &Task, id: &TransactionId) -> Option<AbortNote> {
+pub(super) async fn read(task: &Task, id: &TransactionId) -> Option<AbortNote> {
     let mut values = read_own_keys(task, vec![key_of(id).ok()?]).await.ok()??;
     AbortNote::decode(values.pop()?).ok()
 }
@@ -70,9 +75,4 @@ async fn read(task: &Task, id: &TransactionId) -> Option<AbortNote> {
 /// What the functions of an aborted id are told, if more is known than that it was aborted.
 pub(crate) async fn why_aborted(task: &Task, id: &TransactionId) -> Option<Failure> {
     read(task, id).await?.failure
-}
-
-/// How the try runs that follows an aborted id.
-pub(super) async fn way_after(task: &Task, id: &TransactionId) -> Way {
-    read(task, id).await.map_or(Way::Usual, |note| note.next_way())
 }

@@ -5,11 +5,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::notes;
 use crate::records::Way;
 use crate::task::Task;
-use aft_core::{AttemptId, TransactionId};
-use aft_node::{Event, PeerMessage};
+use aft_core::{AttemptId, TransactionId, reserved};
+use aft_node::{Event, Packed, PeerMessage};
 
 /// The most sealed attempts that are remembered, and the most retries that are expected.
 const REMEMBERED_MAX: usize = 4_096;
@@ -21,8 +23,22 @@ const RETRIED_WITHIN: Duration = Duration::from_secs(10);
 pub(super) enum Retry {
     /// It has this id, or a successor.
     Id(TransactionId),
-    /// It is the next chain without an id on this connection.
-    Connection(u64),
+    /// It is the next chain without an id on this connection whose first step writes the same keys, by their hash.
+    Connection(u64, u64),
+}
+
+impl Retry {
+    pub(super) fn without_id(connection: u64, first: &Packed) -> Self {
+        let keys = first
+            .writes
+            .iter()
+            .map(|(key, _)| key.as_str())
+            .filter(|key| reserved::prefix_of(key).is_none());
+        Self::Connection(
+            connection,
+            keys.map(|key| xxh3_64(key.as_bytes())).fold(0, u64::wrapping_add),
+        )
+    }
 }
 
 #[derive(Default)]
@@ -69,14 +85,18 @@ impl OlderClients {
         }
     }
 
+    pub(super) fn expects_any(&self) -> bool {
+        !self.expected.is_empty()
+    }
+
     /// Whether a first step must stay on this node. All tries of an id do so for the `lifetime` of a transaction.
     pub(super) fn expects(&mut self, retry: &Retry, now: Duration, lifetime: Duration) -> bool {
         self.expected.retain(|(expected, since)| match expected {
             Retry::Id(_) => now < *since + lifetime,
-            Retry::Connection(_) => now < *since + RETRIED_WITHIN,
+            Retry::Connection(..) => now < *since + RETRIED_WITHIN,
         });
         let found = self.expected.iter().position(|(expected, _)| expected == retry);
-        if let (Some(place), Retry::Connection(_)) = (found, retry) {
+        if let (Some(place), Retry::Connection(..)) = (found, retry) {
             self.expected.remove(place);
         }
         found.is_some()
@@ -90,7 +110,7 @@ impl OlderClients {
 
 /// Tells the next try of an id to stay on its nodes, wherever it begins.
 pub(crate) async fn send_retry_to_nodes(task: &Task, id: TransactionId) {
-    if let Err(failure) = notes::abort(task, id, Way::OnNodes, None).await {
+    if let Err(failure) = notes::abort(task, id, Way::OnNodes.into()).await {
         let why = failure.detail;
         tracing::warn!(
             event = "token.retry_not_told",

@@ -154,11 +154,7 @@ impl Header {
             remember: Duration::from_millis(sealed.remember_ms),
             fingerprint: sealed.fingerprint.clone(),
             moment: after_beginning(sealed.moment_ns),
-            way: match (sealed.prefers_newest, sealed.prefers_moment) {
-                (true, _) => Way::Newest,
-                (false, true) => Way::AtMoment,
-                (false, false) => Way::Usual,
-            },
+            way: if sealed.prefers_newest { Way::Newest } else { sealed.way() },
             has_passed_over: sealed.has_passed_over,
         })
     }

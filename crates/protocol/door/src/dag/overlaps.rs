@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 
 use super::ancestry::Ancestry;
-use super::cycles;
 use super::lineage::{Lineage, Run};
 use super::role::{Kind, culprit};
+use super::{contents, cycles};
+use crate::failure::refused;
 use aft_api::v1::{Failure, Warning};
 use aft_api::{ErrorCode, reserved};
 use aft_core::abbreviated;
-use aft_node::Isolation;
+use aft_node::{Isolation, Refusal};
 
 const PARALLEL_WRITES: &str = "parallel_writes";
 const NEEDS_ROW: &str = "needs_row";
@@ -152,20 +153,46 @@ fn lost_before_root(lineage: &Lineage, level: Isolation) -> Option<Overlap<'_>> 
     Some(Overlap { sanction, harm: Harm::LostUpdate, key, runs: [0, 0] })
 }
 
-/// A plan must not erase a commit that one block would have read. Above read-atomic, the guards see to that.
-fn check_passed_over(lineage: &Lineage) -> Result<(), Failure> {
+/// The keys that were written after a read had passed over their newest version, each with the run of that read.
+pub(super) fn outdated_updates(lineage: &Lineage) -> Vec<(&str, usize)> {
     let mut passed_over = BTreeMap::new();
-    for run in &lineage.runs {
-        run.contents.passed_over.iter().for_each(|key| _ = passed_over.entry(key).or_insert(run));
-        if let Some(written) =
-            run.contents.own_writes().find(|written| passed_over.contains_key(&written.key))
-        {
+    let mut updates = Vec::new();
+    for (run, contents) in lineage.contents().enumerate() {
+        contents
+            .passed_over
+            .iter()
+            .for_each(|key| _ = passed_over.entry(key.as_str()).or_insert(run));
+        updates.extend(
+            contents
+                .own_writes()
+                .filter_map(|written| passed_over.remove_entry(written.key.as_str())),
+        );
+    }
+    updates
+}
+
+/// The moment must not erase a commit that one block would have read. Above read-atomic, the guards see to that.
+fn check_passed_over(lineage: &Lineage) -> Result<(), Failure> {
+    let updates = outdated_updates(lineage);
+    if updates.is_empty() {
+        return Ok(());
+    }
+    let ancestry = Ancestry::of(lineage)?;
+    for (key, reader) in updates {
+        let run = &lineage.runs[reader];
+        if run.kind() == Kind::Planned {
             let why = format!(
-                "{} has written {:?}, whose newest value the plan has not read; run its functions one after the other",
-                run.label(),
-                abbreviated(&written.key)
+                "the plan has written {:?}, whose newest value {} has not read; run its functions one after the other",
+                abbreviated(key),
+                run.label()
             );
-            return Err(conflict(NEEDS_ROW, why, passed_over[&written.key]).about(&written.key));
+            return Err(conflict(NEEDS_ROW, why, run).about(key));
+        }
+        // A branch may need the old version to agree with its siblings, and its platform has no row to fall back on.
+        if !(0..lineage.runs.len()).any(|other| ancestry.are_parallel(reader, other))
+            && !run.knows_siblings()
+        {
+            return Err(refused(&Refusal::Conflict(contents::key(key)?)));
         }
     }
     Ok(())
@@ -238,7 +265,13 @@ impl Judge<'_> {
         let class_of = |(run, effect): &(usize, Effect)| (self.lineage.runs[*run].kind(), *effect);
         let are_alike =
             uses.writers.iter().all(|writer| class_of(writer) == class_of(&parallel[0]));
-        let judged = if are_alike && uses.readers.is_empty() { parallel } else { &uses.writers };
+        let is_outside = |reader: &usize| {
+            let mut writers = uses.writers.iter().map(|(writer, _)| *writer);
+            writers.clone().all(|writer| self.ancestry.leads_to(*reader, writer))
+                || writers.all(|writer| self.ancestry.leads_to(writer, *reader))
+        };
+        let judged =
+            if are_alike && uses.readers.iter().all(is_outside) { parallel } else { &uses.writers };
         let writers: Vec<_> = judged.iter().map(|writer| self.writer(*writer, uses)).collect();
         let mut worst: Option<Overlap<'_>> = None;
         for (position, later) in writers.iter().enumerate() {

@@ -1,17 +1,18 @@
 //! Finds the keys that a client has written since the moment of a chain. Its function reads those at their newest versions, and
 //! still agrees with its siblings on all other keys.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::attempt::{Verdict, verdict};
+use crate::plan::Resume;
 use crate::task::Task;
 use aft_core::{Commit, Key, Timestamp, reserved};
 use aft_node::{AttemptEnd, Event, Refusal, SessionToken};
 
 /// The most memory of the remembered commits.
-const BYTES_MAX: usize = 1 << 20;
+const BYTES_MAX: usize = 2 << 20;
 
 /// The latest commits of this node.
 #[derive(Default)]
@@ -27,6 +28,11 @@ impl OwnCommits {
     pub(crate) fn note_end(&mut self, end: &AttemptEnd) {
         let AttemptEnd::Committed(commit) = end else { return };
         let bytes = commit.memory_bytes();
+        // One client's import must not drive the commits of all others out.
+        if bytes > BYTES_MAX / 8 {
+            self.forgotten_up_to = self.forgotten_up_to.max(commit.version.timestamp);
+            return;
+        }
         self.bytes += bytes;
         self.commits.push_back((commit.clone(), bytes));
         while self.bytes > BYTES_MAX
@@ -49,24 +55,46 @@ impl OwnCommits {
             .commits
             .range(first..=last)
             .filter(|(commit, _)| commit.version.timestamp > moment);
-        let keys = later.flat_map(|(commit, _)| &commit.keys).map(|written| &written.key);
-        Some(keys.filter(|key| reserved::prefix_of(key.as_str()).is_none()).cloned().collect())
+        Some(later.flat_map(|(commit, _)| keys_of_users(commit)).collect())
+    }
+
+    /// The keys of the commits with these timestamps. `None` if one of them is not known here.
+    fn keys_at(&self, mut times: BTreeSet<Timestamp>) -> Option<Vec<Key>> {
+        let mut keys = Vec::new();
+        let mut commits = self.commits.iter();
+        while !times.is_empty() {
+            let (commit, _) =
+                commits.rfind(|(commit, _)| times.remove(&commit.version.timestamp))?;
+            keys.extend(keys_of_users(commit));
+        }
+        Some(keys)
     }
 }
 
-/// The keys that a `session` has written after a moment. `None` stands for any key. The moment follows the commits in `before`.
+fn keys_of_users(commit: &Commit) -> impl Iterator<Item = Key> {
+    let keys = commit.keys.iter().map(|written| &written.key);
+    keys.filter(|key| reserved::prefix_of(key.as_str()).is_none()).cloned()
+}
+
+/// The keys that the client of a function has written after a moment. `None` stands for any key. The moment follows the commits in `before`.
 pub(super) async fn written_after(
     task: &Task,
     moment: Timestamp,
-    session: &[SessionToken],
+    resume: &Resume,
     before: &[SessionToken],
 ) -> Option<Vec<Key>> {
+    if let Some(times) =
+        resume.session_times.as_ref().filter(|times| times.others_up_to_ns <= moment.0)
+    {
+        let later = times.latest_ns.iter().copied().map(Timestamp).filter(|time| *time > moment);
+        return task.state().chains.own_commits.keys_at(later.collect());
+    }
     let may_be_later = |token: &&SessionToken| match token.is_cumulative() {
         true => !before.iter().any(|earlier| covers(earlier, token)),
         false => token.at > moment,
     };
     let mut keys = Vec::new();
-    for token in session.iter().filter(may_be_later) {
+    for token in resume.session.iter().filter(may_be_later) {
         let known = task.state().chains.own_commits.keys_after(moment, token);
         match known {
             Some(known) => keys.extend(known),

@@ -73,7 +73,7 @@ impl Record {
             function: run.role.filter(|_| kind > Kind::Unnamed).cloned(),
             own_reads: texts(&shown.inherited),
             read_again: texts(&shown.stored),
-            passed_over: texts(packed.passed_over.iter().filter(|_| kind == Kind::Planned)),
+            passed_over: texts(&packed.passed_over),
             guarded: texts(packed.demands.guarded.iter().filter(|key| !is_guarded_earlier(key))),
             lost: packed.lost.iter().map(ToString::to_string).collect(),
             additions: run.additions,

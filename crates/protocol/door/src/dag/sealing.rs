@@ -15,7 +15,7 @@ use crate::attempt::{Attempt, SUCCESSORS_MAX};
 use crate::caller::with_nonce;
 use crate::failure::invalid;
 use crate::plan::{Plan, name_of};
-use crate::records::{Bundle, Sealed, SessionCommit, Way};
+use crate::records::{AbortNote, Bundle, Sealed, SessionCommit, Way};
 use crate::task::{Task, failure_in};
 use aft_api::ids;
 use aft_api::v1::{self, Failure, Warning};
@@ -77,19 +77,23 @@ pub(crate) async fn seal(
     let kind = Kind::of(role);
     let insists = seal.insists || kind == Kind::Named || task.shared.node.is_ephemeral;
     let first = function.map_or(attempt, |function| &function.header.first);
-    let retry = (function.is_none() && !insists).then(|| retry_of(task, plan)).transpose()?;
     let (id, aborted) = id_in_use(plan, attempt);
-    let way = match aborted.filter(|_| function.is_none()) {
-        Some(aborted) => Box::pin(notes::way_after(task, &task.caller.stored_id(&aborted)?)).await,
-        None => Way::Usual,
+    let note = match aborted.filter(|_| function.is_none()) {
+        Some(aborted) => {
+            Box::pin(notes::read(task, &task.caller.stored_id(&aborted)?)).await.unwrap_or_default()
+        }
+        None => AbortNote::default(),
     };
-    if retry.as_ref().is_some_and(|retry| way == Way::OnNodes || is_expected(task, retry)) {
+    let way = note.next_way();
+    let may_stay = function.is_none() && !insists;
+    if may_stay && (way == Way::OnNodes || is_expected(task, plan, attempt).await?) {
         return Ok(None);
     }
     // The door forgets the additions at the end of the attempt.
     let additions = task.state().additions.own(&attempt.stored);
     let Some(packed) = pack(task, attempt, first, insists).await? else { return Ok(None) };
     if !insists {
+        let retry = may_stay.then(|| retry_of(task, plan, &packed)).transpose()?;
         task.state().chains.older_clients.note_sealed(&first.stored, retry);
     }
     let session = further_session(plan, function);
@@ -118,6 +122,7 @@ pub(crate) async fn seal(
         )?,
     };
     record.contents.session = session.iter().map(SessionCommit::of).collect();
+    record.contents.updated = note.updated;
     let layout = Layout::new(&function.map(Function::lineage).unwrap_or_default(), record);
     text_of(task, &header, &demands, layout, seal.chars_max(task, kind)).await.map(Some)
 }
@@ -137,17 +142,25 @@ async fn pack(
     }
 }
 
-fn retry_of(task: &Task, plan: &Plan) -> Result<Retry, Failure> {
+fn retry_of(task: &Task, plan: &Plan, first: &Packed) -> Result<Retry, Failure> {
     Ok(match plan.past.once.as_ref().unwrap_or(&plan.once).chosen_id() {
         Some(id) => Retry::Id(task.caller.stored_id(&name_of(id)?)?),
-        None => Retry::Connection(task.caller.connection),
+        None => Retry::without_id(task.caller.connection, first),
     })
 }
 
-fn is_expected(task: &Task, retry: &Retry) -> bool {
-    let mut state = task.state();
-    let now = state.now.elapsed;
-    state.chains.older_clients.expects(retry, now, task.shared.node.lifetime_max)
+/// Whether a first step is the retry of a program that takes no tokens.
+async fn is_expected(task: &Task, plan: &Plan, attempt: &Attempt) -> Result<bool, Failure> {
+    if !task.state().chains.older_clients.expects_any() {
+        return Ok(false);
+    }
+    let txn = attempt.stored.clone();
+    let Some(packed) = task.consult(move |now, node| node.packed(now, &txn)).await else {
+        return Ok(false);
+    };
+    let retry = retry_of(task, plan, &packed)?;
+    let now = task.now().elapsed;
+    Ok(task.state().chains.older_clients.expects(&retry, now, task.shared.node.lifetime_max))
 }
 
 /// The session tokens of this function that no earlier function has named.
@@ -242,7 +255,7 @@ fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Seal
         moment_ns: since_beginning(header.moment),
         history: beginning.history,
         prefers_newest: header.way == Way::Newest,
-        prefers_moment: header.way == Way::AtMoment,
+        way: header.way.into(),
         fingerprint: header.fingerprint.clone(),
         has_passed_over: header.has_passed_over,
         reads_fresh: demands.reads_fresh,

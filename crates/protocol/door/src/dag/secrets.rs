@@ -20,8 +20,8 @@ use crate::turns::Subject;
 use aft_api::ErrorCode;
 use aft_api::reserved::TOKENS;
 use aft_api::v1::Failure;
-use aft_core::Key;
-use aft_node::Refusal;
+use aft_core::{Key, Timestamp};
+use aft_node::{Errand, Refusal, Report, ValueSource};
 
 const NAME_BYTES: usize = 4;
 const KEY_BYTES: usize = 32;
@@ -113,6 +113,24 @@ pub(crate) async fn has_sealed(task: &Task) -> Result<bool, Failure> {
     }
 }
 
+/// The record of the secret for new tokens, unless the store has lost it.
+async fn read_current(task: &Task, key: &Key) -> Result<Option<Bytes>, Failure> {
+    let read = match task.get_one(None, key.clone()).await {
+        Err(failure) if is_lost(&failure) => return Ok(None),
+        read => read?,
+    };
+    // A node keeps a version that it has known, and without a log it never hears that its store was emptied.
+    let has_known = task.state().chains.secrets.current.is_some();
+    let may_be_outdated = has_known && task.shared.node.mode().looks_up_each_read();
+    if let (true, ValueSource::Committed(version)) = (may_be_outdated, read.source) {
+        let errand = Errand::Undone(vec![(key.clone(), version)], Timestamp::NEVER);
+        if matches!(task.errand(errand, false).await?.report, Report::Undone(true)) {
+            return Ok(None);
+        }
+    }
+    Ok(read.value)
+}
+
 impl Secret {
     /// A stored secret is its name and then its key.
     fn parse(record: &[u8]) -> Option<Self> {
@@ -147,10 +165,7 @@ impl Secret {
     /// Makes a new secret if the store has none for new tokens, or has the one whose own key is `lost`.
     async fn read_or_make(task: &Task, key: Key, lost: Option<Name>) -> Result<Self, Failure> {
         let failed_over = task.state().chains.secrets.failed_over;
-        let stored = match task.get_one(None, key.clone()).await {
-            Err(failure) if is_lost(&failure) => None,
-            read => read?.value,
-        };
+        let stored = read_current(task, &key).await?;
         let secret = match stored
             .as_deref()
             .and_then(Self::parse)

@@ -231,9 +231,9 @@ pub struct Sealed {
     /// Further runs. Only in format 2.
     #[prost(message, repeated, tag = "12")]
     pub bundles: ::prost::alloc::vec::Vec<StagedBundle>,
-    /// Named functions prefer the moment in this try.
-    #[prost(bool, tag = "13")]
-    pub prefers_moment: bool,
+    /// How this try runs. Release 0.6.0 knows only `prefers_newest`.
+    #[prost(enumeration = "Way", tag = "13")]
+    pub way: i32,
     /// That of the first function. Another try of the id may commit other work.
     #[prost(bytes = "bytes", tag = "14")]
     pub fingerprint: ::prost::bytes::Bytes,
@@ -303,9 +303,15 @@ pub struct Contents {
     /// They follow the run's writes.
     #[prost(message, repeated, tag = "17")]
     pub additions: ::prost::alloc::vec::Vec<::aft_api::v1::Accumulate>,
-    /// Keys whose newer version the call of a plan has passed over.
+    /// Keys whose newer version the run has passed over, if a write of them must not go unnoticed.
     #[prost(string, repeated, tag = "18")]
     pub passed_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only in the first run: see AbortNote.
+    #[prost(string, repeated, tag = "19")]
+    pub updated: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The run has no name, and its client had committed since the moment.
+    #[prost(bool, tag = "20")]
+    pub has_later_session: bool,
 }
 /// Why a try was aborted: the value of `_aft.results/.tokens/aborted/ID`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -316,6 +322,9 @@ pub struct AbortNote {
     /// What the other functions of the try are told.
     #[prost(message, optional, tag = "2")]
     pub failure: ::core::option::Option<::aft_api::v1::Failure>,
+    /// Keys that earlier tries have updated from an old version. The next try reads their newest versions, in spite of its moment.
+    #[prost(string, repeated, tag = "3")]
+    pub updated: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An attempt id. The usual one, a UUID with a nonce, is packed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -443,6 +452,8 @@ pub enum Way {
     Newest = 2,
     /// Without tokens, for a client before 0.6.0.
     OnNodes = 3,
+    /// At the moment. Functions without names also pass over what their own clients commit after it, as in release 0.6.0.
+    WithoutSessions = 4,
 }
 impl Way {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -455,6 +466,7 @@ impl Way {
             Self::AtMoment => "WAY_AT_MOMENT",
             Self::Newest => "WAY_NEWEST",
             Self::OnNodes => "WAY_ON_NODES",
+            Self::WithoutSessions => "WAY_WITHOUT_SESSIONS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -464,6 +476,7 @@ impl Way {
             "WAY_AT_MOMENT" => Some(Self::AtMoment),
             "WAY_NEWEST" => Some(Self::Newest),
             "WAY_ON_NODES" => Some(Self::OnNodes),
+            "WAY_WITHOUT_SESSIONS" => Some(Self::WithoutSessions),
             _ => None,
         }
     }

@@ -116,3 +116,30 @@ fn an_attempt_that_stays_on_its_node_takes_its_sums_along() {
     assert_eq!(driver.ask(1, commit(&begun, add("stock", -1))).error, None);
     assert_eq!(value(&mut driver, "stock").as_deref(), Some("3"));
 }
+
+#[test]
+fn an_outdated_read_is_a_conflict_and_no_refusal() {
+    let mut driver = with_stock(1);
+    let orders =
+        [1, 2].map(|client| driver.ask(client, begin(Isolation::ReadAtomic, get(["paid"]))));
+    let ends = orders.map(|begun| {
+        let mut request = commit(&begun, put(["paid"]));
+        request.steps.extend(alone(add("stock", -1)).steps);
+        driver.ask(1, request)
+    });
+    assert_eq!(ends.each_ref().map(reason), ["", "conflict"]);
+}
+
+#[test]
+fn increments_and_additions_do_not_wait_for_each_other_in_a_circle() {
+    let mut driver = with_stock(0);
+    let increment =
+        Step::Add(v1::Add { key: "orders".into(), amount: "1".into(), ..Default::default() });
+    let calls = [increment.clone(), increment, add("orders", 1)].map(|step| {
+        let mut request = alone(step);
+        request.steps.extend(alone(add("stock", 1)).steps);
+        driver.send(1, request)
+    });
+    assert_eq!(calls.map(|call| driver.response(call).state()), [State::Committed; 3]);
+    assert!(driver.elapsed.as_millis() < 100, "{:?}", driver.elapsed);
+}

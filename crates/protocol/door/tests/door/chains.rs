@@ -90,11 +90,11 @@ fn an_old_hand_over_keeps_only_its_own_retry_on_the_node() {
         let sealed = driver.ask(1, first(id, "", put(["report"])));
         assert_eq!(reason(&driver.ask(2, commit(&sealed, put(["more"])))), "sealed");
         token_of(driver.ask(1, first("order", "", put(["order"]))));
-        token_of(driver.ask(3, first("", "", put(["order"]))));
+        token_of(driver.ask(1, first("", "", put(["order"]))));
         let retry = driver.ask(1, first(id, "", put(["report"])));
         assert_eq!((&*retry.next_token, &*retry.warnings[0].reason), ("", "no_token"));
         assert_eq!(driver.ask(2, commit(&retry, put(["more"]))).state(), State::Committed);
-        token_of(driver.ask(1, first("", "", put(["next"]))));
+        token_of(driver.ask(1, first("", "", put(["report"]))));
     }
 }
 

@@ -48,6 +48,12 @@ impl Chooser<'_> {
         let inherited = self.attempt.and_then(|attempt| attempt.inherited.as_ref());
         let mut passed_over = inherited.iter().flat_map(|inherited| &inherited.passed_over);
         let follows_older_page = passed_over.any(|key| scan.range().has_left_behind(key));
+        // A later page may meet such a key, when it is too late to leave the moment.
+        let mut newest = inherited.iter().flat_map(|inherited| &inherited.newest);
+        if !follows_older_page && newest.any(|key| scan.may_reach_later(key)) {
+            get.leaves_moment = true;
+            return Ok(());
+        }
         let mut wanted = Vec::new();
         for key in &get.keys {
             match self.at_moment(moment, get, key, self.replication.index().known(key), reads) {

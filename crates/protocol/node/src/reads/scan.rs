@@ -68,6 +68,12 @@ impl Scan {
         &self.range
     }
 
+    /// Whether a later page of the same listing may have this key.
+    pub(super) fn may_reach_later(&self, key: &Key) -> bool {
+        let is_ahead = self.next.as_ref().is_some_and(|last| self.range.order(key, last).is_gt());
+        is_ahead && key.as_str().starts_with(self.range.prefix())
+    }
+
     /// Whether the keys of the page are not fixed yet.
     pub(super) fn is_listing(&self) -> bool {
         self.listing.is_some()

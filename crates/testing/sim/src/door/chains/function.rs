@@ -103,7 +103,7 @@ impl Function {
             return TransactRequest { begin, once: Some(once), isolation, ..with_steps([]) };
         }
         let is_alone = self.role == Role::Last { also: Vec::new() };
-        let resume = Some(Resume { tokens: self.tokens.clone(), is_alone, session: Vec::new() });
+        let resume = Some(Resume { tokens: self.tokens.clone(), is_alone, ..Resume::default() });
         TransactRequest { resume, ..with_steps([]) }
     }
 

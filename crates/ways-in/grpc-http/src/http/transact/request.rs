@@ -389,7 +389,12 @@ impl TryFrom<Transact> for TransactRequest {
 impl Resume {
     fn into_message(self) -> Result<v1::Resume, Error> {
         let session = token::parse_all(&self.session)?;
-        Ok(v1::Resume { tokens: self.tokens, is_alone: self.is_alone, session })
+        Ok(v1::Resume {
+            tokens: self.tokens,
+            is_alone: self.is_alone,
+            session,
+            session_times: None,
+        })
     }
 }
 
