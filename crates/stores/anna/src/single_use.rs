@@ -12,8 +12,8 @@ use aft_storage::StorageError;
 
 /// The beginning of the keys of futures with a lifetime.
 const FUTURES: &str = "aft-future-";
-/// The beginning of the keys of stages, below [`TOKENS`].
-const STAGES: &str = "staged/";
+/// The beginnings of the keys of stages and of notes about aborted chains, below [`TOKENS`].
+const OF_CHAINS: [&str; 2] = ["staged/", "aborted/"];
 
 /// Whether a version is that of a single-use key, and expires.
 pub(super) fn ends(written: &WrittenKey) -> bool {
@@ -21,10 +21,11 @@ pub(super) fn ends(written: &WrittenKey) -> bool {
     has_lifetime && covers(&written.key)
 }
 
-/// Whether a key is that of a future with a lifetime, or of a stage.
+/// Whether a key is that of a future with a lifetime, of a stage, or of a note.
 pub(super) fn covers(key: &Key) -> bool {
-    let is_stage = key.as_str().strip_prefix(TOKENS).is_some_and(|rest| rest.starts_with(STAGES));
-    is_stage || key.as_str().starts_with(FUTURES)
+    let below_tokens = key.as_str().strip_prefix(TOKENS).unwrap_or_default();
+    OF_CHAINS.iter().any(|prefix| below_tokens.starts_with(prefix))
+        || key.as_str().starts_with(FUTURES)
 }
 
 impl<K: KeyValue> AnnaStore<K> {
