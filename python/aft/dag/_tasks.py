@@ -137,8 +137,8 @@ def _functions_in(source: Source) -> list[AnyFunction]:
 TRACEBACK_LENGTH_MAX = 20_000
 """How many characters of a traceback travel to the plan. The end is kept."""
 
-TOKEN_CHARS = 32_000
-"""The longest token of a function. It travels in no URL, and what it has needs no trip to the store."""
+TOKEN_CHARS = 8000
+"""The longest token of a function. Each branch gets a copy, so larger writes wait in the store, once."""
 
 is_in_function = contextvars.ContextVar("aft.dag.is_in_function", default=False)
 """Whether a function of a DAG runs. It can run in the thread of its plan."""
