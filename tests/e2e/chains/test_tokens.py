@@ -148,7 +148,10 @@ def test_branches_agree_beside_a_writer(clients):
     def dag(name):
         seen.clear()
         first = step(one, None, id=name)
-        branches = [step(client, first, read(key)) for client, key in zip(clients, "xyx", strict=True)]
+        # The writer runs no branch: its steps would see its own commits.
+        branches = [
+            step(client, first, read(key)) for client, key in ((one, "x"), (three, "y"), (three, "x"))
+        ]
         return aft.Uncommitted(None, branches)
 
     assert three.run_dag(dag, retries=2).attempts <= 2
