@@ -148,10 +148,7 @@ def test_branches_agree_beside_a_writer(clients):
     def dag(name):
         seen.clear()
         first = step(one, None, id=name)
-        # The writer runs no branch: its steps would see its own commits.
-        branches = [
-            step(client, first, read(key)) for client, key in ((one, "x"), (three, "y"), (three, "x"))
-        ]
+        branches = [step(client, first, read(key)) for client, key in zip(clients, "xyx", strict=True)]
         return aft.Uncommitted(None, branches)
 
     assert three.run_dag(dag, retries=2).attempts <= 2
