@@ -78,8 +78,7 @@ def test_a_pick_beside_an_open_snapshot_skips_the_handled_messages(
     jobs.send(new_ids(1, b"~kother"))
     assert len(jobs.take()) == 1
     jobs.send(new_ids(backlog))
-    # A transaction that has written may still bring changes, so each pick looks for those, too.
-    snapshot(stores).execute("SELECT pg_current_xact_id()")
+    snapshot(stores)
     for _ in range(10):
         ids = new_ids(100, tags)
         jobs.send(ids)
@@ -181,3 +180,15 @@ def test_a_crash_empties_the_lists_and_loses_no_message() -> None:
         assert server.start().sql("SELECT count(*) FROM aft.ready_lists") == "0"
         with aft.start(server.url, program=BINARY, deadline=60) as client:
             assert [message.payload for message in client.consume("jobs", "g")] == [b"1", b"2", b"3"]
+
+
+def test_a_pick_beside_an_open_write_skips_the_earlier_changes(stores: Stores, jobs: ReadyList) -> None:
+    snapshot(stores, "READ COMMITTED").execute("CREATE TABLE unfinished ()")
+    # The server chooses another plan for a table with a few rows than for an empty one.
+    jobs.send(new_ids(1))
+    jobs.database.execute("DISCARD PLANS")
+    for _ in range(10):
+        jobs.send(new_ids(50))
+        jobs.acknowledge(jobs.take())
+    jobs.take(0)
+    assert entries_read(jobs, b"") < 400
