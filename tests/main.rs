@@ -14,6 +14,8 @@ mod anna_server;
 mod atomic_read;
 #[path = "client/client.rs"]
 mod client;
+#[path = "client/client_chains.rs"]
+mod client_chains;
 #[path = "client/client_locks.rs"]
 mod client_locks;
 #[path = "client/client_loops.rs"]

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aft_client::{Client, Done, Error, Isolation, Lifetime, Once, Scan, Transaction};
+use aft_client::{
+    AddOptions, Client, Done, Error, Isolation, Lifetime, Once, Scan, Token, Transaction,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,6 +16,7 @@ use crate::common::sidecar::Sidecar;
 #[serde(default, deny_unknown_fields)]
 struct Call {
     run: Vec<Value>,
+    chain: Vec<Vec<(String, Vec<Value>)>>,
     increment: Option<(String, i64)>,
     declare: Option<(String, String)>,
     receive: Option<(String, String)>,
@@ -66,6 +69,12 @@ async fn take(transaction: Transaction, call: &Call) -> Result<Value, Code> {
                 let amount = step[2].as_i64().unwrap().into();
                 found.push(json!(transaction.increment(key, amount, Lifetime::default()).await?));
             }
+            "add" => {
+                let bounds =
+                    step[3].as_i64().map(|least| AddOptions::default().at_least(least.into()));
+                let amount = step[2].as_i64().unwrap().into();
+                transaction.add_with(key, amount, &bounds.unwrap_or_default()).await?;
+            }
             "scan" => {
                 let scan = Scan { prefix: key.to_owned(), keys_max: 100, ..Scan::default() };
                 found.push(
@@ -76,6 +85,22 @@ async fn take(transaction: Transaction, call: &Call) -> Result<Value, Code> {
         }
     }
     Ok(found.into())
+}
+
+async fn tokens_of(client: &Client, call: &Call, once: &Once) -> Result<Vec<Token>, Code> {
+    let mut tokens = Vec::new();
+    for stage in &call.chain {
+        let before = std::mem::take(&mut tokens);
+        for (name, steps) in stage {
+            let step = match before.is_empty() {
+                true => client.first_step(name, once).await?,
+                false => client.next_step(name, &before).await?,
+            };
+            take(step.clone(), &Call { run: steps.clone(), ..Call::default() }).await?;
+            tokens.push(step.hand_on().await?);
+        }
+    }
+    Ok(tokens)
 }
 
 /// Returns the value, and whether the call was a replay.
@@ -92,6 +117,12 @@ async fn perform(client: &Client, call: &Call) -> Result<(Value, bool), Code> {
     if let Some((key, amount)) = &call.increment {
         let done = client.increment(&once, key, (*amount).into(), Lifetime::default()).await?;
         return Ok((json!(done.value.unwrap()), done.replayed));
+    }
+    if !call.chain.is_empty() {
+        let tokens = tokens_of(client, call, &once).await?;
+        let done =
+            client.finish("last", &tokens, &Once::default(), |last| take(last, call)).await?;
+        return Ok((done.value.unwrap(), done.replayed));
     }
     if let Some((topic, group)) = &call.declare {
         client.consumer(topic, group).declare(None).await?;

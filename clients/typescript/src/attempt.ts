@@ -1,11 +1,14 @@
 /** One attempt at a transaction: the beginning and the writes wait for its next request. */
 
+import { unescape } from "node:querystring";
 import * as timers from "node:timers";
-import { AftError, ConflictError, OutcomeUnknownError, invalid } from "./errors.js";
+import { AbortedError, AftError, ConflictError, OutcomeUnknownError } from "./errors.js";
+import { alreadyCommitted, invalid, isRetryable } from "./errors.js";
 import { randomBytes } from "./ids.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
+import { STATES } from "./messages.js";
 import { fenceStep, isolationOf } from "./options.js";
-import type { Call, Sidecar } from "./sidecar.js";
+import { type Call, type Sidecar, ifRepeatable } from "./sidecar.js";
 import { TRACE_CHARS, type Token, charsOf, readToken, sessionInToken, writeToken } from "./tokens.js";
 
 /** The bounds of the writes that wait. */
@@ -18,15 +21,22 @@ const { setImmediate } = timers;
 const returnedEarly = () =>
   invalid("ended", "the function has returned before its calls: await each call inside of it");
 
+/** The place of a function in a chain. */
+export interface ChainStep {
+  name?: string;
+  /** The tokens of the earlier functions. The first function has none. */
+  tokens?: Token[];
+  /** The function leaves the commit to a later one. */
+  handsOn: boolean;
+  /** A failure ends only this run of the function, so that its tokens serve another run. */
+  keepsOpen: boolean;
+}
+
 export class Attempt {
   /** Why the attempt cannot commit: the error of its first failed request. */
   failure?: { error: unknown };
   /** What the function wants to be called after the commit. */
   readonly callbacks: (() => unknown)[] = [];
-  /** The function leaves the commit to a later one. */
-  handsOn = false;
-  /** A failure ends only this run of the function, so that its tokens serve another run. */
-  keepsOpen = false;
   /** The attempt id, once the sidecar has begun the attempt. */
   #attempt?: string;
   #isolation: number;
@@ -35,6 +45,8 @@ export class Attempt {
   #hasAdded = false;
   #hasReturned = false;
   #isOver = false;
+  /** The sidecar has confirmed the function's own abort. */
+  #hasGivenUp = false;
   #stop?: AbortController;
   #buffer = { steps: [] as { step: Step; at: number }[], keys: 0, bytes: 0 };
   /** The reads and increments that have not ended. A write may depend on each of them. */
@@ -50,6 +62,7 @@ export class Attempt {
     private readonly call: Call,
     /** After the beginning, this has the id in use and no scope. */
     public once: Once,
+    private readonly chainStep?: ChainStep,
   ) {
     this.#isolation = isolationOf(call.options.isolation);
     this.#fence = fenceStep(call.options.lock);
@@ -79,7 +92,8 @@ export class Attempt {
 
   onCommit(callback: () => unknown): void {
     if (typeof callback !== "function") throw new TypeError("onCommit takes a function");
-    if (this.handsOn) throw invalid("on_commit", "a callback cannot travel with a token: use it in join, or use emit");
+    if (this.chainStep?.handsOn)
+      throw invalid("on_commit", "a callback cannot travel with a token: use it in finish or join, or use emit");
     if (this.#hasReturned) throw returnedEarly();
     this.callbacks.push(callback);
   }
@@ -87,31 +101,30 @@ export class Attempt {
   /** Begins, unless that can wait. Under an id, the work must not run before it is known to be no replay. */
   async begin(): Promise<Reply | undefined> {
     const keys = [...(this.call.options.keys ?? [])];
-    if (!this.once.id && keys.length === 0) return undefined;
-    const reply = await this.#send(keys.length > 0 ? { get: { keys } } : undefined);
-    reply.results?.at(-1)?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
+    const tokens = this.chainStep?.tokens;
+    if (!tokens && !this.once.id && keys.length === 0) return undefined;
+    const get = keys.length > 0 ? { get: { keys } } : undefined;
+    const reply = await (tokens ? this.#join(tokens, get) : this.#send(get));
+    reply?.results?.at(-1)?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
     return reply;
   }
 
-  /** Continues the transaction of earlier functions, and merges their branches. Returns the reply if it is a replay. */
-  async join(tokens: Token[]): Promise<Reply | undefined> {
-    const { attempt, id, sealed } = tokens[0] ?? {};
-    if (!attempt || tokens.some((token) => token.attempt !== attempt)) {
-      throw invalid("token", "the tokens must name one running transaction; give a session token as `after`");
-    }
+  /** Continues the transaction of earlier functions, and merges their branches. */
+  #join(tokens: Token[], get?: Step): Promise<Reply | undefined> {
+    const { attempt = "", id, sealed } = tokens[0]!;
     this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
     // The name in an attempt id is the escaped id. Only a long id is in the token.
-    this.once.id = id || decodeURIComponent(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
-    this.call.commits.push(...tokens.flatMap((token) => token.commits));
-    return sealed?.length ? this.#resume(attempt, tokens) : this.#takeFromNodes(attempt, tokens);
+    this.once.id = id || unescape(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
+    return sealed?.length ? this.#resume(attempt, tokens, get) : this.#takeFromNodes(attempt, tokens);
   }
 
-  async #resume(first: string, tokens: Token[]): Promise<Reply> {
+  async #resume(first: string, tokens: Token[], get?: Step): Promise<Reply> {
     const fresh = this.sidecar.freshIn(this.call);
     // A fresh function reads the newest versions, as the last one does.
-    const resume = { tokens: tokens.map((token) => writeToken([], token)), isAlone: !this.handsOn || fresh };
+    const resume = { tokens: tokens.map((token) => writeToken([], token)), isAlone: !this.chainStep?.handsOn || fresh };
+    const steps = [this.#fence, get].filter((step) => step !== undefined);
     // With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
-    const request = { attempt: first, resume, fresh, isolation: this.#isolation };
+    const request = { attempt: first, resume, steps, fresh, isolation: this.#isolation, function: this.#function() };
     return this.#noted(await this.sidecar.ask(request, this.call));
   }
 
@@ -119,8 +132,6 @@ export class Attempt {
     // The number 0 would name no branch.
     this.#branch = Buffer.concat([Buffer.of(1), randomBytes(7)]);
     this.#attempt = attempt;
-    // All functions share the attempt, so nothing could take the writes of a failed one back.
-    this.keepsOpen = false;
     const fresh = this.sidecar.freshIn(this.call);
     for (const fromNode of new Set(tokens.map(({ node }) => node))) await this.#send(undefined, { fromNode, fresh });
     return undefined;
@@ -154,6 +165,7 @@ export class Attempt {
   write(step: Step): Promise<void> {
     return this.#ofFunction(async () => {
       for (const { key } of step.put?.changes ?? []) this.#readAhead.delete(key!);
+      this.#noteAddition(step.accumulate);
       const isDue = this.#attempt && performance.now() - this.#lastRequestAt > BUFFER_FOR_MS;
       const grown = this.#bufferWith(step);
       if (!grown || isDue) return void (await this.#take(step));
@@ -202,8 +214,7 @@ export class Attempt {
     const needsAnswer = isRunning && (hasId || this.#isolation > 0 || this.#hasAdded);
     if (!needsAnswer || this.call.options.signal?.aborted) return void (await this.abort());
     const request = { ...this.#abortion(), confirm: true, branch: this.#branch };
-    // A refused increment has read a value, too.
-    const isolation = Math.max(this.#isolation, this.#hasAdded ? isolationOf("update-atomic") : 0);
+    const isolation = this.#levelOfReads();
     return this.sidecar.tryAsking({ ...request, isolation, once: hasId ? this.once : undefined }, this.call);
   }
 
@@ -212,13 +223,64 @@ export class Attempt {
     this.#isOver = true;
     await this.#turn;
     const hasEnded = this.failure?.error instanceof ConflictError || this.failure?.error instanceof OutcomeUnknownError;
-    if (!this.#attempt || hasEnded) return;
+    if (!this.#attempt || hasEnded || this.#hasGivenUp) return;
     // After a failure, the sidecar ends the attempt when it has been idle for long.
     await this.sidecar.transport.exchange(this.#abortion(), 1000).catch(() => undefined);
   }
 
+  /** The function's own abort. It also follows a failed request, and is repeated until the sidecar has confirmed it. */
+  giveUp(): Promise<void> {
+    const done = this.#turn.then(async () => {
+      if (this.#hasGivenUp) return;
+      if (this.#isOver) throw invalid("ended", "the transaction has ended: await each call inside of its function");
+      this.#isOver = true;
+      try {
+        await this.#confirmReadsIfRetried();
+        if (this.#attempt) await this.call.retrying(() => this.#abortForGood(), ifRepeatable);
+      } catch (error) {
+        throw this.#fail(error);
+      }
+      this.#hasGivenUp = true;
+      // An earlier failure must not make the function run again.
+      this.failure = undefined;
+      const error = new AbortedError("ABORTED", "client", "the function has aborted its transaction");
+      this.#fail(Object.assign(error, { id: this.once.id, step: this.chainStep?.name, retryable: false }));
+    });
+    this.#turn = done.catch(() => undefined);
+    return done;
+  }
+
+  /** `run` and `finish` call a function again whose decision to abort rests on an outdated value. */
+  async #confirmReadsIfRetried(): Promise<void> {
+    const isRetried = !this.chainStep || (this.call.isNamed && !this.chainStep.handsOn);
+    if (!isRetried || !this.#attempt || this.failure) return;
+    const request = { attempt: this.#attempt, confirm: true, isolation: this.#levelOfReads() };
+    if (request.isolation > 0) await this.sidecar.ask(request, this.call);
+  }
+
+  /** A refused increment has read a value, too. */
+  #levelOfReads(): number {
+    return Math.max(this.#isolation, this.#hasAdded ? isolationOf("update-atomic") : 0);
+  }
+
+  async #abortForGood(): Promise<void> {
+    const request = { attempt: this.#attempt, abort: {}, function: this.#function() };
+    const { state = 0 } = await this.sidecar.ask(request, this.call);
+    if (STATES[state] === "committed") throw alreadyCommitted(this.once.id);
+  }
+
+  /** The abort after a failure. */
   #abortion(): Request {
-    return { attempt: this.#attempt, abort: {}, keepOpen: this.keepsOpen || undefined };
+    const request = { attempt: this.#attempt, abort: {} };
+    // On a node, all functions share the attempt, so nothing could take the writes of a failed one back.
+    if (!this.chainStep || this.#branch) return request;
+    // A first step that a duplicate has replaced has decided nothing, and must leave the id to that duplicate.
+    const isInterrupted = !this.chainStep.tokens && isRetryable(this.failure?.error);
+    return { ...request, function: this.#function(), keepOpen: this.chainStep.keepsOpen || isInterrupted };
+  }
+
+  #function(): Request["function"] {
+    return this.chainStep && { name: this.chainStep.name };
   }
 
   /** Keeps the attempt from committing. Returns the error. */
@@ -261,9 +323,14 @@ export class Attempt {
     return done;
   }
 
+  #noteAddition(addition?: { key?: string }): void {
+    if (!addition) return;
+    this.#readAhead.delete(addition.key!);
+    this.#hasAdded = true;
+  }
+
   async #take(step: Step): Promise<StepResult> {
-    if (step.add) this.#readAhead.delete(step.add.key!);
-    this.#hasAdded ||= !!step.add;
+    this.#noteAddition(step.add);
     // The reply may show a key that was missing.
     for (const [key, { value }] of this.#readAhead) if (value === undefined) this.#readAhead.delete(key);
     if (this.#buffer.steps.length > 0 && !this.#bufferWith(step)) await this.#send();
@@ -271,9 +338,11 @@ export class Attempt {
   }
 
   /** The size of the buffer with a further step. `undefined` if one request should not take both. */
-  #bufferWith({ get, put, emit }: Step): { keys: number; bytes: number } | undefined {
+  #bufferWith({ get, put, emit, accumulate }: Step): { keys: number; bytes: number } | undefined {
     const { keysMax = Infinity, valueBytesMax = Infinity, messageBytesMax = Infinity } = this.sidecar.limits ?? {};
-    const others = get?.keys?.map((key): Entry => ({ key })) ?? [{ key: emit?.topic, value: emit?.payload }];
+    const others = get?.keys?.map((key): Entry => ({ key })) ?? [
+      { key: accumulate?.key ?? emit?.topic, value: emit?.payload },
+    ];
     const items = put?.changes ?? others;
     let { keys, bytes } = this.#buffer;
     keys += Math.max(items.length, 1);
@@ -302,7 +371,8 @@ export class Attempt {
     if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
     if (this.#fence) steps.unshift(this.#fence);
     const begin = { waitMs: this.call.waitMs };
-    return { begin, steps, once: this.once, isolation: this.#isolation, fresh: this.sidecar.freshIn(this.call) };
+    const fresh = this.sidecar.freshIn(this.call);
+    return { begin, steps, once: this.once, isolation: this.#isolation, fresh, function: this.#function() };
   }
 }
 

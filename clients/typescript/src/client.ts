@@ -19,7 +19,7 @@ import { type ScanOptions, type Value, addStep, deleteStep, isolationOf, onceOf,
 import { Consumer, type Delivery, type FailOptions } from "./outbox.js";
 import { endDelivery } from "./pool.js";
 import { type Found, type Result, resultOf } from "./results.js";
-import { type Work, run, runLast, runStep } from "./run.js";
+import { type Work, finish, run, runLast, runStep } from "./run.js";
 import { Call, Sidecar, ifRetryable } from "./sidecar.js";
 import { type Amount, type Sum, Transaction, sumOf } from "./transaction.js";
 import { transportFor } from "./transport.js";
@@ -33,10 +33,23 @@ export interface JoinOptions extends Omit<ReadOptions, "after"> {
 }
 
 export interface StepOptions extends RunOptions, Pick<JoinOptions, "abortOnError"> {
-  /** The most characters of the token: from 2,000 to 4,194,304, by default 6,000. What does not fit waits in the store. */
+  /**
+   * A named step needs `tokens` or an `id`. If its function throws, the transaction stays open for the platform's retry.
+   * A join refuses named steps that have overlapped on a key, and two parallel runs of one name.
+   */
+  name?: string;
+  /**
+   * The most characters of the token: from 2,000 to 4,194,304. The default is 2,000, or 6,000 without a name. What does not
+   * fit waits in the store.
+   */
   tokenCharsMax?: number;
   /** The tokens of the earlier functions. Without them, the step begins the transaction. */
   tokens?: string | readonly string[];
+}
+
+export interface FinishOptions extends Omit<JoinOptions, "abortOnError">, Pick<RunOptions, "keys" | "lock"> {
+  /** The name of this step in errors. The default is the name of the function. */
+  name?: string;
 }
 
 /** A client of one sidecar, for any number of calls at the same time. Each call sees the client's earlier commits. */
@@ -68,6 +81,16 @@ export class Client {
     checkNoMore("step", arguments, 2);
     checkDoesWork("step", work);
     return runStep(this.#sidecar, work, checkOptions("step", options, OPTIONS.step));
+  }
+
+  /**
+   * Runs the last function of a chain, and commits. A duplicate gets the same result. If only the reads of `work` conflict,
+   * `work` runs again. If `work` throws, the tokens stay good.
+   */
+  async finish<T>(tokens: string | readonly string[], work: Work<T>, options: FinishOptions = {}): Promise<Result<T>> {
+    checkNoMore("finish", arguments, 3);
+    checkDoesWork("finish", work);
+    return finish(this.#sidecar, tokens, work, checkOptions("finish", options, OPTIONS.finish));
   }
 
   /** Runs the last function of a transaction that spans several, without retries. The commit stores its value. */

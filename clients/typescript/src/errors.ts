@@ -11,6 +11,8 @@ export class AftError extends Error {
   id?: string;
   /** The key that is the cause, if there is one. */
   key?: string;
+  /** The name of the step that has caused a conflict or an abort, if it is known. */
+  declare step?: string;
   /** Whether nothing took effect, and a new attempt may succeed. */
   retryable: boolean = this instanceof AbortedError || this instanceof UnavailableError;
   readonly code: ErrorCode;
@@ -20,6 +22,8 @@ export class AftError extends Error {
   declare advice?: Advice;
   /** @internal The sidecar has aborted the attempt. */
   declare endsAttempt?: boolean;
+  /** @internal No further run with the same tokens can commit. */
+  declare spendsTokens?: boolean;
 
   constructor(code: ErrorCode, reason: string, message: string, options?: { cause?: unknown }) {
     super(message, options);
@@ -51,10 +55,24 @@ export class LockHeldError extends AftError {}
 /** The lock has a later holder, or was released. Nothing took effect. */
 export class LockLostError extends AftError {}
 
+// A platform matches the name of a class, so these five have the names of Python's classes.
+
+/** An addition would leave its bounds. Nothing took effect, and `key` names the number. */
+export class OutOfRange extends AftError {}
+/** Parallel named steps have overlapped on `key`. Each try would do so again. */
+export class ParallelWrites extends ConflictError {}
+/** The tokens have two parallel runs of one named step. */
+export class DuplicateStep extends ConflictError {}
+/** The token is older than the store's memory of ids. Its transaction may have taken effect. */
+export class TokenExpired extends InvalidRequestError {}
+/** The token of a named step or of `finish` is missing, was changed, or comes from another store. */
+export class InvalidToken extends InvalidRequestError {}
+
 // A minifier renames classes, and leaves the names of properties alone.
 // prettier-ignore
 for (const [value, kind] of Object.entries({ AftError, AbortedError, ConflictError, UnavailableError, OutcomeUnknownError,
-  AlreadyCommittedError, IdReusedError, InvalidRequestError, AccessError, LockHeldError, LockLostError }))
+  AlreadyCommittedError, IdReusedError, InvalidRequestError, AccessError, LockHeldError, LockLostError, OutOfRange,
+  ParallelWrites, DuplicateStep, TokenExpired, InvalidToken }))
   Object.defineProperty(kind, "name", { value });
 
 // prettier-ignore
@@ -69,29 +87,56 @@ const CLASSES = {
 
 export type ErrorCode = keyof typeof CLASSES;
 
+/** The classes that only named steps and `finish` throw, by their reasons. State machines match those of other calls. */
+const CLASSES_OF_NAMED = new Map<string, typeof AftError>([
+  ["parallel_writes", ParallelWrites],
+  ["duplicate_step", DuplicateStep],
+  ["token_expired", TokenExpired],
+  ["token", InvalidToken],
+  ["foreign_token", InvalidToken],
+]);
+
+/** The functions of a transaction would meet these conflicts with each other in each try. */
+const LASTING_CONFLICTS = ["parallel_writes", "duplicate_step", "needs_row"];
+
+function classOf(code: ErrorCode, reason: string, isNamed = false): typeof AftError {
+  if (reason === "out_of_range") return OutOfRange;
+  const special = isNamed ? CLASSES_OF_NAMED.get(reason) : undefined;
+  return special && special.prototype instanceof CLASSES[code] ? special : CLASSES[code];
+}
+
+/** @internal Where an error has come up. */
+export interface Context {
+  cause?: unknown;
+  /** The call is a named step or `finish`. */
+  isNamed?: boolean;
+}
+
 /** @internal The error in a reply. A code that only a newer sidecar knows counts as `INTERNAL`. */
-export function errorIn({ error, state = 0 }: Reply, id?: string, options?: { cause: unknown }): AftError | undefined {
+export function errorIn({ error, state = 0 }: Reply, id?: string, context: Context = {}): AftError | undefined {
   if (!error) return undefined;
   const code = Object.hasOwn(CLASSES, error.code ?? "") ? (error.code as ErrorCode) : "INTERNAL";
-  const made = new CLASSES[code](code, error.reason ?? "", error.detail ?? code, options);
+  const { reason = "", culprit } = error;
+  const made = new (classOf(code, reason, context.isNamed))(code, reason, error.detail ?? code, context);
   Object.defineProperties(made, {
     advice: { value: error.retry },
     endsAttempt: { value: STATES[state] === "aborted" },
+    spendsTokens: { value: culprit !== undefined },
   });
-  // The functions of a transaction would meet this conflict with each other in each try.
-  if (error.reason === "parallel_writes") Object.assign(made, { retryable: false });
+  if (LASTING_CONFLICTS.includes(reason)) made.retryable = false;
+  if (culprit?.name) made.step = culprit.name;
   return Object.assign(made, { id, key: error.key });
 }
 
 /** @internal The error of a function cannot stand, because its reasons are outdated or the sidecar cannot tell. */
-export function unconfirmed(reply: Reply, id: string | undefined, cause: unknown): AftError {
+export function unconfirmed(reply: Reply, id: string | undefined, context: Context): AftError {
   const error = {
     ...reply.error,
     detail: `the function has failed, and its reads are not confirmed: ${reply.error?.detail}`,
   };
   // The function has sent no commit, so nothing took effect.
   if (CLASSES[error.code as ErrorCode] === OutcomeUnknownError) error.code = "STORE_TIMEOUT";
-  return errorIn({ error }, id, { cause })!;
+  return errorIn({ error }, id, context)!;
 }
 
 /** @internal Whether nothing took effect, and a new attempt may succeed. */
@@ -109,6 +154,11 @@ export function invalid(reason: string, message: string): AftError {
   return new InvalidRequestError("INVALID", reason, message);
 }
 
+/** @internal */
+export function invalidToken(message: string, isNamed: boolean): AftError {
+  return new (classOf("INVALID", "token", isNamed))("INVALID", "token", message);
+}
+
 /** @internal A request has no reply. If `reason` is `no_reply`, the sidecar may have executed it. */
 export function lost(reason: "no_reply" | "not_sent", message: string, cause?: unknown): AftError {
   return new UnavailableError("SIDECAR_UNAVAILABLE", reason, message, { cause });
@@ -122,7 +172,7 @@ export function tooOld(address: string): AftError {
 
 /** @internal The reply that stands for a request which an older sidecar would misread. */
 export function unsupported(feature: string): Reply {
-  const release = { jobs: "0.6.0", workers: "0.5.0" }[feature] ?? "0.4.0";
+  const release = { steps: "0.7.0", additions: "0.7.0", jobs: "0.6.0", workers: "0.5.0" }[feature] ?? "0.4.0";
   const detail = `the sidecar is older than ${release}, and lacks the feature "${feature}": upgrade the sidecar first`;
   return { error: { code: "UNSUPPORTED", reason: "old_sidecar", detail } };
 }

@@ -1,9 +1,10 @@
 /** A client of the sidecar: read-atomic transactions for Node.js. `docs/typescript.md` is the manual. */
 
-export { Client, type JoinOptions, type StepOptions } from "./client.js";
+export { Client, type FinishOptions, type JoinOptions, type StepOptions } from "./client.js";
 // prettier-ignore
 export { AbortedError, AccessError, AftError, AlreadyCommittedError, ConflictError, type ErrorCode, IdReusedError,
   InvalidRequestError, LockHeldError, LockLostError, OutcomeUnknownError, UnavailableError } from "./errors.js";
+export { DuplicateStep, InvalidToken, OutOfRange, ParallelWrites, TokenExpired } from "./errors.js";
 export type {
   GroupStatus,
   GroupsOptions,
@@ -15,8 +16,8 @@ export type {
 } from "./groups.js";
 export type { Lock, LockOptions, LockStatus } from "./lock.js";
 // prettier-ignore
-export type { CallOptions, ClientOptions, EmitOptions, Fence, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions,
-  ScanOptions, Value } from "./options.js";
+export type { AddOptions, CallOptions, ClientOptions, EmitOptions, Fence, Isolation, Lifetime, OnceOptions, ReadOptions,
+  RunOptions, ScanOptions, Value } from "./options.js";
 export type {
   Consumer,
   Delivery,

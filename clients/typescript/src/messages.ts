@@ -12,6 +12,8 @@ const Step = {
     endBefore: [6, "string"], reverse: [7, "bool"] }],
   put: [3, { changes: [1, Change, "repeated"] }],
   add: [5, { key: [1, "string"], amount: [2, "string"], ttlMs: [3, "uint"], expiresMs: [4, "uint"], keepTtl: [5, "bool"] }],
+  accumulate: [22, { key: [1, "string"], amount: [2, "string"], ttlMs: [3, "uint"], expiresMs: [4, "uint"],
+    keepTtl: [5, "bool"], atLeast: [6, "string"], atMost: [7, "string"] }],
   emit: [6, { topic: [1, "string"], payload: [2, "bytes"], key: [3, "string"], delayMs: [4, "uint"], atMs: [5, "uint"] }],
   receive: [7, { topic: [1, "string"], group: [2, "string"], acknowledge: [3, "string", "repeated"], limit: [4, "uint"],
     startAfter: [5, "string"], waitMs: [6, "uint"] }],
@@ -69,24 +71,26 @@ export const TransactRequest = {
     isGenerated: [5, "bool"], rememberMs: [6, "uint"] }],
   isolation: [10, "uint"], after: [11, "bytes", "repeated"], fromNode: [12, "string"], branch: [13, "fixed64"],
   traceparent: [14, "string"], wantsLimits: [15, "bool"], wantsId: [16, "bool"], fresh: [18, "bool"], confirm: [19, "bool"],
-  tries: [20, "uint"], resume: [24, { tokens: [1, "string", "repeated"], isAlone: [2, "bool"] }],
-  seal: [25, { charsMax: [1, "uint"] }], keepOpen: [26, "bool"],
+  tries: [20, "uint"], resume: [24, { tokens: [1, "string", "repeated"], isAlone: [2, "bool"], session: [3, "bytes", "repeated"],
+    sessionTimes: [4, { latestNs: [1, "fixed64", "repeated"], othersUpToNs: [2, "fixed64"] }] }],
+  seal: [25, { charsMax: [1, "uint"] }], keepOpen: [26, "bool"], function: [27, { name: [1, "string"] }],
 } as const;
 
 // prettier-ignore
 export const TransactResponse = {
-  error: [1, { code: [1, "string"], reason: [2, "string"], detail: [3, "string"], key: [4, "string"], retry: [6, Retry] }],
+  error: [1, { code: [1, "string"], reason: [2, "string"], detail: [3, "string"], key: [4, "string"], retry: [6, Retry],
+    culprit: [7, { name: [1, "string"] }] }],
   state: [2, "uint"],
   results: [3, StepResult, "repeated"],
   attempt: [4, "string"], id: [5, "string"], node: [6, "string"], token: [7, "bytes"], replayed: [9, "bool"],
   result: [10, StoredResult], isolation: [11, "uint"],
   limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"],
     features: [14, "string", "repeated"] }],
-  nextId: [13, "string"], nextToken: [15, "string"],
+  nextId: [13, "string"], nextToken: [15, "string"], warnings: [16, { reason: [1, "string"], detail: [2, "string"] }, "repeated"],
 } as const;
 
 /** The place of a commit in a session token. */
-export const CommitToken = { incarnation: [3, "string"], number: [4, "uint"] } as const;
+export const CommitToken = { incarnation: [3, "string"], number: [4, "uint"], timestamp: [5, "uint64"] } as const;
 
 export type Request = Message<typeof TransactRequest>;
 export type Once = NonNullable<Request["once"]>;

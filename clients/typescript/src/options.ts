@@ -83,6 +83,13 @@ export interface Lifetime {
   keepTtl?: boolean;
 }
 
+export interface AddOptions extends Lifetime {
+  /** If the commit would store a smaller number, nothing commits, and the error is `OutOfRange`. */
+  atLeast?: number | bigint;
+  /** If the commit would store a greater number, nothing commits, and the error is `OutOfRange`. */
+  atMost?: number | bigint;
+}
+
 export interface ScanOptions {
   /** The scan has only keys that are greater than this one, also in reverse. */
   startAfter?: string;
@@ -131,11 +138,21 @@ export function deleteStep(keys: string | readonly string[]): Step {
   return { put: { changes: [keys].flat().map((key) => ({ key, deletes: true })) } };
 }
 
+function decimal(name: string, value: number | bigint): string {
+  if (typeof value === "bigint" || Number.isSafeInteger(value)) return String(value);
+  throw invalid(name, `${name}: ${value} is no safe integer`);
+}
+
 /** @internal */
 export function addStep(key: string, amount: number | bigint, lifetime: Lifetime): Step {
-  const isExact = typeof amount === "bigint" || Number.isSafeInteger(amount);
-  if (!isExact) throw invalid("amount", `${amount} is no safe integer`);
-  return { add: { key, amount: String(amount), ...lifetimeOf(lifetime) } };
+  return { add: { key, amount: decimal("amount", amount), ...lifetimeOf(lifetime) } };
+}
+
+/** @internal */
+export function accumulateStep(key: string, amount: number | bigint, options: AddOptions): Step {
+  const bound = (name: "atLeast" | "atMost") =>
+    options[name] === undefined ? undefined : decimal(name, options[name]);
+  return { accumulate: { ...addStep(key, amount, options).add, atLeast: bound("atLeast"), atMost: bound("atMost") } };
 }
 
 /** @internal */

@@ -1,14 +1,14 @@
 /** Runs the user's functions: until they have taken effect, or once as a part of a longer transaction. */
 
-import { Attempt } from "./attempt.js";
-import type { StepOptions } from "./client.js";
-import { AlreadyCommittedError, OutcomeUnknownError } from "./errors.js";
-import { alreadyCommitted, errorIn, invalid, isRetryable, unconfirmed, warn } from "./errors.js";
+import { Attempt, type ChainStep } from "./attempt.js";
+import type { FinishOptions, StepOptions } from "./client.js";
+import { AftError, AlreadyCommittedError, OutcomeUnknownError } from "./errors.js";
+import { alreadyCommitted, errorIn, invalid, invalidToken, isRetryable, unconfirmed, warn } from "./errors.js";
 import type { Reply } from "./messages.js";
 import { type RunOptions, onceOf, whole } from "./options.js";
 import { type Result, loaded, resultOf, stored } from "./results.js";
 import { Call, type Sidecar, ifRetryable } from "./sidecar.js";
-import { readToken } from "./tokens.js";
+import { readTokensOfStep } from "./tokens.js";
 import { Transaction } from "./transaction.js";
 
 export type Work<T> = (transaction: Transaction) => T | Promise<T>;
@@ -17,6 +17,8 @@ export type Work<T> = (transaction: Transaction) => T | Promise<T>;
 const DUPLICATE_WAIT_MS = 1000;
 /** A token of this length fits into a URL or a header. */
 const TOKEN_CHARS = 6000;
+/** A hundred tokens of this length fit into a payload of Step Functions. */
+const NAMED_TOKEN_CHARS = 2000;
 
 /** A try that has not taken effect. `cause` is the error that allows a retry. */
 class Failed {
@@ -26,7 +28,10 @@ class Failed {
   ) {}
 }
 
-/** The tries of one call of `run`. */
+/** After such an error, only a new try of the whole chain can commit. */
+const spendsTokens = (error: unknown): boolean => error instanceof AftError && !!error.spendsTokens;
+
+/** The tries of one call of `run` or `finish`. */
 class Run<T> {
   readonly call: Call;
   readonly #hasId: boolean;
@@ -40,20 +45,22 @@ class Run<T> {
     private readonly sidecar: Sidecar,
     private readonly work: Work<T>,
     options: RunOptions,
+    private readonly lastStep?: ChainStep,
   ) {
-    this.#hasId = options.id !== undefined;
-    this.call = new Call(options, this.#hasId ? DUPLICATE_WAIT_MS : 0);
+    this.#hasId = options.id !== undefined || lastStep !== undefined;
+    this.call = lastStep ? callOfStep(options, lastStep) : new Call(options, this.#hasId ? DUPLICATE_WAIT_MS : 0);
     this.#once = onceOf(options);
   }
 
   async tryOnce(): Promise<Result<T> | Failed> {
-    const attempt = new Attempt(this.sidecar, this.call, this.#once);
+    const attempt = new Attempt(this.sidecar, this.call, this.#once, this.lastStep);
     try {
       const begun = await attempt.begin();
       if (begun?.replayed) return await this.#done(begun, begun.id);
     } catch (error) {
       // The sidecar begins no attempt before it knows the outcome of the earlier ones.
       const cause = error instanceof OutcomeUnknownError ? error : ifRetryable(error);
+      if (spendsTokens(error)) return new Failed(error);
       return new Failed((cause && this.#unconfirmed) ?? error, cause);
     }
     this.#unconfirmed = undefined;
@@ -80,7 +87,8 @@ class Run<T> {
     const { id } = attempt.once;
     const reply = await attempt.confirm(this.#hasId);
     if (reply?.error) {
-      const doubt = reply.replayed ? errorIn(reply, id, { cause: error }) : unconfirmed(reply, id, error);
+      const context = { cause: error, isNamed: this.call.isNamed };
+      const doubt = reply.replayed ? errorIn(reply, id, context) : unconfirmed(reply, id, context);
       return new Failed((this.#unconfirmed = doubt), ifRetryable(doubt));
     }
     if (!this.#hasId || !reply?.replayed) return new Failed(error);
@@ -97,12 +105,27 @@ class Run<T> {
 
 /** @internal */
 export async function run<T>(sidecar: Sidecar, work: Work<T>, options: RunOptions): Promise<Result<T>> {
-  const tries = new Run(sidecar, work, options);
+  return untilDone(new Run(sidecar, work, options));
+}
+
+/** @internal */
+export function finish<T>(
+  sidecar: Sidecar,
+  texts: string | readonly string[],
+  work: Work<T>,
+  options: FinishOptions,
+): Promise<Result<T>> {
+  const name = checkedName(options.name) ?? (work.name || "finish");
+  const tokens = readTokensOfStep(texts, true);
+  return untilDone(new Run(sidecar, work, options, { name, tokens, handsOn: false, keepsOpen: true }));
+}
+
+function untilDone<T>(tries: Run<T>): Promise<Result<T>> {
   let cause: unknown;
   const tryOnce = async (): Promise<Result<T>> => {
     const outcome = await tries.tryOnce();
     if (!(outcome instanceof Failed)) return outcome;
-    cause = outcome.cause;
+    cause = spendsTokens(outcome.cause) ? undefined : outcome.cause;
     throw outcome.error;
   };
   return tries.call.retrying(tryOnce, () => cause);
@@ -114,7 +137,8 @@ export function runStep<T>(
   work: Work<T>,
   options: StepOptions,
 ): Promise<{ value: T; token: string }> {
-  const charsMax = whole("tokenCharsMax", options.tokenCharsMax, 2000, 4 << 20) ?? TOKEN_CHARS;
+  const charsMax =
+    whole("tokenCharsMax", options.tokenCharsMax, 2000, 4 << 20) ?? (options.name ? NAMED_TOKEN_CHARS : TOKEN_CHARS);
   return runPart(sidecar, options, true, async (attempt) => {
     const value = await attempt.perform(() => work(new Transaction(attempt)));
     return { value, token: await attempt.handOn(charsMax) };
@@ -132,29 +156,51 @@ export function runLast<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions
   });
 }
 
-/** Runs one function of a transaction. Its failure aborts the whole transaction, unless `abortOnError` is false. */
+/** A name that is empty by mistake would give the step the defaults of one without a name. */
+function checkedName(name: string | undefined): string | undefined {
+  if (name === undefined || (typeof name === "string" && name)) return name;
+  throw invalid("name", "the name of a step must be a text that is not empty");
+}
+
+function chainStepOf(options: StepOptions, handsOn: boolean): ChainStep {
+  const name = checkedName(options.name);
+  const isNamed = name !== undefined;
+  const tokens = options.tokens === undefined ? undefined : readTokensOfStep(options.tokens, isNamed);
+  // After a lost token, a new transaction would commit only the rest of the chain.
+  if (isNamed && !tokens && options.id === undefined) {
+    throw invalidToken(`the step ${name} needs the tokens of the steps before it, or an id as the first step`, isNamed);
+  }
+  const { id, scope, operation, fingerprint, rememberMs, after, keys, lock } = options;
+  const ofFirstStep = [id, scope, operation, fingerprint, rememberMs, after, keys, lock];
+  if (tokens && ofFirstStep.some((given) => given !== undefined)) {
+    throw invalid(
+      "token",
+      "only the first step takes an id, `after`, `keys` and `lock`; later functions take its token",
+    );
+  }
+  return { name, tokens, handsOn, keepsOpen: !(options.abortOnError ?? !isNamed) };
+}
+
+function callOfStep(options: RunOptions, { name, tokens = [] }: ChainStep): Call {
+  const call = new Call({ ...options, traceparent: options.traceparent ?? tokens[0]?.traceparent });
+  call.isNamed = name !== undefined;
+  for (const { commits } of tokens) call.commits.push(...commits);
+  return call;
+}
+
+/** Runs one function of a chain, once. */
 async function runPart<T>(
   sidecar: Sidecar,
   options: StepOptions,
   handsOn: boolean,
   action: (attempt: Attempt, call: Call) => Promise<T>,
 ): Promise<T> {
-  const { id, scope, operation, fingerprint, rememberMs, after, keys, lock } = options;
-  const tokens = options.tokens === undefined ? undefined : [options.tokens].flat().map(readToken);
-  if (
-    tokens &&
-    [id, scope, operation, fingerprint, rememberMs, after, keys, lock].some((given) => given !== undefined)
-  ) {
-    throw invalid(
-      "token",
-      "only the first step takes an id, `after`, `keys` and `lock`; later functions take its token",
-    );
-  }
-  const call = new Call({ ...options, traceparent: options.traceparent ?? tokens?.[0]?.traceparent });
-  const attempt = new Attempt(sidecar, call, onceOf(options));
-  [attempt.handsOn, attempt.keepsOpen] = [handsOn, options.abortOnError === false];
+  const step = chainStepOf(options, handsOn);
+  const { tokens } = step;
+  const call = callOfStep(options, step);
+  const attempt = new Attempt(sidecar, call, onceOf(options), step);
   try {
-    const begun = await (tokens ? attempt.join(tokens) : call.retrying(() => attempt.begin()));
+    const begun = await (tokens ? attempt.begin() : call.retrying(() => attempt.begin()));
     if (begun?.replayed) throw replayError(begun, attempt, call);
   } catch (error) {
     await attempt.abort();
@@ -164,13 +210,15 @@ async function runPart<T>(
     return await action(attempt, call);
   } catch (error) {
     // A token does not tell whether a caller has chosen the id.
-    const reply = await (isRetryable(attempt.failure?.error) ? attempt.abort() : attempt.confirm(!!(id ?? tokens)));
+    const reply = await (isRetryable(attempt.failure?.error)
+      ? attempt.abort()
+      : attempt.confirm(!!(options.id ?? tokens)));
     if (reply?.replayed && !reply.error) throw replayError(reply, attempt, call);
     // A parallel function may have failed for the same reason, and has then ended the attempt.
     const isGivenUp =
       reply?.error?.code === "ABORTED" && ["client", "settled_aborted"].includes(reply.error.reason ?? "");
     if (!reply?.error || isGivenUp || reply.error.code === "FORBIDDEN") throw error;
-    throw unconfirmed(reply, attempt.once.id, error);
+    throw unconfirmed(reply, attempt.once.id, { cause: error, isNamed: call.isNamed });
   }
 }
 

@@ -3,8 +3,8 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Activity } from "./activity.js";
 import { noteReplay } from "./dead_letters.js";
-import { AftError, ConflictError, InvalidRequestError, OutcomeUnknownError } from "./errors.js";
-import { errorIn, invalid, isRetryable, lost, unsupported } from "./errors.js";
+import { AftError, ConflictError, InvalidRequestError, OutOfRange, OutcomeUnknownError } from "./errors.js";
+import { errorIn, invalid, isRetryable, lost, unsupported, warn } from "./errors.js";
 import { randomId, timedId } from "./ids.js";
 import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.js";
 import { type ReadOptions, type RunOptions, whole } from "./options.js";
@@ -36,6 +36,7 @@ export const ifRepeatable = (error: unknown): unknown =>
 /** The feature without which a sidecar would misread a step. */
 function featureOf(step: Step): string | undefined {
   const { scan, emit, declare, consume } = step;
+  if (step.accumulate) return "additions";
   if (step.manage || declare?.limit || step.peek?.messageId) return "jobs";
   if (step.locks || consume?.heldMax || consume?.jobTimeoutMs || (consume && !consume.consumer)) return "workers";
   if (scan?.endBefore || scan?.reverse) return "ranges";
@@ -46,8 +47,8 @@ function featureOf(step: Step): string | undefined {
   return step.watch && "watch";
 }
 
-function featuresOf({ fresh, once, steps = [] }: Request): string[] {
-  const features = [fresh && "fresh", once?.rememberMs && "remember", ...steps.map(featureOf)];
+function featuresOf({ fresh, once, function: named, steps = [] }: Request): string[] {
+  const features = [fresh && "fresh", once?.rememberMs && "remember", named?.name && "steps", ...steps.map(featureOf)];
   return features.filter((feature) => typeof feature === "string");
 }
 
@@ -63,6 +64,8 @@ function replyWithinMs({ begin, steps, commit, abort, seal }: Request): number {
 export class Call {
   /** The commits of `after`. */
   readonly commits: Buffer[] = [];
+  /** The call is a named step or `finish`, whose errors have further classes. */
+  isNamed = false;
   /** The number of failed tries. The sidecar's advice depends on it. */
   tries = 0;
   /** How long the next beginning waits for a running attempt of the id, in milliseconds. */
@@ -76,7 +79,7 @@ export class Call {
   ) {
     this.#until = performance.now() + (whole("deadlineMs", options.deadlineMs, 0, Infinity) ?? DEADLINE_MS);
     this.waitMs = whole("waitMs", options.waitMs) ?? this.#leavingTime(defaultWaitMs);
-    for (const token of options.after === undefined ? [] : [options.after].flat().map(readToken)) {
+    for (const token of options.after === undefined ? [] : [options.after].flat().map((text) => readToken(text))) {
       if (token.attempt) throw invalid("token", "this token names a running transaction: give it to step or join");
       this.commits.push(...token.commits);
     }
@@ -144,7 +147,7 @@ export class Sidecar {
     call.options.signal?.throwIfAborted();
     const reply = await this.#exchange(request, call);
     if (reply instanceof Error) return call.fail(reply);
-    if (reply.error) throw errorIn(reply, request.once?.id);
+    if (reply.error) throw errorIn(reply, request.once?.id, { isNamed: call.isNamed });
     return reply;
   }
 
@@ -193,7 +196,7 @@ export class Sidecar {
       if (isRepeated && !request.begin) request = { ...request, commit: { ...request.commit, isRepeated } };
       const reply = await this.#exchange(request, call);
       if (!(reply instanceof Error || reply.error)) return reply;
-      const cause = reply instanceof Error ? reply : errorIn(reply, id)!;
+      const cause = reply instanceof Error ? reply : errorIn(reply, id, { isNamed: call.isNamed })!;
       const { code = "", reason } = cause as { code?: string; reason?: string };
       if (reason === "too_old" && request.begin && request.once?.isGenerated && !isRepeated && hasAge(id)) {
         // This process has another date than the sidecar, as under fake timers. An id without an age needs no clock.
@@ -202,7 +205,7 @@ export class Sidecar {
       }
       const isFinal = !(reply instanceof Error) && (STATES[reply.state ?? 0] === "aborted" || FINAL.has(code));
       const isUnknown = cause instanceof OutcomeUnknownError || cause instanceof RangeError || reason === "no_reply";
-      if (isFinal || !(isUnknown || isRepeated)) throw cause;
+      if (isFinal || cause instanceof OutOfRange || !(isUnknown || isRepeated)) throw cause;
       if (cause instanceof InvalidRequestError || !(await call.pause(cause, until))) {
         const why = `the outcome of the commit is not known: ${cause.message}`;
         throw Object.assign(new OutcomeUnknownError("OUTCOME_UNKNOWN", reason ?? "", why, { cause }), { id });
@@ -241,11 +244,16 @@ export class Sidecar {
     request.tries = tries || undefined;
     request.traceparent = options.traceparent;
     if (!request.attempt || request.fromNode) request.after = this.#session.commits().concat(commits);
+    if (request.resume) {
+      request.resume.session = this.#session.recentOneByOne();
+      if (!request.resume.isAlone) request.resume.sessionTimes = this.#session.times();
+    }
     const reply = await this.transport.exchange(request, withinMs, options.signal).catch((error: Error) => error);
     if (reply instanceof Error) return reply;
     this.limits = reply.limits ?? this.limits;
     if (reply.error?.code === "LOCK_LOST") options.lock?.noteRefusal?.(errorIn(reply)!);
     if (reply.replayed) noteReplay(request.once?.id ?? "");
+    for (const { reason, detail } of reply.warnings ?? []) warn(`${detail} [${reason}]`);
     if (reply.token) this.#session.add(reply.token);
     if (reply.nextId) this.#nextId = { id: reply.nextId, at: Date.now() };
     return reply;

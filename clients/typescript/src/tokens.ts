@@ -1,6 +1,6 @@
 /** Tokens in the format of the Python client, and the session of a client. */
 
-import { invalid } from "./errors.js";
+import { invalidToken } from "./errors.js";
 import { CommitToken, ISOLATIONS } from "./messages.js";
 import { NOTHING, decode } from "./protobuf.js";
 
@@ -47,7 +47,7 @@ export function writeToken(commits: Buffer[], running: Omit<Token, "commits"> = 
   return bytes.toString("base64url");
 }
 
-export function readToken(text: string): Token {
+export function readToken(text: string, isNamed = false): Token {
   const bytes = Buffer.from(/^[\w-]+=*$/.test(text) ? String(text) : "", "base64url");
   const [version = 0, fields] = [bytes[0], [] as Buffer[]];
   if (version === BARE) return { commits: [bytes] };
@@ -56,7 +56,7 @@ export function readToken(text: string): Token {
   const [attempt, node, id, level = ISOLATIONS[0], traceparent] = fields.slice(0, version + 1).map(String);
   const isolation = (ISOLATIONS as readonly string[]).indexOf(level);
   if (version < 1 || version > 4 || at !== bytes.length || fields.length <= version || isolation < 0) {
-    throw invalid("token", "this text is not a token: hand a token on unchanged");
+    throw invalidToken("this text is not a token: hand a token on unchanged", isNamed);
   }
   const [rest, isSealed] = [
     fields.slice(version + 1),
@@ -66,28 +66,103 @@ export function readToken(text: string): Token {
   return { attempt, node, id, isolation, traceparent, sealed, commits };
 }
 
+/** Reads the tokens of the functions before a step. */
+export function readTokensOfStep(texts: string | readonly string[], isNamed: boolean): Token[] {
+  const tokens = [texts].flat().map((text) => readToken(text, isNamed));
+  const first = tokens[0]?.attempt;
+  // For a named step, the sidecar tells two runs of the first function from two transactions.
+  if (!first || tokens.some(({ attempt }) => (isNamed ? !attempt : attempt !== first))) {
+    throw invalidToken("the tokens must name one running transaction; give a session token as `after`", isNamed);
+  }
+  if (isNamed && tokens.some(({ sealed }) => !sealed?.length)) {
+    throw invalidToken("the transaction of this token waits on a node: give its first step a name, too", isNamed);
+  }
+  return tokens;
+}
+
 /** A session names the latest incarnations of nodes, and the latest commits whose place is not known. */
 const [INCARNATIONS_MAX, REPLAYS_MAX] = [8, 8];
 /** At the end of a token, this field sets the timestamp to 2. The token is then cumulative: see `docs/api.md`. */
 const CUMULATIVE = Buffer.of(0x28, 2);
 
-/** The commits that each later transaction of a client must see, on any node. */
-export class Session {
-  #replays: Buffer[] = [];
-  #latest: { incarnation: string; number: number; token: Buffer }[] = [];
+/** The most commits that a session names one by one. */
+const RECENT_MAX = 8;
+/** After this time, a commit has reached all nodes, and a cumulative token stands for it. */
+const RECENT_FOR_MS = 2000;
+/** The most commits whose timestamps a session tells. */
+const TIMES_MAX = 64;
+/** The timestamp in the token of a commit without writes. */
+const NO_WRITES = 1n;
 
-  add(commit: Buffer): void {
-    const { incarnation, number = 0 } = decode(CommitToken, commit);
-    // A slice would keep the whole reply in memory.
-    if (!incarnation) this.#replays = [...this.#replays, Buffer.from(commit)].slice(-REPLAYS_MAX);
+function fixed64(value: bigint): Buffer {
+  const bytes = Buffer.allocUnsafe(8);
+  bytes.writeBigUInt64LE(value);
+  return bytes;
+}
+
+interface Commit {
+  /** Missing for a replay, whose place is not known. */
+  incarnation?: string;
+  number: number;
+  token: Buffer;
+}
+
+/** Any number of commits in a bounded number of tokens. */
+class CumulativeTokens {
+  #replays: Buffer[] = [];
+  #latest: Commit[] = [];
+
+  add({ incarnation, number, token }: Commit): void {
+    if (!incarnation) this.#replays = [...this.#replays, token].slice(-REPLAYS_MAX);
     // Replies to parallel requests come in any order.
     else if (!this.#latest.some((known) => known.incarnation === incarnation && known.number > number)) {
       this.#latest = this.#latest.filter((known) => known.incarnation !== incarnation).slice(1 - INCARNATIONS_MAX);
-      this.#latest.push({ incarnation, number, token: Buffer.concat([commit, CUMULATIVE]) });
+      this.#latest.push({ incarnation, number, token: Buffer.concat([token, CUMULATIVE]) });
     }
   }
 
-  commits(): Buffer[] {
+  tokens(): Buffer[] {
     return this.#latest.map(({ token }) => token).concat(this.#replays);
+  }
+}
+
+/** The commits that each later transaction of a client must see, on any node. */
+export class Session {
+  readonly #all = new CumulativeTokens();
+  readonly #earlier = new CumulativeTokens();
+  readonly #recent: (Commit & { at: number })[] = [];
+  readonly #timesNs: bigint[] = [];
+  #othersUpToNs = 0n;
+
+  add(token: Buffer): void {
+    const { incarnation, number = 0, timestamp = 0n } = decode(CommitToken, token);
+    if (timestamp > NO_WRITES) this.#addTime(timestamp);
+    // A slice would keep the whole reply in memory.
+    const commit = { incarnation, number, token: Buffer.from(token), at: performance.now() };
+    this.#all.add(commit);
+    if (this.#recent.push(commit) > RECENT_MAX) this.#earlier.add(this.#recent.shift()!);
+  }
+
+  #addTime(timeNs: bigint): void {
+    if (this.#timesNs.includes(timeNs) || this.#timesNs.push(timeNs) <= TIMES_MAX) return;
+    const dropped = this.#timesNs.shift()!;
+    if (dropped > this.#othersUpToNs) this.#othersUpToNs = dropped;
+  }
+
+  /** Lets the sidecar tell this client's commits from the others behind a cumulative token. */
+  times(): { latestNs: Buffer[]; othersUpToNs: Buffer } {
+    return { latestNs: this.#timesNs.map(fixed64), othersUpToNs: fixed64(this.#othersUpToNs) };
+  }
+
+  /** The tokens for a beginning. */
+  commits(): Buffer[] {
+    return this.#all.tokens();
+  }
+
+  /** The tokens for a later step. A cumulative token would also cover the commits of other clients, on which branches disagree. */
+  recentOneByOne(): Buffer[] {
+    const oldest = performance.now() - RECENT_FOR_MS;
+    while (this.#recent[0] && this.#recent[0].at < oldest) this.#earlier.add(this.#recent.shift()!);
+    return this.#recent.map(({ token }) => token).concat(this.#earlier.tokens());
   }
 }

@@ -4,8 +4,8 @@ import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from ".
 import type { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
 import type { Step } from "./messages.js";
-import type { EmitOptions, Lifetime, ScanOptions, Value } from "./options.js";
-import { addStep, deleteStep, emitStep, putStep, whole } from "./options.js";
+import type { AddOptions, EmitOptions, Lifetime, ScanOptions, Value } from "./options.js";
+import { accumulateStep, addStep, deleteStep, emitStep, putStep, whole } from "./options.js";
 import type { Delivery } from "./outbox.js";
 
 export type Amount = number | bigint;
@@ -76,6 +76,24 @@ export class Transaction {
       if (sum === undefined) throw invalid("amount", "the sum is no safe integer: give the amount as a bigint");
       return sum;
     });
+  }
+
+  /**
+   * Adds to a number at the commit, and to its newest value. So additions never conflict with each other. A read of the key
+   * sees the sum, and can conflict as `increment` does. The transaction becomes update-atomic.
+   */
+  async add(key: string, amount: Amount = 1, options: AddOptions = {}): Promise<void> {
+    this.#attempt.checked(() => checkNoMore("add", arguments, 3));
+    await this.#write(() => accumulateStep(key, amount, checkOptions("add", options, OPTIONS.add)));
+  }
+
+  /**
+   * Ends the transaction without effect. In a chain, no token of this try can commit afterwards. The call then throws the
+   * function's error, or an `AbortedError` if the function returns. Above `read-atomic`, `run` and `finish` first check the
+   * reads, and run the function again if one is outdated.
+   */
+  async abort(): Promise<void> {
+    await this.#attempt.giveUp();
   }
 
   /** Adds a message that is due later, and returns its id for `cancel`. This takes a round trip. */

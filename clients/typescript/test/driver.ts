@@ -32,13 +32,15 @@ async function remind(transaction: Transaction, topic: string, cancels: boolean)
 
 async function take(
   transaction: Transaction,
-  [name, first, second, third]: Step,
+  [name, first, second, third, fourth]: Step,
   isFirstRun: boolean,
 ): Promise<unknown> {
   if (name === "get") return (await transaction.getMany(first)).map(shown);
   if (name === "scan") return keysOf(transaction.scan(first, second));
   if (name === "increment") return String(await transaction.increment(first, BigInt(second)));
   if (name === "put") await transaction.put(first, bytes(second), { ttlMs: third });
+  else if (name === "add")
+    await transaction.add(first, BigInt(second), { atLeast: third ?? undefined, atMost: fourth ?? undefined });
   else if (name === "delete") await transaction.delete(first);
   else if (name === "emit") await transaction.emit(first, second, { key: third });
   else if (name === "remind") await remind(transaction, first, second);
@@ -64,6 +66,20 @@ async function run(steps: Step[], options: RunOptions): Promise<unknown> {
   };
   const result = await client.run(work, options);
   return { value: result.hasValue ? result.value : "missing", replayed: result.replayed, called };
+}
+
+async function chain(functions: Step[][], options: RunOptions): Promise<unknown> {
+  let before = { value: [] as unknown[], token: "" };
+  const workOf = (steps: Step[]) => async (transaction: Transaction) => {
+    const found = [...before.value];
+    for (const step of steps) found.push(await take(transaction, step, false));
+    return found;
+  };
+  for (const steps of functions.slice(0, -1)) {
+    before = await client.step(workOf(steps), { name: "step", ...(before.token ? { tokens: before.token } : options) });
+  }
+  const finish = () => client.finish(before.token, workOf(functions.at(-1)!));
+  return [await finish(), await finish()].map(({ value, replayed }) => ({ value, replayed }));
 }
 
 async function consume(consumer: Consumer, count: number): Promise<unknown> {
@@ -104,6 +120,7 @@ async function perform({ kind, given: [first, second, third], options: named }: 
   if (kind === "lock") return lock(first);
   if (kind === "release") return holders[first]!.release().then(() => null);
   if (kind === "run") return run(first, options);
+  if (kind === "chain") return chain(first, options);
   if (kind === "copies") return Promise.all(Array.from({ length: first }, () => answer(second)));
   if (kind === "get") return (await client.getMany(first, options)).map(shown);
   if (kind === "scan") return keysOf(client.scan(first, { ...second, ...options }));

@@ -22,6 +22,8 @@ test("new options are refused, and a loop over messages still works", async (con
     () => client.watch(["a"]).next(),
     () => client.lock("leader"),
     () => client.groups(),
+    () => client.step(() => assert.fail("the function ran"), { id: "order", name: "reserve" }),
+    () => client.run((transaction) => transaction.add("n", 1)),
     () => client.run((transaction) => transaction.emit("orders", "keyed", { key: "ada" })),
     () => client.run((transaction) => transaction.emit("orders", "late", { delayMs: 1 })),
     () => consumer.declare({ shared: true }),

@@ -5,9 +5,10 @@ import { readFileSync } from "node:fs";
 import type { Client, RunOptions, Transaction } from "../src/index.js";
 import { ROOT, onBoth } from "./sidecar.js";
 
-type Step = [name: string, key: string, argument: string & number];
+type Step = [name: string, key: string, argument: string & number, atLeast?: number];
 interface Call extends RunOptions {
   run?: Step[];
+  chain?: [name: string, steps: Step[]][][];
   increment?: [key: string, amount: number];
   declare?: [topic: string, group: string];
   receive?: [topic: string, group: string];
@@ -19,9 +20,10 @@ interface Call extends RunOptions {
 
 async function take(transaction: Transaction, steps: Step[]): Promise<unknown[]> {
   const found = [];
-  for (const [name, key, argument] of steps) {
+  for (const [name, key, argument, atLeast] of steps) {
     if (name === "get") found.push((await transaction.get(key))?.toString() ?? null);
     else if (name === "increment") found.push(await transaction.increment(key, argument));
+    else if (name === "add") await transaction.add(key, argument, { atLeast });
     else if (name === "put") await transaction.put(key, argument);
     else if (name === "delete") await transaction.delete(key);
     else if (name === "emit") await transaction.emit(key, argument);
@@ -35,10 +37,21 @@ async function take(transaction: Transaction, steps: Step[]): Promise<unknown[]>
   return found;
 }
 
+async function tokensOf(client: Client, { id, chain = [] }: Call): Promise<string[]> {
+  let tokens: string[] = [];
+  for (const stage of chain) {
+    const from = tokens.length > 0 ? { tokens } : { id };
+    const branches = stage.map(([name, steps]) => client.step((txn) => take(txn, steps), { ...from, name }));
+    tokens = (await Promise.all(branches)).map(({ token }) => token);
+  }
+  return tokens;
+}
+
 async function perform(client: Client, call: Call): Promise<{ value: unknown; replayed?: boolean }> {
   const { id, scope, fingerprint, isolation, keys } = call;
   const options = { id, scope, fingerprint, isolation, keys };
   if (call.increment) return client.increment(...call.increment, options);
+  if (call.chain) return client.finish(await tokensOf(client, call), (txn) => take(txn, call.run!));
   if (call.declare) return { value: (await client.consumer(...call.declare).declare()) ?? null };
   if (call.receive) {
     const consumer = client.consumer(...call.receive);

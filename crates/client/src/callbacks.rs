@@ -11,6 +11,10 @@ impl Callbacks {
         self.0.lock().push(Box::new(callback));
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
     pub(crate) fn take(&self) -> Self {
         Self(std::mem::take(&mut *self.0.lock()).into())
     }

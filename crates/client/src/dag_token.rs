@@ -6,7 +6,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 
-use crate::{Error, ErrorCode, Isolation};
+use crate::{Error, Isolation};
 
 /// Begins each field of the sealed part.
 const SEALED: &[u8] = b"\x0a\x010\x7a";
@@ -71,7 +71,7 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let why = "this is not the token of a function: hand on what `hand_on` gave, unchanged";
-        Self::parse(text).ok_or_else(|| Error::new(ErrorCode::Invalid, why))
+        Self::parse(text).ok_or_else(|| Error::invalid("token", why))
     }
 }
 

@@ -68,6 +68,20 @@ impl Error {
         last.map_or("", |(_, reason)| reason)
     }
 
+    /// Whether nothing took effect, and a new try of the whole work may succeed. The code alone does not tell: the functions of
+    /// a chain would meet some conflicts with each other in each try.
+    pub fn is_retryable(&self) -> bool {
+        self.code.is_retryable() && !self.is_among_functions()
+    }
+
+    pub(crate) fn is_among_functions(&self) -> bool {
+        matches!(self.reason(), "parallel_writes" | "duplicate_step" | "needs_row")
+    }
+
+    pub(crate) fn invalid(reason: &str, why: &str) -> Self {
+        Self::new(ErrorCode::Invalid, format!("{why} [{reason}]"))
+    }
+
     pub(crate) fn in_reply(reply: &TransactResponse) -> Option<Self> {
         let failure = reply.error.as_ref()?;
         let mut error = Self::new(failure.error_code(), &failure.detail);

@@ -85,6 +85,14 @@ impl Client {
         };
         // Attempt ids are the same on all transports, so they do not name their node.
         reply.attempt.truncate(reply.attempt.find('@').unwrap_or(reply.attempt.len()));
+        for v1::Warning { reason, detail, key } in &reply.warnings {
+            tracing::warn!(
+                event = "client.warning",
+                reason,
+                key,
+                "the sidecar warns the Rust client: {detail}"
+            );
+        }
         self.learn(&mut reply);
         if let Some(id) = letter.filter(|_| reply.replayed) {
             dead_letters::warn_of_replay(&id);
@@ -132,15 +140,9 @@ impl Client {
     }
 
     /// Aborts an attempt without waiting for the reply.
-    pub(crate) fn abandon(&self, attempt: &str, keep_open: bool) {
-        if let Ok(attempt) = self.stored_attempt(attempt) {
-            let end = Some(End::Abort(v1::Mark {}));
-            self.transport.tell(TransactRequest {
-                attempt,
-                end,
-                keep_open,
-                ..TransactRequest::default()
-            });
+    pub(crate) fn abandon(&self, abort: TransactRequest) {
+        if let Ok(attempt) = self.stored_attempt(&abort.attempt) {
+            self.transport.tell(TransactRequest { attempt, ..abort });
         }
     }
 

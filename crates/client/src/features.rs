@@ -10,6 +10,7 @@ pub(crate) fn needed_by(request: &TransactRequest) -> Vec<&'static str> {
         request.fresh.then_some("fresh"),
         remembers.then_some("remember"),
         request.resume.as_ref().map(|_| "tokens"),
+        request.function.as_ref().filter(|function| !function.name.is_empty()).map(|_| "steps"),
     ];
     of_request.into_iter().flatten().chain(of_steps).collect()
 }
@@ -17,6 +18,7 @@ pub(crate) fn needed_by(request: &TransactRequest) -> Vec<&'static str> {
 fn of_step(step: &Step) -> Option<&'static str> {
     match step {
         Step::Scan(it) => (it.reverse || !it.end_before.is_empty()).then_some("ranges"),
+        Step::Accumulate(_) => Some("additions"),
         Step::Watch(_) => Some("watch"),
         Step::Manage(_) => Some("jobs"),
         Step::Declare(it) if it.limit != 0 => Some("jobs"),

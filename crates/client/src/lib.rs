@@ -29,7 +29,7 @@
 //! - `once`: what names work, and what work returns. `exact` finds results that JSON would change.
 //! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
 //! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
-//!   `transaction/dag` hands it to other functions, in a `dag_token`.
+//!   `transaction/dag` hands it to other functions, in a `dag_token`, and `chain` begins named steps. `addition` adds at the commit.
 //! - `requests`: single requests. `values` and `range` have the types of keys and values.
 //! - `emit`, `messages`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
 //!   `outage` keeps the loops of all three going. `features` says which requests need a newer sidecar.
@@ -39,10 +39,12 @@
 //!   `runtimes` keeps their connections.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod addition;
 mod address;
 mod authorities;
 mod buffer;
 mod callbacks;
+mod chain;
 mod confirmation;
 mod connection;
 mod consume;
@@ -87,6 +89,7 @@ pub use aft_api::{ErrorCode, Owner};
 pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
+pub use addition::AddOptions;
 pub use address::{Address, BadAddress};
 pub use aft_api::v1::{GroupStatus, LockStatus, PastDelivery};
 pub use consume::{ConsumeOptions, Messages};

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
+use crate::chain::ChainStep;
 use crate::exact::survives_json;
 use crate::exchange::checked_id;
 use crate::{Client, Error, ErrorCode, Isolation, Lock, SessionToken};
@@ -48,6 +49,7 @@ pub struct Once {
     pub(crate) is_fresh: bool,
     /// The number of failed tries. The sidecar's advice depends on it.
     pub(crate) tries: u32,
+    pub(crate) step: Option<ChainStep>,
 }
 
 impl From<Options> for Once {
@@ -142,6 +144,22 @@ impl Once {
         self
     }
 
+    /// The same work as a step of a chain.
+    pub(crate) fn in_step(&self, step: ChainStep) -> Self {
+        let levels = step.tokens.iter().map(|token| token.isolation);
+        let isolation = levels.fold(self.options.isolation, Isolation::max);
+        Self { step: Some(step), ..self.clone() }.isolation(isolation)
+    }
+
+    /// Whether a duplicate may run under the same id: one of the caller, or one in tokens.
+    pub(crate) fn has_id(&self) -> bool {
+        self.options.id.is_some() || self.step.is_some()
+    }
+
+    pub(crate) fn function(&self) -> Option<v1::Function> {
+        self.step.as_ref().map(ChainStep::function)
+    }
+
     /// The field `once` of the work's requests.
     pub(crate) fn name(&self) -> Result<v1::Once, Error> {
         if self.options.id.is_none() && !self.name.scope.is_empty() {
@@ -160,7 +178,11 @@ impl Once {
 
     /// The request that begins an attempt, without steps.
     pub(crate) fn beginning(&self, client: &Client, name: v1::Once) -> TransactRequest {
+        if let Some(step) = self.step.as_ref().filter(|step| !step.tokens.is_empty()) {
+            return step.resumption(client, self);
+        }
         TransactRequest {
+            function: self.function(),
             begin: Some(v1::Begin { wait_ms: self.wait_ms.unwrap_or(0) }),
             once: Some(name),
             // The levels have the same numbers in both protocols.

@@ -16,19 +16,25 @@ const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(200);
 pub(crate) struct Refusal {
     pub(crate) error: Error,
     pub(crate) advice: Option<Retry>,
+    /// No further run with the same tokens can commit.
+    pub(crate) spends_tokens: bool,
 }
 
 impl Refusal {
     /// The reply, or the refusal in it.
     pub(crate) fn check(reply: TransactResponse) -> Result<TransactResponse, Self> {
         let advice = reply.error.as_ref().and_then(|failure| failure.retry);
-        Error::check(reply).map_err(|error| Self { error, advice })
+        let has_culprit = reply.error.as_ref().is_some_and(|failure| failure.culprit.is_some());
+        Error::check(reply).map_err(|error| {
+            let spends_tokens = has_culprit || error.is_among_functions();
+            Self { error, advice, spends_tokens }
+        })
     }
 }
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        Self { error, advice: None }
+        Self { error, advice: None, spends_tokens: false }
     }
 }
 
@@ -55,8 +61,11 @@ impl Retries {
         retries
     }
 
-    /// Waits until the next try may begin. Returns `false` if the time is over.
+    /// Waits until the next try may begin. Returns `false` if the time is over, or if the tokens of the work cannot commit.
     pub(crate) async fn pause(&mut self, refusal: &Refusal) -> bool {
+        if refusal.spends_tokens && self.once.step.is_some() {
+            return false;
+        }
         let pause = match refusal.advice {
             Some(advice) => Duration::from_millis(advice.pause_ms.into()),
             // A random pause keeps transactions apart that failed together.

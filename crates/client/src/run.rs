@@ -61,7 +61,7 @@ impl Client {
         T: Serialize + DeserializeOwned,
         W: Future<Output = Result<T, E>>,
     {
-        let has_id = once.options.id.is_some();
+        let has_id = once.has_id();
         let result = |value: &T| has_id.then(|| stored(value));
         let (reply, value) = self.attempts(once, Mode::Batched, work, result).await?;
         let value = match value {
@@ -165,7 +165,7 @@ impl Client {
     where
         W: Future<Output = Result<T, E>>,
     {
-        let has_id = once.options.id.is_some();
+        let has_id = once.has_id();
         let mut retries = Retries::of(once, if has_id { DUPLICATE_WAIT_MS } else { 0 });
         let mut name = once.name()?;
         let mut last_value = None;

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use aft_api::v1::SessionTimes;
 use tokio::time::Instant;
 
 use crate::SessionToken;
@@ -16,6 +17,8 @@ const RECENT_MAX: usize = 8;
 const RECENT_FOR: Duration = Duration::from_secs(2);
 /// The most incarnations with a cumulative token. The one that has been unused longest is left out.
 const INCARNATIONS_MAX: usize = 8;
+/// The most commits whose timestamps the session tells.
+const TIMES_MAX: usize = 64;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -23,6 +26,7 @@ pub(crate) struct Session {
     /// The latest commits with the times of their replies, oldest first.
     recent: VecDeque<(SessionToken, Instant)>,
     earlier: VecDeque<Earlier>,
+    times: SessionTimes,
 }
 
 /// The commits of an incarnation up to a number.
@@ -38,6 +42,24 @@ impl Session {
         if !commit.wrote_nothing() && self.recent.iter().all(|(known, _)| known != commit) {
             self.recent.push_back((commit.clone(), Instant::now()));
             self.shorten();
+            if let Some(time_ns) = commit.timestamp() {
+                self.add_time(time_ns);
+            }
+        }
+    }
+
+    /// Lets the sidecar tell this client's commits from the others behind a cumulative token.
+    pub(crate) fn times(&self) -> SessionTimes {
+        self.times.clone()
+    }
+
+    fn add_time(&mut self, time_ns: u64) {
+        let SessionTimes { latest_ns, others_up_to_ns } = &mut self.times;
+        if !latest_ns.contains(&time_ns) {
+            latest_ns.push(time_ns);
+        }
+        if latest_ns.len() > TIMES_MAX {
+            *others_up_to_ns = latest_ns.remove(0).max(*others_up_to_ns);
         }
     }
 
@@ -93,6 +115,15 @@ mod tests {
         let tokens: Vec<_> = session.tokens().cloned().collect();
         assert!(tokens.len() <= RECENT_MAX + 1, "{}", tokens.len());
         assert_eq!(tokens.last(), commit(1, 100).cumulative().as_ref());
+    }
+
+    #[test]
+    fn the_times_cover_each_commit() {
+        let mut session = Session::default();
+        (1..=1_000).for_each(|number| session.add(&commit(1, number)));
+        let SessionTimes { latest_ns, others_up_to_ns } = session.times();
+        assert_eq!(latest_ns, Vec::from_iter(others_up_to_ns + 1..=2_000));
+        assert_eq!(latest_ns.len(), TIMES_MAX);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::buffer::Buffer;
 use crate::callbacks::Callbacks;
+use crate::chain::ChainStep;
 use crate::confirmation::Confirmation;
 use crate::exchange::{last_result, steps};
 use crate::once::result_without_value;
@@ -62,8 +63,6 @@ pub(crate) enum Beginning {
 pub(crate) enum Mode {
     /// Each call is a request, so the caller can hand the attempt id to another program at any time.
     Stepwise,
-    /// As `Stepwise`, for a function that has begun with sealed tokens.
-    Resumed,
     /// The beginning and the writes wait for the next request.
     Batched,
 }
@@ -108,6 +107,8 @@ struct Progress {
     /// The level that the caller and the steps have asked for.
     isolation: Isolation,
     phase: Phase,
+    /// The work has aborted by itself, and must not run again.
+    has_given_up: bool,
 }
 
 enum Phase {
@@ -149,7 +150,8 @@ impl Client {
         // Under an id, the work must not run before the sidecar has said that this is no replay.
         let get = (!once.keys.is_empty()).then(|| get_step(&once.keys));
         let steps = steps(once.fence_step().into_iter().chain(get));
-        if mode == Mode::Stepwise || !progress.name.id.is_empty() || !steps.is_empty() {
+        let has_id = once.has_id() || !progress.name.id.is_empty();
+        if mode == Mode::Stepwise || has_id || !steps.is_empty() {
             let request = TransactRequest { steps, ..once.beginning(self, progress.name.clone()) };
             let mut reply =
                 Refusal::check(self.exchange(request).await.map_err(Lost::unavailable)?)?;
@@ -183,7 +185,7 @@ impl Transaction {
             calls: AtomicUsize::new(0),
             doubtful_writes: AtomicUsize::new(0),
             is_aborted: AtomicBool::new(false),
-            keeps_open: AtomicBool::new(false),
+            keeps_open: AtomicBool::new(once.step.as_ref().is_some_and(ChainStep::is_named)),
         }))
     }
 
@@ -297,7 +299,7 @@ impl Transaction {
         self.check_open(&progress)?;
         progress.read_ahead.clear();
         // No other node can take such an attempt over: it goes on only in a token.
-        let end = (self.0.mode != Mode::Resumed).then_some(End::HandOn(v1::Mark {}));
+        let end = self.0.once.step.is_none().then_some(End::HandOn(v1::Mark {}));
         self.send(&mut progress, None, end).await.map(drop)
     }
 
@@ -305,7 +307,7 @@ impl Transaction {
     ///
     /// While the outcome is not known, the commit is repeated for 30 s.
     pub async fn commit(&self) -> Result<Option<SessionToken>, Error> {
-        let stores_result = self.0.mode == Mode::Batched && self.0.once.options.id.is_some();
+        let stores_result = self.0.is_of_run_once() && self.0.once.has_id();
         let result = stores_result.then(|| result_without_value(ResultFormat::Pending));
         let reply = self.end(&mut *self.0.progress.lock().await, result).await?;
         let token = SessionToken::of(&reply.token);
@@ -348,7 +350,7 @@ impl Transaction {
     /// Ends the attempt of work that has failed, and asks whether the reasons of the failure stand.
     pub(crate) async fn confirm(&self) -> Confirmation {
         let mut progress = self.0.progress.lock().await;
-        let has_id = self.0.once.options.id.is_some();
+        let has_id = self.0.once.has_id();
         // The answer about an attempt that a refusal has ended would be "run again", and each run would meet that refusal.
         let is_running = self.0.may_run(&progress.phase);
         if !is_running || !has_id && progress.isolation == Isolation::ReadAtomic {
@@ -356,13 +358,11 @@ impl Transaction {
         }
         progress.fail(Error::new(ErrorCode::Aborted, "the work has failed"));
         let request = TransactRequest {
-            attempt: self.attempt().to_owned(),
-            end: Some(End::Abort(v1::Mark {})),
             confirm: true,
             once: has_id.then(|| progress.name.clone()),
             isolation: progress.isolation.into(),
             tries: self.0.once.tries,
-            ..TransactRequest::default()
+            ..self.0.abortion(self.attempt())
         };
         Confirmation::of(self.exchange(request).await, has_id)
     }
@@ -373,7 +373,9 @@ impl Transaction {
 
     /// Why a new attempt should follow this one. An attempt at an id that has taken effect finds the replay.
     pub(crate) async fn retry(&self) -> Option<Refusal> {
-        match &self.0.progress.lock().await.phase {
+        let progress = self.0.progress.lock().await;
+        match &progress.phase {
+            _ if progress.has_given_up => None,
             Phase::Committed(reply) => {
                 reply.replayed.then(|| Error::already_committed(None).into())
             }
@@ -413,7 +415,10 @@ impl Transaction {
                 progress.read_ahead.remove(&change.key);
             }
         }
-        if matches!(step, Step::Ack(_)) {
+        if let Step::Accumulate(addition) = &step {
+            progress.read_ahead.remove(&addition.key);
+        }
+        if matches!(step, Step::Ack(_) | Step::Accumulate(_)) {
             progress.isolation = progress.isolation.max(Isolation::UpdateAtomic);
         }
         let is_due = self.0.place.get().is_some() && progress.last_request.elapsed() > BUFFER_FOR;
@@ -559,7 +564,7 @@ impl Transaction {
             Phase::Committing(_) => Error::new(ErrorCode::OutcomeUnknown, ""),
             Phase::Committed(reply) => Error::already_committed(SessionToken::of(&reply.token)),
         };
-        self.note(&error, None);
+        self.note(error.clone().into());
         Err(error)
     }
 
@@ -568,7 +573,7 @@ impl Transaction {
         &self,
         reply: Result<TransactResponse, Error>,
     ) -> Result<TransactResponse, Error> {
-        let Refusal { mut error, advice } =
+        let Refusal { mut error, advice, spends_tokens } =
             match reply.map_err(Refusal::from).and_then(Refusal::check) {
                 Ok(reply) => return Ok(reply),
                 Err(refusal) => refusal,
@@ -581,18 +586,21 @@ impl Transaction {
                 Err(unconfirmed) => Error::new(ErrorCode::OutcomeUnknown, unconfirmed.detail),
             };
         }
-        self.note(&error, advice);
+        self.note(Refusal { error: error.clone(), advice, spends_tokens });
         Err(error)
     }
 
-    fn note(&self, error: &Error, advice: Option<v1::Retry>) {
-        let finds_replay =
-            error.code == ErrorCode::AlreadyCommitted && self.0.once.options.id.is_some();
-        if error.code.is_retryable() || finds_replay {
+    fn note(&self, mut refusal: Refusal) {
+        let code = refusal.error.code;
+        let finds_replay = code == ErrorCode::AlreadyCommitted && self.0.once.has_id();
+        if code.is_retryable() || finds_replay {
             let mut retry = self.0.retry.lock();
             // Later calls repeat the error of a failed attempt.
-            let advice = advice.or_else(|| retry.as_ref()?.advice);
-            *retry = Some(Refusal { error: error.clone(), advice });
+            if let Some(earlier) = &*retry {
+                refusal.advice = refusal.advice.or(earlier.advice);
+                refusal.spends_tokens |= earlier.spends_tokens;
+            }
+            *retry = Some(refusal);
         }
     }
 }
@@ -618,6 +626,7 @@ impl Progress {
             last_request: Instant::now(),
             isolation,
             phase: Phase::Open,
+            has_given_up: false,
         }
     }
 
@@ -643,7 +652,7 @@ impl Drop for Running {
         let phase = std::mem::replace(&mut self.progress.get_mut().phase, Phase::Open);
         let may_run = self.may_run(&phase);
         if let Some((attempt, _)) = self.place.get().filter(|_| may_run) {
-            self.client.abandon(attempt, self.keeps_open.load(SeqCst));
+            self.client.abandon(self.abortion(attempt));
         }
     }
 }

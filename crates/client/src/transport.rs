@@ -83,6 +83,7 @@ pub(crate) fn reply_within(request: &TransactRequest) -> Duration {
 /// Stands for the reply of a sidecar that would ignore a field.
 pub(crate) fn lacks(feature: &str) -> TransactResponse {
     let release = match feature {
+        "steps" | "additions" => "0.7.0",
         "tokens" | "jobs" => "0.6.0",
         "workers" => "0.5.0",
         _ => "0.4.0",

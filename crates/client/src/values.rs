@@ -82,6 +82,18 @@ impl Lifetime {
         v1::Change { key, value, ttl_ms, expires_ms, keep_ttl, ..v1::Change::default() }
     }
 
+    pub(crate) fn accumulate(self, key: &str, amount: i128) -> v1::Accumulate {
+        let Self { ttl_ms, expires_ms, keep_ttl } = self;
+        v1::Accumulate {
+            key: key.to_owned(),
+            amount: amount.to_string(),
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            ..v1::Accumulate::default()
+        }
+    }
+
     pub(crate) fn add(self, key: &str, amount: i128) -> Step {
         let Self { ttl_ms, expires_ms, keep_ttl } = self;
         let (key, amount) = (key.to_owned(), amount.to_string());

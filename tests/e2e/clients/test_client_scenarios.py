@@ -25,7 +25,8 @@ def take(txn, call):
             raise FunctionError
         if name in ("put", "emit"):
             arguments[1] = arguments[1].encode()
-        result = getattr(txn, name)(*arguments)
+        bound = {"at_least": arguments.pop()} if name == "add" and arguments[2:] else {}
+        result = getattr(txn, name)(*arguments, **bound)
         if name == "get":
             found.append(None if result is None else result.decode())
         elif name in ("increment", "scan"):
@@ -33,10 +34,24 @@ def take(txn, call):
     return found
 
 
+def tokens_of(client, call):
+    def step(tokens, name, steps):
+        with client.step(tokens, id=None if tokens else call["id"], name=name) as txn:
+            take(txn, {"run": steps})
+        return txn.token
+
+    tokens = None
+    for stage in call["chain"]:
+        tokens = [step(tokens, *branch) for branch in stage]
+    return tokens
+
+
 def perform(client, call):
     options = {name: call[name] for name in OPTIONS if name in call}
     if "increment" in call:
         return client.increment(*call["increment"], **options)
+    if "chain" in call:
+        return client.finish(tokens_of(client, call), lambda txn: take(txn, call)).value
     if "declare" in call:
         return client.declare_group(*call["declare"])
     if "receive" in call:

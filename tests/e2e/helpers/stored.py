@@ -123,7 +123,7 @@ def check_chains_and_jobs(client: aft.Client) -> None:
     with client.join(first.token) as last:
         assert last.get("staged again") == staged
     (message,) = client.peek("bills", "printers")
-    # Only a store with isolation levels keeps histories.
+    # Without isolation levels, a history has a lifetime, and the fixtures are years old.
     errors = [] if client.info().isolation == "read-atomic" else ["out of paper"]
     assert [delivery.error for delivery in message.history] == errors
     (group,) = client.groups("bills")

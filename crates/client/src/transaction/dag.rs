@@ -4,10 +4,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 
 use aft_api::v1::transact_request::End;
-use aft_api::v1::{self, TransactRequest, TransactResponse};
+use aft_api::v1::{self, State, TransactRequest, TransactResponse};
 
-use super::{Mode, Phase, Progress, Transaction, cancelled};
-use crate::{Client, Error, ErrorCode, Once, SessionToken, Token};
+use super::{Mode, Phase, Progress, Running, Transaction, cancelled};
+use crate::chain::ChainStep;
+use crate::retries::{Refusal, Retries};
+use crate::{Client, Error, ErrorCode, Isolation, Once, SessionToken, Token};
 
 impl Client {
     /// Goes on with the transaction of earlier functions, on any sidecar of the same store. Several tokens of parallel functions
@@ -15,6 +17,8 @@ impl Client {
     ///
     /// The function sees the writes in its tokens and no others. So it may run several times, and only the run whose token goes on
     /// counts. Dropping the transaction aborts all functions, unless [`Transaction::keep_open`] was called.
+    ///
+    /// This step has no name. [`next_step`](Self::next_step) has the safer defaults.
     pub async fn step(&self, tokens: &[Token]) -> Result<Transaction, Error> {
         self.resume(tokens, false).await
     }
@@ -32,35 +36,18 @@ impl Client {
                 "the tokens must be of one try of one transaction",
             ));
         };
-        if self.owner.is_some() {
-            let why = "a client with an owner takes no tokens: use the owner's bearer token";
-            return Err(Error::new(ErrorCode::Unsupported, why));
+        if first.waits_on.is_none() {
+            let step = ChainStep { name: String::new(), tokens: tokens.into(), is_last };
+            return self.begin_step(Mode::Stepwise, &Once::default(), step).await;
         }
-        let reply = match first.waits_on {
-            None => self.ask(self.resumption(tokens, is_last)).await?,
-            Some(_) => self.take_from_nodes(first, tokens).await?,
-        };
-        if reply.replayed {
-            return Err(Error::already_committed(SessionToken::of(&reply.token)));
-        }
+        self.check_takes_tokens()?;
+        let reply = self.take_from_nodes(first, tokens).await?;
         let isolation = tokens.iter().map(|token| token.isolation).max().unwrap_or_default();
         let once = Once::default().isolation(isolation);
-        let (mut progress, place) =
-            (Progress::new(v1::Once::default(), isolation), OnceLock::new());
+        let mut progress = Progress::new(v1::Once::default(), isolation);
+        let place = OnceLock::new();
         progress.begun(&place, &reply);
-        let mode = if first.waits_on.is_some() { Mode::Stepwise } else { Mode::Resumed };
-        Ok(Transaction::new(self, &once, mode, place, progress))
-    }
-
-    fn resumption(&self, tokens: &[Token], is_last: bool) -> TransactRequest {
-        let texts = tokens.iter().map(Token::to_string).collect();
-        // A fresh function reads the newest versions, as the last one does.
-        let resume = Some(v1::Resume {
-            tokens: texts,
-            is_alone: is_last || self.is_fresh,
-            ..v1::Resume::default()
-        });
-        TransactRequest { resume, fresh: self.is_fresh, ..TransactRequest::default() }
+        Ok(Transaction::new(self, &once, Mode::Stepwise, place, progress))
     }
 
     async fn take_from_nodes(
@@ -78,7 +65,7 @@ impl Client {
 }
 
 impl Transaction {
-    /// Ends this function, and returns the token for the next ones. Its text has at most 6,000 characters.
+    /// Ends this function, and returns the token for the next ones. Its text has at most 2,000 characters, or 6,000 if the step has no name.
     pub async fn hand_on(&self) -> Result<Token, Error> {
         self.hand_on_within(0).await
     }
@@ -88,6 +75,11 @@ impl Transaction {
         let mut progress = self.0.progress.lock().await;
         if self.0.doubtful_writes.load(SeqCst) > 0 {
             progress.fail(cancelled());
+        }
+        let is_named = self.0.once.step.as_ref().is_some_and(ChainStep::is_named);
+        if is_named && !self.0.callbacks.is_empty() {
+            let why = "a callback cannot travel with a token: use it in finish, or use emit";
+            progress.fail(Error::invalid("on_commit", why));
         }
         self.check_open(&progress)?;
         let (end, seal) =
@@ -110,5 +102,80 @@ impl Transaction {
     /// Lets a drop end only this run of the function, so that a platform can run it again with the same tokens.
     pub fn keep_open(&self) {
         self.0.keeps_open.store(true, SeqCst);
+    }
+
+    /// Ends the transaction without effect, and its work does not run again. In a named step or after tokens, no token of this try
+    /// can commit afterwards. If a duplicate has committed first, the error is [`ErrorCode::AlreadyCommitted`].
+    ///
+    /// Above read-atomic, [`Client::run_once`] and [`Client::finish`] first check the reads, and run the work again if one is outdated.
+    pub async fn abort(&self) -> Result<(), Error> {
+        let mut progress = self.0.progress.lock().await;
+        if matches!(progress.phase, Phase::Committing(_) | Phase::Committed(_)) {
+            return self.check_open(&progress);
+        }
+        self.confirm_reads_if_retried(&mut progress).await?;
+        let why = "the work has aborted its transaction [client]";
+        progress.phase = Phase::Failed(Error::new(ErrorCode::Aborted, why));
+        // If this call fails or is cancelled, the drop sends the abort once more.
+        self.0.keeps_open.store(false, SeqCst);
+        if self.0.place.get().is_some() {
+            self.send_abort().await.inspect_err(|error| self.note(error.clone().into()))?;
+        }
+        progress.has_given_up = true;
+        Ok(())
+    }
+
+    async fn confirm_reads_if_retried(&self, progress: &mut Progress) -> Result<(), Error> {
+        let is_running = self.0.place.get().is_some() && matches!(progress.phase, Phase::Open);
+        if !is_running || !self.0.is_of_run_once() || progress.isolation == Isolation::ReadAtomic {
+            return Ok(());
+        }
+        let request = TransactRequest {
+            attempt: self.attempt().to_owned(),
+            confirm: true,
+            isolation: progress.isolation.into(),
+            ..TransactRequest::default()
+        };
+        // Whatever the answer is, this attempt must not commit.
+        progress.fail(Error::new(ErrorCode::Aborted, "the reads of the work are not confirmed"));
+        self.noted(self.exchange(request).await).await.map(drop)
+    }
+
+    /// Repeats the abort until the sidecar has confirmed it.
+    async fn send_abort(&self) -> Result<(), Error> {
+        let mut retries = Retries::of(&self.0.once, 0);
+        loop {
+            let reply = self.exchange(self.0.abortion(self.attempt())).await;
+            let refusal = match reply.map_err(Refusal::from).and_then(Refusal::check) {
+                Ok(reply) if reply.state() == State::Committed => {
+                    return Err(Error::already_committed(SessionToken::of(&reply.token)));
+                }
+                Ok(_) => return Ok(()),
+                Err(refusal) => refusal,
+            };
+            let code = refusal.error.code;
+            let may_pass = code.is_retryable() || code == ErrorCode::OutcomeUnknown;
+            if !may_pass || !retries.pause(&refusal).await {
+                return Err(refusal.error);
+            }
+        }
+    }
+}
+
+impl Running {
+    /// Whether `run_once` or `finish` runs the work. Those calls retry the work, and store its result.
+    pub(super) fn is_of_run_once(&self) -> bool {
+        self.mode == Mode::Batched && self.once.step.as_ref().is_none_or(|step| step.is_last)
+    }
+
+    /// The request that aborts the attempt.
+    pub(super) fn abortion(&self, attempt: &str) -> TransactRequest {
+        TransactRequest {
+            attempt: attempt.to_owned(),
+            end: Some(End::Abort(v1::Mark {})),
+            keep_open: self.keeps_open.load(SeqCst),
+            function: self.once.function(),
+            ..TransactRequest::default()
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aft_client::{Change, Client, Error, Isolation, Lifetime, Once, Transaction};
+use aft_client::{AddOptions, Change, Client, Error, Isolation, Lifetime, Once, Transaction};
 use aft_client::{ConsumeOptions, Consumer, DeadLetters, EmitOptions, GroupOptions};
 use aft_client::{Lock, LockOptions, Page, Range, Scan, WatchState};
 use bytes::Bytes;
@@ -136,6 +136,12 @@ async fn take(txn: &Transaction, step: &Value, rival: Option<&Client>) -> Result
             txn.increment(text(first), amount, lifetime).await?.to_string().into()
         }
         ("put", _) => txn.put_with(text(first), bytes(second), lifetime).await?.into(),
+        ("add", _) => {
+            let bound = |at: usize, default| step[at].as_i64().map_or(default, i128::from);
+            let bounds =
+                AddOptions::default().at_least(bound(3, i128::MIN)).at_most(bound(4, i128::MAX));
+            txn.add_with(text(first), text(second).parse().unwrap(), &bounds).await?.into()
+        }
         ("delete", _) => txn.delete(text(first)).await?.into(),
         ("emit", _) if step[3].is_string() => {
             let options = EmitOptions::default().key(text(&step[3]));
@@ -176,6 +182,36 @@ async fn run(client: &Client, steps: &Value, once: &Once) -> Result<Value, Code>
     let done = client.run_once(once, work).await?;
     let value = done.value.unwrap_or_else(|_| "missing".into());
     Ok(json!({ "value": value, "replayed": done.replayed, "called": called.load(SeqCst) }))
+}
+
+/// Takes the steps of one function, and adds their items to those of the earlier functions.
+async fn take_all(txn: Transaction, steps: &Value, earlier: &[Value]) -> Result<Vec<Value>, Code> {
+    let mut found = earlier.to_vec();
+    for step in items(steps) {
+        found.push(take(&txn, step, None).await?);
+    }
+    Ok(found)
+}
+
+async fn chain(client: &Client, functions: &Value, once: &Once) -> Result<Value, Code> {
+    let (last, earlier) = functions.as_array().unwrap().split_last().unwrap();
+    let mut found = Vec::new();
+    let mut token = None;
+    for steps in earlier {
+        let txn = match token {
+            None => client.first_step("step", once).await?,
+            Some(token) => client.next_step("step", &[token]).await?,
+        };
+        found = take_all(txn.clone(), steps, &found).await?;
+        token = Some(txn.hand_on().await?);
+    }
+    let mut results = Vec::new();
+    for _ in 0..2 {
+        let work = |txn| take_all(txn, last, &found);
+        let done = client.finish("last", token.as_slice(), &Once::default(), work).await?;
+        results.push(json!({ "value": done.value.unwrap(), "replayed": done.replayed }));
+    }
+    Ok(results.into())
 }
 
 async fn declare(consumer: Consumer, options: &Value) -> Result<(), Error> {
@@ -243,6 +279,7 @@ async fn perform(client: &Client, call: &Value) -> Result<Value, Code> {
     let reader = if call["options"]["fresh"] == true { client.fresh() } else { client.clone() };
     Ok(match text(&call["kind"]) {
         "run" => run(client, first, &once).await?,
+        "chain" => chain(client, first, &once).await?,
         "copies" => {
             join_all((0..count(first)).map(|_| Box::pin(answer(client, second)))).await.into()
         }

@@ -8,6 +8,7 @@ import inspect
 import json
 import re
 import subprocess
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -79,8 +80,8 @@ class Asyncio:
     async def enter(self, manager: Any) -> Any:
         return await manager.__aenter__()
 
-    async def leave(self, manager: Any) -> None:
-        await manager.__aexit__(None, None, None)
+    async def leave(self, manager: Any, *error: Any) -> None:
+        await manager.__aexit__(*(error or [None] * 3))
 
     async def next(self, generator: Any) -> Any:
         return await anext(generator, None)
@@ -112,6 +113,8 @@ class Asyncio:
         match kind, given:
             case "run", [steps]:
                 return await self.run(steps, options)
+            case "chain", [functions]:
+                return await self.chain(functions, options)
             case "copies", [count, call]:
                 return await self.gather([self.answer(call) for _ in range(count)])
             case "watch", [target, calls]:
@@ -187,6 +190,24 @@ class Asyncio:
         value = result.value if result.has_value else "missing"
         return {"value": value, "replayed": result.replayed, "called": len(called)}
 
+    async def chain(self, functions: list[list[Step]], options: dict[str, Any]) -> list[Any]:
+        found = []
+        for steps in functions[:-1]:
+            block = self.client.step(name="step", **options)
+            txn = await self.enter(block)
+            try:
+                found += [await self.take(txn, step) for step in steps]
+            finally:
+                await self.leave(block, *sys.exc_info())
+            options = {"tokens": str(txn.token)}
+
+        async def last(txn: Any) -> list[Any]:
+            return found + [await self.take(txn, step) for step in functions[-1]]
+
+        work = self.function(last)
+        results = [await value_of(self.client.finish(options["tokens"], work)) for _ in range(2)]
+        return [{"value": result.value, "replayed": result.replayed} for result in results]
+
     async def take(
         self, target: Any, step: Step, is_first_run: bool = False, options: dict[str, Any] | None = None
     ) -> Any:
@@ -204,6 +225,8 @@ class Asyncio:
                 await value_of(
                     target.put(key, bytes_of(value), ttl=ttl_ms[0] / 1000 if ttl_ms else None)
                 )
+            case "add", key, amount, least, greatest:
+                await value_of(target.add(key, int(amount), at_least=least, at_most=greatest))
             case "delete", key:
                 await value_of(target.delete(key))
             case "emit", topic, payload, *key:
@@ -241,8 +264,8 @@ class Blocking(Asyncio):
     async def enter(self, manager: Any) -> Any:
         return manager.__enter__()
 
-    async def leave(self, manager: Any) -> None:
-        manager.__exit__(None, None, None)
+    async def leave(self, manager: Any, *error: Any) -> None:
+        manager.__exit__(*(error or [None] * 3))
 
     async def next(self, generator: Any) -> Any:
         return next(generator, None)

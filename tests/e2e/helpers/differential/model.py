@@ -79,12 +79,18 @@ class Attempt:
     #: The prefix and the range of each scan, with the committed keys that it has found.
     scans: list[tuple[str, dict[str, Any], list[str]]] = field(default_factory=list)
     is_replaced: bool = False
+    #: The additions to keys that the attempt has neither read nor written.
+    amounts: dict[str, int] = field(default_factory=dict)
+    #: The least and the greatest sum of each addition.
+    bounds: dict[str, list[tuple[int | None, int | None]]] = field(default_factory=dict)
 
     def get(self, keys: list[str]) -> list[Any]:
         require(len(keys) <= KEYS_MAX, "TOO_LARGE")
         for key in map(checked, keys):
             if key not in self.writes:
                 self.reads.setdefault(key, self.model.values.get(key))
+            if key in self.amounts:
+                self.writes[key] = str(int(self.reads[key] or 0) + self.amounts.pop(key))
         return [self.writes[key] if key in self.writes else self.reads[key] for key in keys]
 
     def scan(self, prefix: str, bounds: dict[str, Any] | None = None) -> list[str]:
@@ -95,10 +101,23 @@ class Attempt:
     def put(self, key: str, value: str | int, ttl_ms: int = 0) -> None:
         require(isinstance(value, str) or value <= self.model.value_bytes_max, "TOO_LARGE")
         require(ttl_ms <= TTL_MS_MAX)
-        self.writes[checked(key)] = value
+        self.replace(key, value)
 
     def delete(self, key: str) -> None:
-        self.writes[checked(key)] = None
+        self.replace(key, None)
+
+    def replace(self, key: str, value: Any) -> None:
+        self.writes[checked(key)] = value
+        self.amounts.pop(key, None)
+        self.bounds.pop(key, None)
+
+    def add(self, key: str, amount: str, least: int | None, greatest: int | None) -> None:
+        self.level = max(self.level, LEVELS.index("update-atomic"))
+        self.bounds.setdefault(key, []).append((least, greatest))
+        if key in self.reads or key in self.writes:
+            self.increment(key, amount)
+        else:
+            self.amounts[key] = self.amounts.get(key, 0) + int(amount)
 
     def increment(self, key: str, amount: str) -> str:
         (before,) = self.get([key])
@@ -152,6 +171,11 @@ class Attempt:
 
     def commit(self) -> None:
         require(len(self.guarded(has_failed=False)) <= GUARDS_MAX, "TOO_LARGE")
+        for key, bounds in self.bounds.items():
+            total = int(self.get([key])[0])
+            for least, greatest in bounds:
+                require(least is None or least <= total, "PRECONDITION_FAILED")
+                require(greatest is None or total <= greatest, "PRECONDITION_FAILED")
         self.model.values.update(self.writes)
         for topic, message in self.messages:
             group = self.model.group_of.get(topic, Group())
@@ -201,6 +225,11 @@ class Model:
                 value if len(json.dumps(value)) <= RESULT_BYTES_MAX else "missing",
             )
         return {"value": value, "replayed": False, "called": 1}
+
+    def chain(self, functions: list[list[list[Any]]], **options: Any) -> list[Any]:
+        """A chain means what one block means."""
+        found = self.run([step for steps in functions for step in steps], **options)["value"]
+        return [{"value": found, "replayed": replayed} for replayed in (False, True)]
 
     def fence(self, options: dict[str, Any]) -> None:
         require("lock" not in options or self.holders[options["lock"]], "LOCK_LOST")

@@ -3,6 +3,7 @@
 | kind | given | answer |
 | --- | --- | --- |
 | `run` | steps | `value`, with an item for each step; `replayed`; `called`, the calls of the callback |
+| `chain` | the steps of each function | `value` and `replayed` of two calls of `finish` |
 | `copies` | a number, a call | the answers of these concurrent copies of the call |
 | `get`, `scan`, `put`, `increment` | as in a step | as in a step |
 | `declare`, `receive` | a topic, a group | nothing, or the sorted payloads |
@@ -21,6 +22,7 @@ The steps are `get` (keys), `scan` (prefix, maybe a range), `put` (key, value, m
 milliseconds), `delete` (key), `increment` (key, amount as text), `emit` (topic, payload, maybe a key),
 `pause`, `fail`, and these:
 
+- `add` (key, amount as text, the least and the greatest sum or nulls) adds at the commit.
 - `remind` (topic, whether to cancel) emits a message that is due in an hour, and may cancel it.
 - `pad` (number) gives a text of this length.
 - `together` (steps) takes the steps concurrently, and gives their sorted results.
@@ -44,6 +46,8 @@ Step = list[Any]
 TEXTS = ["t/a", "t/b", "t/é日本", "u"]
 COUNTERS = ["n/a", "n/b"]
 KEYS = TEXTS + COUNTERS
+#: These keys get additions, and always hold numbers.
+SUMS = ["s/a", "s/b"]
 TOPIC = "orders"
 #: Loops consume this topic. A message that fails twice is a dead letter.
 JOBS = "jobs"
@@ -67,11 +71,11 @@ class Author:
     def program(self, length: int, value_bytes_max: int) -> list[Call]:
         kinds = [self.plain_run] * 4 + [self.rivalled_run] * 3 + [self.replaced_run, self.copies]
         kinds += [self.single] * 3 + [self.rivalled_range, self.watch, self.locking, self.locking]
-        kinds += [self.queueing] * 2
+        kinds += [self.queueing, self.chain, self.adding_run] * 2
         calls = [self.random.choice(kinds)() for _ in range(length)]
         for one in at_limits(value_bytes_max):
             calls.insert(self.random.randrange(len(calls)), one)
-        ending = [call("get", KEYS), call("scan", ""), call("receive", TOPIC, "group")]
+        ending = [call("get", KEYS + SUMS), call("scan", ""), call("receive", TOPIC, "group")]
         workers = call("declare", JOBS, "group", deliveriesMax=2, deadLetterTopic="dead", pauseMs=1)
         groups = [call("declare", TOPIC, "group"), call("declare", "dead", "group"), workers]
         return [*groups, *calls, *ending]
@@ -148,6 +152,29 @@ class Author:
         name = self.name(is_new=True) if self.random.random() < 0.3 else {}
         steps = [*self.steps(may_scan=False), rival, *self.ending(0.4)]
         return call("run", steps, **self.options(), **name)
+
+    def addition(self) -> Step:
+        bounds = [self.random.choice([None, None, bound]) for bound in (0, 10)]
+        return ["add", self.random.choice(SUMS), str(self.random.randint(-6, 6)), *bounds]
+
+    def steps_on_sums(self) -> list[Step]:
+        key = self.random.choice(SUMS)
+        others = [["get", SUMS], ["increment", key, "1"], ["put", key, "5"], ["delete", key]]
+        steps = [*others, *(self.addition() for _ in range(5))]
+        return self.random.sample(steps, self.random.randint(1, 4))
+
+    def adding_run(self) -> Call:
+        """A rival makes the function run again only if the function has read the rival's key."""
+        rival = [
+            "meanwhile",
+            call("increment", self.random.choice(SUMS), self.random.choice(["3", "-3"])),
+        ]
+        return call("run", [*self.steps_on_sums(), rival], **self.options())
+
+    def chain(self) -> Call:
+        draw = self.random.choice([self.steps, self.steps_on_sums])
+        functions = [draw() + self.ending(0.05) for _ in range(self.random.randint(2, 4))]
+        return call("chain", functions, id=self.value(), isolation=self.random.choice(model.LEVELS))
 
     def rivalled_range(self) -> Call:
         """Another transaction adds a key, inside or outside of the range of a scan."""

@@ -79,6 +79,17 @@ struct Resume {
     /// The session tokens of the client's own commits. The header `Aft-Session-Token` adds to them
     #[serde(default, deserialize_with = "counted")]
     session: Vec<String>,
+    session_times: Option<SessionTimes>,
+}
+
+/// The `timestamp_ns` of the client's own commits. Only a session with cumulative tokens needs them.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SessionTimes {
+    #[serde(default, deserialize_with = "counted")]
+    latest_ns: Vec<Number>,
+    /// No other commit of the client has a greater timestamp
+    others_up_to_ns: Option<Number>,
 }
 
 /// With `begin`, `resume` or `abort`: the attempt is a step of a chain.
@@ -393,7 +404,20 @@ impl Resume {
             tokens: self.tokens,
             is_alone: self.is_alone,
             session,
-            session_times: None,
+            session_times: self.session_times.map(SessionTimes::into_message).transpose()?,
+        })
+    }
+}
+
+impl SessionTimes {
+    fn into_message(self) -> Result<v1::SessionTimes, Error> {
+        Ok(v1::SessionTimes {
+            latest_ns: self
+                .latest_ns
+                .into_iter()
+                .map(Number::unsigned)
+                .collect::<Result<_, _>>()?,
+            others_up_to_ns: self.others_up_to_ns.map_or(Ok(0), Number::unsigned)?,
         })
     }
 }
