@@ -9,6 +9,7 @@ import shutil
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from operator import methodcaller
 from pathlib import Path
 
 import aft
@@ -142,56 +143,91 @@ def assert_a_transaction_migrates(first: Site, second: Site) -> None:
         assert here.run(lambda txn: pytest.fail("the id ran again"), id=done.id).replayed
 
 
-def test_chains_commit_while_their_nodes_are_upgraded(mixed: Mixed) -> None:
-    """Each chain begins before a restart, and ends after it."""
+def test_a_chain_commits_at_its_first_try_while_its_nodes_are_upgraded(mixed: Mixed) -> None:
     mixed.wait_until_all_know_each_other()
-    sites, is_sealed = mixed.sites, []
-    with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(site.client()) for site in sites]
-
-        def run_chain(restarts: list[Site]) -> None:
-            def dag(name: str) -> aft.Uncommitted[None]:
-                token = None
-                for client in clients:
-                    with client.step(token, id=None if token else name) as txn:
-                        txn.increment("functions")
-                    token = txn.token
-                    while restarts:
-                        restarts.pop().restart(NEW)
-                is_sealed.append(bool(txn.token.sealed))
-                return aft.Uncommitted(None, token)
-
-            clients[0].run_dag(dag, deadline=PATIENCE_S)
-
-        for site in sites:
-            run_chain([site])
-        chains = len(sites)
-        while not is_sealed[-1] and chains < 1000:
-            run_chain([])
-            chains += 1
-        assert (is_sealed[0], is_sealed[-1]) == (False, True)
-        assert clients[0].get("functions", fresh=True) == b"%d" % (len(sites) * chains)
+    token = None
+    for site, program in itertools.product(mixed.sites, [None, NEW]):
+        if program:
+            site.restart(program)
+        with site.client() as client, client.step(token) as txn:
+            txn.increment("functions")
+        token = txn.token
+    with mixed.sites[0].client() as client:
+        with client.join(token):
+            pass
+        assert client.get("functions") == b"6"
 
 
-def test_a_chain_passes_a_client_of_the_last_release(launch: Callable[..., Daemon], place: Path) -> None:
+@pytest.mark.parametrize("name", [None, "first"])
+def test_a_chain_passes_a_client_of_the_last_release(launch, place, name):
     site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
     with site.client() as client, start_program(tree, "one_step.py", site.daemon.ipc) as old:
-        # A function that has read from a stream is not run again.
-        questions, answers = old.stdin.fileno(), old.stdout.fileno()
+        with client.step(id="order", name=name) as txn:
+            txn.add("functions", 1)
+        token, _ = old.communicate(f"{txn.token}\n")
+        client.finish(token.strip(), lambda last: last.add("functions", 1))
+        assert client.get("functions") == b"3"
 
-        def ask(token: aft.Token) -> str:
-            os.write(questions, f"{token}\n".encode())
-            return b"".join(iter(lambda: os.read(answers, 1).strip(), b"")).decode()
 
-        def dag(name: str) -> aft.Uncommitted[None]:
-            with client.step(id=name) as txn:
-                txn.increment("functions")
-            if (answer := ask(txn.token)) == "retry":
-                raise aft.TransactionAborted("the older function asks for a retry")
-            return aft.Uncommitted(None, aft.Token.parse(answer))
+@pytest.fixture(params=SHARED)
+def old_and_new(request, stores):
+    """The clients of an old and a new child on one store."""
+    url = stores.url(request.param)
+    clients = (aft.start(url, program=program, deadline=PATIENCE_S) for program in (OLD, NEW))
+    return dict(zip(["old", "new"], map(stores.stack.enter_context, clients), strict=True))
 
-        assert client.run_dag(dag).attempts <= 2
-        assert client.get("functions") == b"2"
+
+def step_on(client, tokens, *works, **options):
+    with client.step(tokens, **options) as txn:
+        for work in works:
+            work(txn)
+    return txn.token
+
+
+@pytest.mark.parametrize("size", [10, 10_000], ids=["in the token", "staged"])
+def test_each_function_of_a_fork_may_run_on_either_release(old_and_new, size):
+    for releases in itertools.product(old_and_new, repeat=5):
+        first, left, right, merging, last = map(old_and_new.get, releases)
+        prefix = "-".join(releases)
+        small = {f"{prefix}/small/{number}": os.urandom(100) for number in range(size // 100)}
+        values = {f"{prefix}/{name}": os.urandom(size) for name in ("first", "left", "right")}
+        puts = [methodcaller("put", *pair) for pair in values.items()]
+        count = methodcaller("increment", f"{prefix}/count")
+        root = step_on(first, None, puts[0], count, methodcaller("put_many", small))
+        branches = [step_on(left, root, puts[1], count), step_on(right, root, puts[2], count)]
+        with last.join(step_on(merging, branches, count)):
+            pass
+        assert dict(last.items(prefix)) == small | values | {f"{prefix}/count": b"4"}, prefix
+
+
+def test_both_releases_keep_the_guards_in_each_others_tokens(old_and_new):
+    read, write = methodcaller("get", "stock"), methodcaller("put", "stock", b"0")
+    for first, second, last in itertools.product(old_and_new.values(), repeat=3):
+        root = step_on(first, None, read, isolation="update-atomic")
+        branches = [step_on(client, root, write) for client in (first, second)]
+        with pytest.raises(aft.Conflict) as refused, last.join(branches):
+            pass
+        assert refused.value.reason == "parallel_writes"
+        outdated = step_on(second, step_on(first, None, read, isolation="update-atomic"), write)
+        last.put("stock", b"5")
+        with pytest.raises(aft.Conflict), last.join(outdated):
+            pass
+
+
+def test_the_old_sidecar_refuses_names_and_additions_and_loses_nothing(old_and_new):
+    old, new = old_and_new.values()
+    for name, method in (("reserve", "increment"), (None, "add")):
+        work = methodcaller(method, method, 1)
+        with pytest.raises(aft.Unsupported):
+            step_on(old, None, work, id=f"old-{method}", name=name)
+        token = step_on(new, None, work, id=method, name=name)
+        with pytest.raises(aft.Unsupported):
+            old.finish(token, work)
+        with pytest.raises(aft.InvalidRequest) as refused, old.join(token):
+            pass
+        assert refused.value.reason == "foreign_token"
+        new.finish(token, work)
+        assert old.get(method) == b"2"
 
 
 @pytest.mark.parametrize("program", [OLD, NEW], ids=["old", "new"])

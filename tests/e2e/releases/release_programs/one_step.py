@@ -6,9 +6,6 @@ import aft
 
 client = aft.Client(sys.argv[1])
 for line in sys.stdin:
-    try:
-        with client.step(aft.Token.parse(line.strip())) as txn:
-            txn.increment("functions")
-        print(txn.token, flush=True)  # noqa: T201
-    except aft.RetryableError:
-        print("retry", flush=True)  # noqa: T201
+    with client.step(aft.Token.parse(line.strip())) as txn:
+        txn.increment("functions")
+    print(txn.token, flush=True)  # noqa: T201
