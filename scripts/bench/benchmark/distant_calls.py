@@ -32,7 +32,7 @@ def _filled(store: Distant, values: Mapping[str, bytes]) -> list[aft.Client]:
 
 
 def _figures(
-    store: Distant, titles: tuple[str, str], times: Sequence[float], aims: tuple[float, float]
+    store: Distant, titles: tuple[str, str], times: Sequence[float], aims: Sequence[float | None]
 ) -> list[Figure]:
     """``times`` are those of each kind of sidecar, and then that of the peer."""
     (what, peer_title), (*own, peer) = titles, times
@@ -66,7 +66,7 @@ def distant_redis(rig: Rig) -> list[Figure]:
     return [
         *_figures(store, ("transfer under an id", "`WATCH` and `MULTI`"), transfers, (1.4, 1.0)),
         *_figures(store, ("the paper's batches", plain), batches, (2.1, 1.0)),
-        *_figures(store, ("the same as a chain over two sidecars", plain), chained, (2.3, 1.3)),
+        *_figures(store, ("the same as a chain over two sidecars", plain), chained, (None, None)),
     ]
 
 

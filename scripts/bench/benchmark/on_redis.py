@@ -128,6 +128,29 @@ def chain(rig: Rig) -> list[Figure]:
     return [Figure("two functions on two nodes", "us", own, PLAIN, peer, at_most=2)]
 
 
+def chain_session(rig: Rig) -> list[Figure]:
+    """A chain whose first client also commits, over two daemons that do not know each other."""
+    url = rig.redis()
+
+    def commit_and_chain(committer: aft.Client, here: aft.Client, there: aft.Client) -> None:
+        committer.run(lambda txn: txn.put("visits", b"1"))
+        # Without a name, the token has room for the value.
+        with here.step() as first:
+            first.put("cart", work.VALUE)
+        time.sleep(0.02)
+        with there.join(first.token) as second:
+            second.put("receipt", b"1")
+
+    busy, quiet, there = (rig.on_redis(url) for _ in range(3))
+    own, peer = medians_us(
+        rig.effort,
+        partial(commit_and_chain, busy, busy, there),
+        partial(commit_and_chain, there, quiet, there),
+    )
+    title = "a commit, then its client's chain with a hop of 20 ms"
+    return [Figure(title, "us", own, "the chain's last client commits", peer, at_most=1.2)]
+
+
 def watched_transfer(redis: Redis) -> None:
     """Make a transfer under an id, with `WATCH` and `MULTI`."""
     payer, payee = work.two_accounts()

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 
-from benchmark import cold_start, memory, on_disk, on_redis, waits, ways_in
+from benchmark import cold_start, instructions, memory, on_disk, on_redis, orders, waits, ways_in
 from benchmark.distant_calls import distant_postgres, distant_redis
 from benchmark.distant_workers import workers_postgres, workers_redis
 from benchmark.figure import Figure
@@ -25,6 +25,9 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         on_redis.paper_far,
         on_redis.anomalies,
         on_redis.chain,
+        on_redis.chain_session,
+        orders.orders_redis,
+        orders.orders_postgres,
         on_redis.transfer,
         on_redis.typescript,
         on_redis.counter,
@@ -54,12 +57,16 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         pile_redis,
         memory.key_memory,
         memory.freed_memory,
+        instructions.costs_redis,
+        instructions.costs_postgres,
     )
 }
 
 DISTANT = ("distant-redis", "workers-redis", "distant-postgres", "workers-postgres")
 UNTIMED = ("anomalies", "child-garbage", "log-postgres", "key-memory", "freed-memory")
-ONCE = (*UNTIMED, *DISTANT, "pile-postgres", "pile-redis")
+COSTS = ("costs-redis", "costs-postgres")
+WITH_HOPS = ("chain-session", "orders-redis", "orders-postgres")
+ONCE = (*UNTIMED, *COSTS, *WITH_HOPS, *DISTANT, "pile-postgres", "pile-redis")
 """One number of cores is enough: these rows count, wait for a network, or compare aft with itself."""
 
 

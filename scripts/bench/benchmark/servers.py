@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -53,11 +53,11 @@ def sidecar(aft: str, directory: Path, *options: str) -> Iterator[subprocess.Pop
 
 
 @contextlib.contextmanager
-def redis(directory: Path) -> Iterator[str]:
-    """Run a Redis server, and yield its URL."""
+def redis(directory: Path, under: Sequence[str] = ()) -> Iterator[str]:
+    """Run a Redis server, and yield its URL. ``under`` is a command that runs the server."""
     port = free_port()
     options = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), "--save", ""]
-    with _running(["redis-server", *options], subprocess.DEVNULL):
+    with _running([*under, "redis-server", *options], subprocess.DEVNULL):
         _wait_until(lambda: _is_open(port), "Redis")
         yield f"redis://127.0.0.1:{port}"
 

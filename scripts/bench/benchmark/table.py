@@ -35,6 +35,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--root", type=Path, default=ROOT, metavar="DIR", help="the checkout to write to"
     )
+    parser.add_argument("--check", action="store_true", help="fail if a figure misses its aim")
     options = parser.parse_args(arguments)
     if unknown := [name for name in options.rows if name not in ROWS]:
         parser.error(f"there is no row {', '.join(unknown)}: choose from {', '.join(ROWS)}")
@@ -78,11 +79,12 @@ def _with_last_run(results: Results, kept: Path) -> Results:
 
 
 def main(program: str, arguments: list[str]) -> int:
-    """Returns 1 if a row has failed. A missed aim is no failure."""
+    """Returns 1 if a row has failed. A missed aim is a failure only with `--check`."""
     options = _options(arguments)
     results, failed = _measure_all(program, options)
     figures = [figure for rows in results.values() for row in rows.values() for figure in row]
-    print(f"{sum(not figure.meets_aim for figure in figures)} of {len(figures)} figures miss their aims")
+    missed = sum(not figure.meets_aim for figure in figures)
+    print(f"{missed} of {len(figures)} figures miss their aims")
     is_whole = not (options.rows or options.cores or options.short)
     if is_whole or options.write:
         # The library for the picture would lengthen each fork.
@@ -96,4 +98,4 @@ def main(program: str, arguments: list[str]) -> int:
         print(f"Written: {pages.PAGE}, {pages.PICTURE}, README.md")
     if failed:
         print(f"Failed: {', '.join(failed)}")
-    return int(bool(failed))
+    return int(bool(failed or (options.check and missed)))

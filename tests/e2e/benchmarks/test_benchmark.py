@@ -32,8 +32,8 @@ def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
     for page in PAGES:
         shutil.copy(ROOT / page, tmp_path / page)
     listed = run("-m", "benchmark", "--help").stdout.partition("\nrows:\n")[2]
-    # The TypeScript client has a build of its own.
-    rows = [name for name in re.findall(r"^  (\S+)", listed, re.MULTILINE) if name != "typescript"]
+    # The TypeScript client has a build of its own. `scripts/test-long` counts with a release build.
+    rows = re.findall(r"^  (?!typescript|costs-)(\S+)", listed, re.MULTILINE)
     for chosen in (["--cores=all", *rows], ["--cores=one", "paper"]):
         done = run("-m", "benchmark", "--short", "--write", f"--root={tmp_path}", *chosen)
         assert done.returncode == 0, done.stdout + done.stderr
