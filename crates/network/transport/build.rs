@@ -17,6 +17,9 @@ const CALLERS: [(&str, &str); 3] =
     [("ipc_listener.o", "accept"), ("tcp_listener.o", "accept"), ("tcp.o", "recv")];
 
 fn main() -> Result<()> {
+    if env::var("CARGO_CFG_TARGET_OS")? != "linux" {
+        return Err("aft needs Linux: run it in a container, as docs/install.md says".into());
+    }
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let libzmq = Path::new(&env::var("DEP_ZMQ_LIB")?).join("libzmq.a");
     for file in SOURCES.iter().chain(&["src/frames.h"]) {
