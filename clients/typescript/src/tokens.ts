@@ -90,7 +90,7 @@ const RECENT_MAX = 8;
 /** After this time, a commit has reached all nodes, and a cumulative token stands for it. */
 const RECENT_FOR_MS = 2000;
 /** The most commits whose timestamps a session tells. */
-const TIMES_MAX = 64;
+const TIMES_MAX = 256;
 /** The timestamp in the token of a commit without writes. */
 const NO_WRITES = 1n;
 

@@ -18,7 +18,7 @@ const RECENT_FOR: Duration = Duration::from_secs(2);
 /// The most incarnations with a cumulative token. The one that has been unused longest is left out.
 const INCARNATIONS_MAX: usize = 8;
 /// The most commits whose timestamps the session tells.
-const TIMES_MAX: usize = 64;
+const TIMES_MAX: usize = 256;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
