@@ -17,6 +17,15 @@ fn chains_fork_join_and_repeat_functions_under_faults() {
         "chains: function: finds the commit",
         "chains: function: meets a conflict",
         "chains: function: misses a collected version",
+        "chains: chain: commits named branches",
+        "chains: function: joins branches that overlap",
+        "chains: function: joins two runs of one step",
+        "chains: function: finds the abort",
+        "chains: function: looks for a job that has moved",
+        "chains: report: agrees in a later try",
+        "chains: sale: commits in a chain",
+        "chains: sale: commits in a plain transaction",
+        "chains: sale: meets its bound",
         "chains: node: crashes",
     ];
     assert_happens(&on(StoreKind::Memory, Feature::Chains), &kinds);
@@ -55,4 +64,39 @@ fn a_function_that_takes_effect_twice_is_caught() {
 #[test]
 fn a_guard_that_is_lost_between_functions_is_caught() {
     assert_flaw_is_caught(Flaw::UnpacksNoGuard, "a guard holds across functions");
+}
+
+#[test]
+fn a_step_that_misses_its_session_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresStepSessions, "a chain behaves as one block");
+}
+
+#[test]
+fn a_commit_after_an_abort_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresStepAborts, "a chain behaves as one block");
+}
+
+#[test]
+fn a_lost_update_among_branches_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresStepNames, "branches lose no update");
+}
+
+#[test]
+fn branches_that_never_agree_are_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresMoments, "branches agree beside a busy writer");
+}
+
+#[test]
+fn a_scan_of_two_moments_is_caught() {
+    assert_flaw_is_caught(Flaw::MixesMoments, "branches agree beside a busy writer");
+}
+
+#[test]
+fn a_doubled_addition_is_caught() {
+    assert_flaw_is_caught(Flaw::AddsTwice, "an addition counts once");
+}
+
+#[test]
+fn a_sum_out_of_its_bounds_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresBounds, "additions keep their bounds");
 }

@@ -55,9 +55,16 @@ impl Flaw {
     pub(crate) fn feature(self) -> Option<Feature> {
         match self {
             Self::SkipsGreatestKey => Some(Feature::Ranges),
-            Self::UnpacksNoReads | Self::UnpacksNoGuard | Self::RepeatsAfterWrites => {
-                Some(Feature::Chains)
-            }
+            Self::UnpacksNoReads
+            | Self::UnpacksNoGuard
+            | Self::RepeatsAfterWrites
+            | Self::IgnoresStepSessions
+            | Self::IgnoresStepAborts
+            | Self::IgnoresStepNames
+            | Self::IgnoresMoments
+            | Self::MixesMoments
+            | Self::AddsTwice
+            | Self::IgnoresBounds => Some(Feature::Chains),
             Self::DropsPins | Self::DropsTokens => Some(Feature::Views),
             Self::HidesHorizon | Self::TakesLateCommits | Self::KeepsNoTimes => {
                 Some(Feature::Absences)

@@ -354,6 +354,20 @@ pub enum Flaw {
     UnpacksNoGuard,
     /// The second run of a function begins with the writes of its first run.
     RepeatsAfterWrites,
+    /// A later function does not get the session of its client.
+    IgnoresStepSessions,
+    /// The abort of a step leaves its chain open.
+    IgnoresStepAborts,
+    /// A join takes named steps for steps without names.
+    IgnoresStepNames,
+    /// Branches read the newest versions in each try.
+    IgnoresMoments,
+    /// A scan at a chain's moment also shows keys that were born later.
+    MixesMoments,
+    /// A commit applies an addition twice.
+    AddsTwice,
+    /// Additions lose their bounds.
+    IgnoresBounds,
     /// A message that has failed keeps its place in a shared group.
     KeepsPlaces,
     /// On PostgreSQL and Redis, a ready list is not compared with the stored messages.

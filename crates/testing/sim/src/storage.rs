@@ -2,7 +2,9 @@
 //! long after it reported a failure.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -200,6 +202,7 @@ impl World<'_> {
                 let commits = versions.iter().map(|(key, version)| self.commit_of(key, version));
                 StoreResult::Errand(Ok(Report::Commits(commits.collect())))
             }
+            request @ StoreRequest::Errand(Errand::Undone(..)) => self.execute_now(request),
             StoreRequest::ReadLatest(..)
             | StoreRequest::ReadPage(_)
             | StoreRequest::Clarify(_)
@@ -258,6 +261,15 @@ impl World<'_> {
             return Err(StorageError::Unconfirmed("an entry is damaged".to_owned()));
         }
         Ok(heads)
+    }
+
+    /// Serves a request with the code of the daemon.
+    fn execute_now(&self, request: StoreRequest) -> StoreResult {
+        let result = pin!(aft_node::store_requests::execute(self.store.clone(), request));
+        match result.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => result,
+            Poll::Pending => unreachable!("the store in memory answers at once"),
+        }
     }
 
     fn merge_in_store(&mut self, key: &Key, payload: &Bytes) {

@@ -54,6 +54,9 @@ impl World<'_> {
             }
             Some(Flaw::IgnoresFresh) => request.fresh = false,
             Some(Flaw::ConfirmsNothing) => request.confirm = false,
+            Some(flaw) if flaw.feature() == Some(Feature::Chains) => {
+                super::chains::flawed::spoil_call(flaw, request)
+            }
             Some(flaw) => super::queue::spoil(flaw, request),
             None => {}
         }
@@ -76,6 +79,9 @@ impl World<'_> {
         if self.options.flaw == Some(Flaw::LongLeases) {
             let leases = response.results.iter_mut().filter_map(|result| result.lease.as_mut());
             leases.for_each(|lease| lease.valid_ms *= 2);
+        }
+        if self.options.flaw == Some(Flaw::MixesMoments) {
+            super::chains::flawed::mix_moments(response);
         }
     }
 

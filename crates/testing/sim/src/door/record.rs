@@ -199,6 +199,20 @@ impl Exchange {
         Some(self.response()?.error.as_ref()?.error_code())
     }
 
+    /// The reason of the failure. Empty without one.
+    pub(crate) fn reason(&self) -> &str {
+        self.response().and_then(|reply| reply.error.as_ref()).map_or("", |failure| &failure.reason)
+    }
+
+    /// When the reply came. Without one, the request may be served at any later time.
+    pub(crate) fn ended(&self) -> Duration {
+        self.reply.as_ref().map_or(Duration::MAX, |reply| reply.at)
+    }
+
+    pub(crate) fn value_of(&self, key: &str) -> Option<&[u8]> {
+        self.entries().find(|entry| entry.key == key)?.value.as_deref()
+    }
+
     /// Without a reply, the state is unknown.
     pub(crate) fn state(&self) -> State {
         self.response().map_or(State::Unknown, TransactResponse::state)

@@ -5,7 +5,9 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Begin, Commit, Isolation, Mark, Resume, Seal, State, TransactRequest};
 
 use super::Platform;
-use super::record::{ACCOUNT, Run, TWINS, mark_of, sum_of};
+use super::record::{
+    ACCOUNT, REVENUE, Run, SOLD, STOCK, SUPPLY, TWINS, mark_of, pair_of, sum_of, tally_of,
+};
 use crate::door::line::Line;
 use crate::door::record::Exchange;
 use crate::door::requests::{get, put, with_steps};
@@ -17,11 +19,24 @@ const LONG_MARK_BYTES: usize = 900;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Role {
     First,
-    Middle,
-    /// Its commit names the tokens of these further runs.
+    Middle {
+        depth: usize,
+        branch: usize,
+    },
+    /// Its commit names the tokens of these further runs. Without earlier runs, it is a plain transaction.
     Last {
         also: Vec<usize>,
     },
+}
+
+impl Role {
+    fn name(&self) -> String {
+        match self {
+            Self::First => "first".to_owned(),
+            Self::Middle { depth, branch } => format!("middle/{depth}/{branch}"),
+            Self::Last { .. } => "last".to_owned(),
+        }
+    }
 }
 
 pub(super) struct Function {
@@ -31,6 +46,9 @@ pub(super) struct Function {
     chain: usize,
     number: usize,
     isolation: Isolation,
+    is_named: bool,
+    sells: bool,
+    updates_tally: bool,
     tokens: Vec<String>,
 }
 
@@ -44,13 +62,33 @@ impl Function {
         let (line, chain) = (platform.line.clone(), platform.chain);
         let tokens = tokens_of(&line, &earlier);
         let also = if let Role::Last { also } = &role { also.clone() } else { Vec::new() };
-        let (number, isolation) = line.record(|record| {
+        let name = role.name();
+        let number = line.record(|record| {
             let runs = &mut record.chains.runs;
             let first = earlier.first().map_or(runs.len(), |run| runs[*run].first);
-            runs.push(Run { chain, first, earlier, also, is_repetition, exchanges: Vec::new() });
-            (runs.len() - 1, record.chains.chains[chain].isolation)
+            runs.push(Run {
+                chain,
+                name,
+                first,
+                earlier,
+                also,
+                is_repetition,
+                exchanges: Vec::new(),
+            });
+            runs.len() - 1
         });
-        Self { site: line.any_site(), line, role, chain, number, isolation, tokens }
+        Self {
+            site: line.any_site(),
+            isolation: platform.isolation,
+            is_named: platform.is_named,
+            sells: platform.sells && tokens.is_empty(),
+            updates_tally: platform.is_named && line.chance(25),
+            line,
+            role,
+            chain,
+            number,
+            tokens,
+        }
     }
 
     /// Goes on after another run, without telling the judge.
@@ -73,11 +111,20 @@ impl Function {
             self.line.pause(0..40).await;
             let rest = TransactRequest { attempt: running.attempt.clone(), ..with_steps(writes) };
             if self.line.chance(6) {
-                return self.fail(rest).await;
+                return self.fail(rest, self.line.chance(75)).await;
             }
             self.end(rest).await
         };
         self.result(&last)
+    }
+
+    /// Acts as a run that gives the whole chain up.
+    pub(super) async fn abort(self) {
+        let entered = self.send(self.entry()).await;
+        if let Some(running) = entered.success().filter(|reply| reply.state() == State::Running) {
+            let attempt = running.attempt.clone();
+            self.fail(TransactRequest { attempt, ..with_steps([]) }, false).await;
+        }
     }
 
     fn result(&self, last: &Exchange) -> (Option<usize>, State) {
@@ -96,15 +143,30 @@ impl Function {
         self.isolation > Isolation::ReadAtomic
     }
 
+    fn is_plain(&self) -> bool {
+        self.tokens.is_empty() && self.role != Role::First
+    }
+
+    fn function(&self) -> Option<v1::Function> {
+        self.is_named.then(|| v1::Function { name: self.role.name(), ..v1::Function::default() })
+    }
+
     fn entry(&self) -> TransactRequest {
-        if self.role == Role::First {
+        let function = self.function();
+        if self.tokens.is_empty() {
             let once = self.line.record(|record| record.chains.chains[self.chain].once.clone());
             let (begin, isolation) = (Some(Begin::default()), self.isolation.into());
-            return TransactRequest { begin, once: Some(once), isolation, ..with_steps([]) };
+            return TransactRequest {
+                begin,
+                once: Some(once),
+                isolation,
+                function,
+                ..with_steps([])
+            };
         }
         let is_alone = self.role == Role::Last { also: Vec::new() };
         let resume = Some(Resume { tokens: self.tokens.clone(), is_alone, ..Resume::default() });
-        TransactRequest { resume, ..with_steps([]) }
+        TransactRequest { resume, function, ..with_steps([]) }
     }
 
     /// Reads some of the twins, and the marks of some runs of the same try.
@@ -118,8 +180,12 @@ impl Function {
             (0..self.number).filter(|run| runs[*run].first == runs[self.number].first).collect()
         });
         let marks = relatives.into_iter().filter(|_| line.chance(60)).map(mark_of);
-        let account = (self.role == Role::First && self.is_guarded()).then(|| ACCOUNT.to_owned());
-        let keys: Vec<_> = twins.chain(marks).chain(account).collect();
+        // The account would let few named chains reach their additions.
+        let may_read_account = self.role == Role::First && self.is_guarded();
+        let reads_account = may_read_account && (!self.is_named || line.chance(30));
+        let account = reads_account.then(|| ACCOUNT.to_owned());
+        let tally = self.updates_tally.then(|| tally_of(self.chain));
+        let keys: Vec<_> = twins.chain(marks).chain(account).chain(tally).collect();
         (!keys.is_empty()).then(|| get(keys)).into_iter().collect()
     }
 
@@ -129,14 +195,36 @@ impl Function {
         let changes =
             vec![v1::Change { key: mark_of(self.number), value, ..v1::Change::default() }];
         let mut steps = vec![Step::Put(v1::Put { changes })];
-        if self.is_guarded() {
+        if self.is_guarded() && self.is_named {
+            steps.push(Step::Accumulate(addition(&sum_of(self.chain), "1")));
+        } else if self.is_guarded() {
             let (key, amount) = (sum_of(self.chain), "1".to_owned());
             steps.push(Step::Add(v1::Add { key, amount, ..v1::Add::default() }));
         }
-        if self.is_guarded() && matches!(self.role, Role::Last { .. }) {
+        if self.is_guarded() && matches!(self.role, Role::Last { .. }) && !self.is_plain() {
             steps.push(put(ACCOUNT.to_owned(), self.number));
         }
+        if self.updates_tally {
+            steps.push(put(tally_of(self.chain), self.number));
+        }
+        if matches!(self.role, Role::Middle { .. }) && self.line.chance(50) {
+            steps.extend(pair_of(self.chain, self.number).map(|(key, value)| put(key, value)));
+        }
+        if self.sells {
+            steps.extend(self.sale().map(Step::Accumulate));
+        }
         steps
+    }
+
+    fn sale(&self) -> [v1::Accumulate; 3] {
+        let mut sold = addition(SOLD, "1");
+        let mut stock = addition(STOCK, "-1");
+        if self.line.chance(50) {
+            sold.at_most = SUPPLY.to_string();
+        } else {
+            stock.at_least = format!("-{SUPPLY}");
+        }
+        [sold, stock, addition(REVENUE, &format!("1{}", "0".repeat(self.chain)))]
     }
 
     /// Seals or commits. A commit is repeated a few times while its outcome is not known.
@@ -162,10 +250,11 @@ impl Function {
         }
     }
 
-    /// Acts as a function that raises after its writes. Most such functions leave the transaction open.
-    async fn fail(&self, request: TransactRequest) -> (Option<usize>, State) {
-        let (end, keep_open) = (Some(End::Abort(Mark {})), self.line.chance(75));
-        self.send(TransactRequest { end, keep_open, ..request }).await;
+    /// Acts as a function that raises after its writes.
+    async fn fail(&self, request: TransactRequest, keep_open: bool) -> (Option<usize>, State) {
+        let end = Some(End::Abort(Mark {}));
+        let function = (!self.is_plain()).then(|| self.function().unwrap_or_default());
+        self.send(TransactRequest { end, keep_open, function, ..request }).await;
         (None, if keep_open { State::None } else { State::Aborted })
     }
 
@@ -174,6 +263,10 @@ impl Function {
         self.line.record(|record| record.chains.runs[self.number].exchanges.push(exchange.clone()));
         exchange
     }
+}
+
+fn addition(key: &str, amount: &str) -> v1::Accumulate {
+    v1::Accumulate { key: key.to_owned(), amount: amount.to_owned(), ..v1::Accumulate::default() }
 }
 
 fn tokens_of(line: &Line, runs: &[usize]) -> Vec<String> {

@@ -1,5 +1,8 @@
 //! Judges chains whose transactions travel in tokens: what each function has read, and what has taken effect.
 
+mod additions;
+mod rule;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,10 +26,6 @@ fn entries(run: &Run) -> impl Iterator<Item = &Entry> {
     run.exchanges.iter().filter(|exchange| !exchange.is_replay()).flat_map(Exchange::entries)
 }
 
-fn reason(exchange: &Exchange) -> &str {
-    exchange.response().and_then(|it| it.error.as_ref()).map_or("", |failure| &failure.reason)
-}
-
 /// The runs that may have taken effect, for each run that has sent a commit.
 fn candidates(all: &Chains, chain: usize) -> impl Iterator<Item = BTreeSet<usize>> {
     let has_sent = |run: &usize| all.runs[*run].exchanges.iter().any(Exchange::commits);
@@ -45,6 +44,8 @@ impl Judge<'_> {
             self.effect(number, chain);
         }
         self.accounts();
+        self.rule();
+        self.additions();
     }
 
     /// A run and the runs before it have read the twins of one commit.
@@ -90,12 +91,15 @@ impl Judge<'_> {
         }
     }
 
-    /// The functions have no fault, and hand each token on unchanged.
+    /// The functions hand each token on unchanged, so only an overlap or a duplicate is a reason to refuse it.
     fn refusal(&mut self, number: usize, exchange: &Exchange) {
+        let all = &self.record.chains;
         let may_lack_secret =
             self.circumstances.failed_over.is_some() || self.circumstances.is_damaged;
-        let is_wrong = match reason(exchange) {
-            "parallel_writes" | "token" | "request" => true,
+        let is_wrong = match exchange.reason() {
+            "parallel_writes" => !rule::may_overlap(all, number),
+            "duplicate_step" => !rule::has_duplicate(all, &all.committed_with(number)),
+            "needs_row" | "not_a_number" | "token" | "request" => true,
             "foreign_token" => !may_lack_secret,
             _ => exchange.code() == Some(ErrorCode::Internal),
         };
@@ -154,6 +158,10 @@ impl Judge<'_> {
                 format!("{what}, after commits of {told:?} and {:?}", outcome.state()),
             );
         }
+        self.winner(number, &marked, read);
+        if !marked.is_empty() || (is_known && outcome.settles()) {
+            self.payment(number, chain, !marked.is_empty());
+        }
     }
 
     /// No two commits have replaced the same value of the account.
@@ -182,17 +190,27 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
         let any = |has: &dyn Fn(&Run) -> bool| counted.iter().any(|run| has(&all.runs[*run]));
         let sites = counted.iter().flat_map(|run| &all.runs[*run].exchanges).map(|it| it.site);
         let is_long = |entry: &Entry| entry.value.as_ref().is_some_and(|value| value.len() > 800);
-        let has_failed = |why: &str| run.exchanges.iter().any(|exchange| reason(exchange) == why);
+        let has_failed = |why: &str| run.exchanges.iter().any(|exchange| exchange.reason() == why);
         let keeps_open =
             |it: &Exchange| matches!(it.request.end, Some(End::Abort(_))) && it.request.keep_open;
+        let chain = &all.chains[run.chain];
+        let has_sold = chain.sells && run.commit().is_some();
+        let is_later = !run.earlier.is_empty();
         let kinds = [
-            (run.commit().is_some(), "chain: commits"),
+            (is_later && run.commit().is_some(), "chain: commits"),
+            (chain.is_named && any(&|run| run.earlier.len() > 1), "chain: commits named branches"),
+            (has_sold && is_later, "sale: commits in a chain"),
+            (has_sold && !is_later, "sale: commits in a plain transaction"),
+            (has_failed("out_of_range"), "sale: meets its bound"),
+            (has_failed("parallel_writes"), "function: joins branches that overlap"),
+            (has_failed("duplicate_step"), "function: joins two runs of one step"),
+            (has_failed("settled_aborted"), "function: finds the abort"),
             (sites.collect::<BTreeSet<_>>().len() > 1, "chain: commits after several nodes"),
             (any(&|run| run.earlier.len() > 1), "chain: commits after a join"),
             (any(&|run| !run.also.is_empty()), "chain: commits with further tokens"),
-            (any(&|run| run.is_repetition), "chain: commits with a repeated function"),
+            (is_later && any(&|run| run.is_repetition), "chain: commits with a repeated function"),
             (
-                any(&|_| all.chains[run.chain].isolation > Isolation::ReadAtomic),
+                is_later && any(&|_| chain.isolation > Isolation::ReadAtomic),
                 "chain: commits guarded",
             ),
             (entries(run).any(is_long), "function: reads a long value"),
@@ -208,5 +226,15 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
             (has_failed("fractured"), "function: joins branches that disagree"),
         ];
         kinds.into_iter().filter(|(happened, _)| *happened).for_each(|(_, kind)| counts.note(kind));
+    }
+    for _ in all.lookups.iter().filter(|lookup| lookup.read.success().is_some()) {
+        counts.note("function: looks for a job that has moved");
+    }
+    for report in &all.reports {
+        match (report.joined.state(), report.tries) {
+            (State::Committed, 1) => counts.note("report: agrees at once"),
+            (State::Committed, _) => counts.note("report: agrees in a later try"),
+            _ => {}
+        }
     }
 }
