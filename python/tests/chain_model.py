@@ -141,11 +141,12 @@ class Read(NamedTuple):
 class Judge:
     """Asserts the rule for one try. Without names, the exceptions for released programs apply."""
 
-    def __init__(self, record, level, *, is_named, may_use_moment, warnings):
+    def __init__(self, record, level, *, is_named, is_retry, warnings):
         self.record = record
         self.commits = record.commits
         self.is_named = is_named
-        self.may_use_moment = may_use_moment and level != "serializable"
+        self.is_retry = is_retry
+        self.may_use_moment = (is_retry or not is_named) and level != "serializable"
         self.warnings = warnings
         self.last = record.runs[-1]
         self.runs = lineage(self.last)
@@ -261,7 +262,9 @@ class Judge:
         if not self.may_use_moment or not read.run.parents:
             return True
         began = min(run.began for run in lineage(read.run))
-        return version < began or self.commits[version].client == read.run.client
+        # Branches without names that have disagreed may put the moment above their sessions.
+        has_session = self.is_named or not self.is_retry
+        return version < began or (has_session and self.commits[version].client == read.run.client)
 
     def guarded_keys(self):
         written = {key for key in KEYS for run in self.runs if writes(run, key)}
@@ -341,7 +344,9 @@ class Judge:
         # Before a failure reaches the caller, the sidecar confirms all reads.
         is_sold_out = any(Block(order).out_of_range(self.state) for order in orders(self.runs))
         is_confirmed = self.is_guarded and (self.last.has_raised or is_sold_out)
-        assert is_confirmed or key in self.guarded_keys(), "a conflict without a guard"
+        # The moment must not erase a commit that one block would have read, at any level.
+        is_protected = self.is_retry and any(writes(run, key) for run in self.runs)
+        assert is_confirmed or is_protected or key in self.guarded_keys(), "a conflict without a guard"
         readers = [run for run in self.runs if any(key in answer.values for answer in run.answers)]
         assert readers, "a conflict on a key that no function has read"
         assert self.newest(key) >= min(run.began for run in self.runs), "a conflict without a writer"

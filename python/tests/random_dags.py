@@ -211,12 +211,13 @@ class Platform:
 
 class NamedSteps(Platform):
     def tries(self):
-        """Run the DAG, and again while its branches disagree."""
-        for _ in range(TRIES):
+        """Run the DAG, and again if its branches have disagreed."""
+        for number in range(TRIES):
             with self.recording() as record:
                 self.run_all(record)
             yield record
-            if record.error is None or record.error.reason != "fractured":
+            retried = ("fractured", "conflict") if number else ("fractured",)
+            if record.error is None or record.error.reason not in retried:
                 return
 
     def run_all(self, record):

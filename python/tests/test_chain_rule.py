@@ -38,8 +38,7 @@ def judged(platform, caplog):
     caplog.clear()
     for record in platform.tries():
         warnings = [message for message in caplog.messages if "parallel_writes" in message]
-        may_use_moment = bool(ends) or not is_named
-        judge = Judge(record, level, is_named=is_named, may_use_moment=may_use_moment, warnings=warnings)
+        judge = Judge(record, level, is_named=is_named, is_retry=bool(ends), warnings=warnings)
         try:
             ends.append(judge.judge())
             assert ends != ["fractured"] * TRIES or not must_agree(platform, judge), "they never agree"
@@ -119,3 +118,28 @@ def test_the_fake_picks_the_same_among_values_that_begin_alike(world):
 
     for key in ("order", "cart", "café"):
         assert winner(FakeAft().client(), key) == winner(world.client, key)
+
+
+@ON_ONE_WAY
+def test_a_try_at_the_moment_erases_no_deposit_before_its_fork(world):
+    client, other = world.client, world.client_with()
+    other.put_many({"wallet": b"100", "price": b"0"})
+    tries = []
+
+    def look(token, name):
+        other.increment("price")
+        with client.step(token, name=name) as txn:
+            txn.get("price")
+        return txn.token
+
+    def order(order_id):
+        tries.append(order_id)
+        with client.step(id=order_id, name="begin") as txn:
+            pass
+        other.increment("wallet", 50)
+        with client.step(txn.token, name="charge") as txn:
+            txn.put("wallet", b"%d" % (int(txn.get("wallet")) - 30))
+        client.finish([look(txn.token, "left"), look(txn.token, "right")], lambda _: None)
+
+    client.run_dag(order, id="order")
+    assert (len(tries), client.get("wallet")) == (3, b"220")

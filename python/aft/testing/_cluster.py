@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import enum
 import itertools
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -20,6 +21,9 @@ from aft.testing._runs import Run
 
 KEPT_MS = 2 * limits.RETRY_WINDOW * 1000
 """For so long, a sidecar keeps outcomes and results."""
+
+FIRST_TIMESTAMP = 1000
+"""A commit has this timestamp plus its number. The least timestamps mark special tokens."""
 
 
 @dataclass(frozen=True)
@@ -128,6 +132,7 @@ class Versions:
 
     def __init__(self) -> None:
         self._by_key: dict[str, list[Version]] = {}
+        self._write_sets: dict[int, frozenset[str]] = {}
         self._number = 0
 
     @property
@@ -138,7 +143,7 @@ class Versions:
     def commit(self, writes: Mapping[str, bytes | Stored]) -> int:
         """Add the writes of one transaction. Returns the number of the commit."""
         self._number += 1
-        write_set = frozenset(writes)
+        write_set = self._write_sets[self._number] = frozenset(writes)
         for key, written in writes.items():
             stored = written if isinstance(written, Stored) else Stored(written)
             version = Version(self._number, stored, write_set)
@@ -200,9 +205,10 @@ class Versions:
         """Whether a key has a newer version than the one that was read."""
         return self.latest_version(key) is not seen.versions.get(key)
 
-    def commits_after(self, moment: int, key: str) -> list[int]:
-        """List the numbers of the commits that have written a key after a moment."""
-        return [version.number for version in self._by_key.get(key, []) if version.number > moment]
+    def keys_after(self, moment: int, is_wanted: Callable[[int], bool]) -> set[str]:
+        """Give the users' keys in some of the commits after a moment, which are chosen by number."""
+        numbers = filter(is_wanted, range(moment + 1, self._number + 1))
+        return {key for number in numbers for key in self._write_sets[number] if not is_reserved(key)}
 
     def is_unborn(self, moment: int, key: str, seen: ReadSet) -> bool:
         """Whether a key had no version at a moment, and no earlier read needs one."""
@@ -261,6 +267,16 @@ def fits(version: Version, seen: ReadSet) -> bool:
     return True
 
 
+class Way(enum.Enum):
+    """How the later functions of a try choose their versions. The failure of the try before decides."""
+
+    USUAL = enum.auto()
+    NEWEST = enum.auto()
+    AT_MOMENT = enum.auto()
+    WITHOUT_SESSIONS = enum.auto()
+    """At the moment, which steps without names keep even against the commits of their own clients."""
+
+
 @dataclass
 class View:
     """The reads and writes of an attempt, or of a token."""
@@ -294,11 +310,13 @@ class View:
     #: Whether the reads of this run prefer the versions at the moment.
     reads_at_moment: bool = False
     is_alone: bool = True
-    #: The keys with a newer version than the moment has shown.
-    passed_over: set[str] = field(default_factory=set)
-    #: The commits that all further functions must see, and those that only this run must see.
+    way: Way = Way.USUAL
+    #: The keys on whose versions from the moment an earlier try has failed.
+    updated: frozenset[str] = frozenset()
+    #: The keys that this run reads at their newest versions, in spite of the moment.
+    newest: set[str] = field(default_factory=set)
+    #: The commits that all further functions must see.
     after: frozenset[bytes] = frozenset()
-    session: frozenset[bytes] = frozenset()
 
 
 class Cluster:
@@ -317,8 +335,8 @@ class Cluster:
         self.given_up: set[str] = set()
         #: Why a chain has ended, by the name of its aborted id.
         self.failures: dict[str, v1.Failure] = {}
-        #: Whether the try under an id reads at the moment, if the try before it has failed in its way.
-        self.prefers_moment: dict[str, bool] = {}
+        #: The `way` and `updated` for the try under an id, if the try before it has failed in its way.
+        self.ways: dict[str, tuple[Way, frozenset[str]]] = {}
         #: What each token of a DAG holds, by its sealed part.
         self.sealed: dict[bytes, View] = {}
         #: Commit tokens by the name of the transaction id.
@@ -367,5 +385,7 @@ class Cluster:
     def store(self, writes: Mapping[str, Stored], attempt: str, here: str) -> bytes:
         """Store the writes of one commit, and give its token."""
         number = self.versions.commit(writes)
-        token = wire.CommitToken(id=attempt, node=here, incarnation="fake", number=number)
+        token = wire.CommitToken(
+            id=attempt, node=here, incarnation="fake", number=number, timestamp=FIRST_TIMESTAMP + number
+        )
         return token.SerializeToString()

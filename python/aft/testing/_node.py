@@ -176,6 +176,7 @@ class _Served:
                     node.fenced.add(earlier)
                 view = View(self._cluster.now_ms(), id=self.reply.id, first=self._attempt)
                 view.run = Run(self._request.function)
+                view.way, view.updated = self._cluster.ways.get(view.id, (view.way, view.updated))
                 view.fingerprint = once.fingerprint
                 view.to_remember = (named, once.remember_ms) if once.remember_ms else None
                 node.running[self._attempt] = view
@@ -381,7 +382,7 @@ class _Served:
             branches = tokens.opened(cluster, self._request.commit.tokens)
             tokens.joined(cluster, [view, *branches], view.isolation, view.run.function)
             warnings = tokens.check_branches(view)
-            tries.check_outdated_updates(view)
+            tries.check_outdated_updates(cluster, view)
             acks = [self._node.outbox.acknowledged_by(ack) for ack in view.acks]
             if None in acks:
                 raise Refusal("CONFLICT", "conflict", _MESSAGE_LOST)

@@ -55,6 +55,10 @@ class Run:
     incremented: set[str] = field(default_factory=set)
     ranges: set[Range] = field(default_factory=set)
     effects: dict[str, Effect] = field(default_factory=dict)
+    #: The keys with a newer version than the moment has shown.
+    passed_over: set[str] = field(default_factory=set)
+    #: Whether a run without a name has left the moment for the commits of its client.
+    has_later_session: bool = False
 
     def __str__(self) -> str:
         return (

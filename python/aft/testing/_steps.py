@@ -5,9 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping, Sequence
 
-from aft._flows.session import CUMULATIVE
 from aft._protocol.arguments import PREFIXES, is_reserved
-from aft._wire import aft_pb2 as wire
 from aft._wire import v1_pb2 as v1
 from aft.testing import _limits as limits
 from aft.testing._additions import Addition, sum_of
@@ -43,7 +41,7 @@ class Work:
             self._cluster.versions.read(stored, view.reads)
         else:
             # The session comes first: a version of the moment could rule its commits out.
-            self._read([key for key in stored if self._is_in_session(key, moment)], None)
+            self._read([key for key in stored if key in view.newest], None)
             for key in stored:
                 # A function that asks again waits for the key.
                 hides_unborn = view.run.kind is Kind.NAMED and key not in view.reads.missing
@@ -60,15 +58,7 @@ class Work:
         else:
             versions.read([key], reads, moment=moment)
         if versions.is_outdated(key, reads):
-            self._view.passed_over.add(key)
-
-    def _is_in_session(self, key: str, moment: int) -> bool:
-        """Whether a commit that this run must see has written a key after the moment."""
-        return any(
-            number == token.number or (token.timestamp == CUMULATIVE and number < token.number)
-            for number in self._cluster.versions.commits_after(moment, key)
-            for token in map(wire.CommitToken.FromString, self._view.session | self._view.after)
-        )
+            self._view.run.passed_over.add(key)
 
     def _entry(self, key: str) -> v1.Entry:
         view = self._view
@@ -214,7 +204,7 @@ class Work:
             if is_reserved(key) or key in self._view.writes:
                 continue
             can_show = self._cluster.versions.can_show(moment, key, self._view.reads)
-            if not can_show or self._is_in_session(key, moment):
+            if not can_show or key in self._view.newest:
                 return None
         return moment
 

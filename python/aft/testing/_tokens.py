@@ -75,8 +75,7 @@ def begin_run(cluster: Cluster, view: View, request: Request) -> str:
     view.run = Run(request.function, tuple(dict.fromkeys((view.run, *view.joined_runs))))
     view.joined_runs = ()
     view.is_alone = request.resume.is_alone
-    view.session = frozenset(request.resume.session)
-    view.reads_at_moment = tries.prefers_moment(cluster, view)
+    tries.choose_versions(cluster, view, request.resume)
     return f"{view.first[:-8]}{next(cluster.nonces) ^ 0xFFFFFFFF:08x}"
 
 
@@ -123,7 +122,6 @@ def _merge(view: View, other: View) -> None:
     """Take over all of another branch but its writes."""
     view.reads.merge(other.reads)
     view.moment = max(view.moment or 0, other.moment or 0)
-    view.passed_over |= other.passed_over
     view.after |= other.after
     view.fences |= other.fences
     _check_acks(view.acks, other.acks)

@@ -1,24 +1,59 @@
-"""What a failure means for the tokens of a try, and for the next try of their chain."""
+"""Which versions a try of a chain reads, and what its failure means for its tokens and the next try."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
+from aft._flows.session import CUMULATIVE
+from aft._wire import aft_pb2 as wire
 from aft._wire import v1_pb2 as v1
 from aft.errors import quoted
 from aft.ids import name_of_id, successor
 from aft.policy import Level
 from aft.results import Outcome
 from aft.testing._checks import Refusal
-from aft.testing._cluster import Cluster, View
+from aft.testing._cluster import FIRST_TIMESTAMP, Cluster, View, Way
 from aft.testing._runs import Kind, Run, in_order
 
+_AFTER_DISAGREEMENT = (Way.AT_MOMENT, Way.WITHOUT_SESSIONS)
 
-def prefers_moment(cluster: Cluster, view: View) -> bool:
-    """Whether the run of a later function reads the versions on which its siblings can agree."""
+
+def choose_versions(cluster: Cluster, view: View, resume: v1.Resume) -> None:
+    """Decide which keys a later function reads at the moment, on which its siblings can agree."""
+    view.reads_at_moment = _prefers_moment(view)
+    if not view.reads_at_moment:
+        return
+    moment = view.moment or 0
+    is_unnamed = view.run.kind is Kind.UNNAMED
+    ignores_session = is_unnamed and view.way is Way.WITHOUT_SESSIONS
+    own = set[str]() if ignores_session else _keys_of_session(cluster, moment, resume)
+    view.run.has_later_session = is_unnamed and bool(own)
+    view.newest = own | view.updated | _keys_of_commits(cluster, moment, view.after)
+
+
+def _prefers_moment(view: View) -> bool:
     if view.is_alone or view.isolation is Level.SERIALIZABLE:
         return False
-    if _has_owner(view.run):
-        return view.run.function.has_siblings
-    return cluster.prefers_moment.get(view.id, view.run.kind is Kind.UNNAMED)
+    if view.run.kind is Kind.UNNAMED:
+        return view.way is not Way.NEWEST
+    return view.run.function.has_siblings or view.way in _AFTER_DISAGREEMENT
+
+
+def _keys_of_session(cluster: Cluster, moment: int, resume: v1.Resume) -> set[str]:
+    times = resume.session_times
+    # A cumulative token also stands for the commits of other clients, so the times are more exact.
+    if resume.HasField("session_times") and times.others_up_to_ns <= FIRST_TIMESTAMP + moment:
+        return cluster.versions.keys_after(
+            moment, lambda number: FIRST_TIMESTAMP + number in times.latest_ns
+        )
+    return _keys_of_commits(cluster, moment, resume.session)
+
+
+def _keys_of_commits(cluster: Cluster, moment: int, commits: Iterable[bytes]) -> set[str]:
+    tokens = list(map(wire.CommitToken.FromString, commits))
+    numbers = {token.number for token in tokens}
+    all_up_to = max((token.number for token in tokens if token.timestamp == CUMULATIVE), default=0)
+    return cluster.versions.keys_after(moment, lambda number: number in numbers or number <= all_up_to)
 
 
 def _has_owner(run: Run) -> bool:
@@ -48,17 +83,24 @@ def why_aborted(cluster: Cluster, name: str) -> Refusal:
     return refusal
 
 
-def _change_way(cluster: Cluster, view: View, runs: list[Run], to_moment: bool) -> None:
+def _change_way(
+    cluster: Cluster, view: View, runs: list[Run], way: Way, updated: Iterable[str] = ()
+) -> None:
     """Let the next try choose its versions in the other way. Only a new id tells the tries apart."""
-    if view.isolation is not Level.SERIALIZABLE and not any(map(_has_owner, runs)):
+    if not any(map(_has_owner, runs)):
         end(cluster, name_of_id(view.id), aborted_by(None))
-        cluster.prefers_moment[successor(view.id)] = to_moment
+        cluster.ways[successor(view.id)] = way, frozenset(updated)
 
 
 def disagreement(cluster: Cluster, view: View, runs: list[Run]) -> Refusal:
     """Refuse branches whose reads do not fit together."""
-    if view.id in cluster.prefers_moment or any(run.kind is Kind.NAMED for run in runs):
-        _change_way(cluster, view, runs, to_moment=True)
+    has_names = any(run.kind is Kind.NAMED for run in runs)
+    has_read_newest = view.way is Way.NEWEST or (has_names and view.way is Way.USUAL)
+    # Released branches agree beside a writer that shares their client.
+    if any(run.has_later_session for run in runs):
+        _change_way(cluster, view, runs, Way.WITHOUT_SESSIONS)
+    elif has_read_newest and view.isolation is not Level.SERIALIZABLE:
+        _change_way(cluster, view, runs, Way.AT_MOMENT)
     why = "the branches of this transaction show a fraction of another one"
     return Refusal("ABORTED", "fractured", why, state=v1.STATE_ABORTED).caused_by(None)
 
@@ -72,10 +114,15 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
     if reader.function.name:
         why += f" (in the reads of {reader})"
     refusal = Refusal("CONFLICT", "conflict", why, key, v1.STATE_ABORTED)
-    if view.passed_over.intersection(changed):
-        _change_way(cluster, view, runs, to_moment=False)
-    elif reader is view.run:
+    if reader is view.run and not reader.passed_over:
         return refusal
+    if any(run.passed_over for run in runs):
+        # Branches that have disagreed keep the moment, but for the keys that the transaction updates.
+        if view.way in _AFTER_DISAGREEMENT and key not in view.updated:
+            updated = (outdated for outdated, _ in _outdated_updates(view, runs))
+            _change_way(cluster, view, runs, view.way, {key, *view.updated, *updated})
+        else:
+            _change_way(cluster, view, runs, Way.NEWEST)
     return refusal.caused_by(reader.function)
 
 
@@ -95,15 +142,33 @@ def blame_adder(view: View, refusal: Refusal) -> Refusal:
     return refusal.caused_by(adder.function)
 
 
-def check_outdated_updates(view: View) -> None:
-    """Refuse a plan that would overwrite a version which it has passed over. No guard would notice."""
-    outdated = view.passed_over & view.writes.keys()
-    if not outdated or view.isolation > Level.READ_ATOMIC:
+def _outdated_updates(view: View, runs: list[Run]) -> Iterator[tuple[str, Run]]:
+    """List the written keys whose newest version a run has passed over, each with that run."""
+    readers: dict[str, Run] = {}
+    for run in runs:
+        # Released programs update keys from the moment.
+        if run.kind is not Kind.UNNAMED or view.way is Way.WITHOUT_SESSIONS:
+            readers = dict.fromkeys(run.passed_over, run) | readers
+        yield from ((key, readers.pop(key)) for key in sorted(readers.keys() & run.effects.keys()))
+
+
+def _has_siblings(run: Run, runs: list[Run]) -> bool:
+    descendants = {run}
+    for other in runs:
+        if descendants.intersection(other.parents):
+            descendants.add(other)
+    return run.function.has_siblings or len(descendants.union(in_order([run]))) < len(runs)
+
+
+def check_outdated_updates(cluster: Cluster, view: View) -> None:
+    """Refuse to erase a commit that one block would have read. Above read-atomic, the guards do that."""
+    if view.isolation > Level.READ_ATOMIC or not view.run.parents:
         return
-    read: set[str] = set()
-    for run in in_order([view.run, *view.joined_runs]):
-        if run.kind is Kind.PLANNED:
-            read.update(filter(run.has_read, outdated))
-        if written := read & run.effects.keys():
-            why = f"{run} has written {quoted(min(written))}, whose newest value the plan has not read"
-            raise Refusal("CONFLICT", "needs_row", why, min(written)).caused_by(run.function)
+    runs = in_order([view.run, *view.joined_runs])
+    for key, reader in _outdated_updates(view, runs):
+        if reader.kind is Kind.PLANNED:
+            why = f"the plan has written {quoted(key)}, whose newest value {reader} has not read"
+            raise Refusal("CONFLICT", "needs_row", why, key).caused_by(reader.function)
+        # A branch may need the old version to agree with its siblings.
+        if not _has_siblings(reader, runs):
+            raise conflict(cluster, view, [key])
