@@ -5,7 +5,7 @@ if __name__ == "__main__":
 
     import_module("setuptools").setup(
         name="aft-cloudburst",
-        version="0.6.0",
+        version="0.7.0",
         description="Runs Cloudburst's executors and schedulers on the aft sidecar",
         license="Apache-2.0",
         python_requires=">=3.6",
