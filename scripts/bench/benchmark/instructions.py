@@ -1,4 +1,4 @@
-"""The rows that count instructions under valgrind. Unlike times, they compare releases on any day."""
+"""The rows that count instructions under valgrind. Timers count, too, so use a quiet machine."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from benchmark.figure import Figure
 from benchmark.rig import Rig
 
 CALLS_IN_A_TURN = 100
-#: Thousands of instructions for one call, with a release build on x86-64 and Python 3.11.
+#: The aims, in thousands of instructions for one call, for a release build on x86-64 and Python 3.11.
 USUAL_ON_REDIS = {
     "chain": {"client": 760, "sidecars": 730, "store": 960},
     "transfer": {"client": 395, "sidecars": 325, "store": 495},
