@@ -2,7 +2,15 @@
 
 use aft_sim::{Feature, Flaw, Options, StoreKind};
 
-use super::{assert_flaw_is_caught, assert_happens, on};
+use super::{assert_caught, assert_flaw_is_caught, assert_happens, on};
+
+/// For a flaw that shows only if a node keeps its moment through a whole probe.
+fn assert_caught_on_one_node(flaw: Flaw, promise: &str) {
+    assert_caught(
+        promise,
+        &Options { nodes: 1, fair: true, flaw: Some(flaw), ..Options::default() },
+    );
+}
 
 #[test]
 fn chains_fork_join_and_repeat_functions_under_faults() {
@@ -68,7 +76,7 @@ fn a_guard_that_is_lost_between_functions_is_caught() {
 
 #[test]
 fn a_step_that_misses_its_session_is_caught() {
-    assert_flaw_is_caught(Flaw::IgnoresStepSessions, "a chain behaves as one block");
+    assert_caught_on_one_node(Flaw::IgnoresStepSessions, "a chain behaves as one block");
 }
 
 #[test]
@@ -88,7 +96,7 @@ fn branches_that_never_agree_are_caught() {
 
 #[test]
 fn a_scan_of_two_moments_is_caught() {
-    assert_flaw_is_caught(Flaw::MixesMoments, "branches agree beside a busy writer");
+    assert_caught_on_one_node(Flaw::MixesMoments, "branches agree beside a busy writer");
 }
 
 #[test]
