@@ -325,13 +325,26 @@ class Judge:
                 assert any(key in block.out_of_range(self.state) for block in blocks), "the sum fits"
             case "fractured":
                 assert parallel_pairs(self.runs), "a line has disagreed"
-                assert not all(self.fits(read.version, every) for read in every), "the branches agree"
+                agree = all(self.fits(read.version, every) for read in every)
+                assert not agree or self.has_scanned_hidden_change(), "the branches agree"
             case "conflict":
                 self.check_conflict(error, key)
             case "collected" | "no_fit":
                 assert any(read.version < self.newest(read.key) for read in every), "nothing is old"
             case _:
                 raise AssertionError("an unexpected error") from error
+
+    def has_scanned_hidden_change(self):
+        """A scan relies on its whole range, also on the stored versions beneath its own writes."""
+        began = min(run.began for run in self.runs)
+        shown = {(read.run, read.at, read.key) for read in self.reads_up_to(self.last)}
+        return any(
+            (run, at, key) not in shown and self.newest(key) >= began
+            for run in self.runs
+            for at, (call, values, _) in enumerate(run.answers)
+            if call.kind == "scan"
+            for key in values
+        )
 
     def check_refusal(self, error, key):
         pairs = [pair for found, *pair in self.overlaps() if found == key]
