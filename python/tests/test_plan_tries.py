@@ -114,6 +114,7 @@ class Busy:
             total = txn.increment("busy", items.pop() if takes_item else 2)
             if rivals:
                 rival.run(lambda other: other.increment("busy", rivals.pop()), nested="separate")
+            self.total = total
             return total if answers else None
 
         self.plan = lambda **options: dag.call(note, dag.call(work), **options)
@@ -124,11 +125,12 @@ class Busy:
     ("plan", "value", "works"),
     [
         (lambda busy: {"total": busy.plan()}, {"total": 112}, 1),
-        (lambda busy: busy.plan(answers=False).result() or "done", "done", 1),
+        (lambda busy: busy.plan(answers=False).result(), None, 1),
+        (lambda busy: busy.plan(answers=False).result() or busy.total, 112, 3),
         (lambda busy: -busy.plan().result(), -112, 3),
         (lambda busy: busy.plan(takes_item=True), 112, 3),
     ],
-    ids=["returned", "gathered without a value", "used by the plan", "with a changed argument"],
+    ids=["returned", "gathered None", "left in an object", "used by the plan", "changed argument"],
 )
 def test_only_the_last_call_runs_again_if_nothing_rests_on_it(world, plan, value, works):
     busy = Busy(world)

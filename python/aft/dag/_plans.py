@@ -230,6 +230,9 @@ class Schedule:
         # The plan may have acted on a value that another run would not give.
         if last.is_gathered and last.value is not None:
             return False
+        # The plan's own value may rest on what the first run has left in an object or a file.
+        if last.is_gathered and self._returned[0] is not None:
+            return False
         # In this process, the first run may have changed an argument, or used an iterator up.
         return last.digest is not None and last.digest == digest_of(_with_values(last.arguments))
 
