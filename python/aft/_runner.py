@@ -416,7 +416,9 @@ class Runner(Generic[V]):
 
         Either the last function commits, or ``dag`` returns ``Uncommitted(value, tokens)`` and this
         method commits. Only then, ``isolation`` is allowed, and the value is stored as `run` does.
-        The other options are those of `run`. The first step needs ``remember``, too.
+        The other options are those of `run`. The first step needs ``remember``, too. If the last
+        function commits, ``name`` is not stored, and ``fingerprint`` reaches only a named first step in
+        this process: give any other first step the ``fingerprint`` itself.
 
         An exception of ``dag`` is raised only if its reasons stand, as in `run`. For an exception
         between steps, this covers the id, and the reads of the steps that have run in this process.

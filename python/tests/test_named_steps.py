@@ -294,3 +294,35 @@ def test_a_token_that_has_outlived_its_id_is_not_retried():
     with pytest.raises(aft.InvalidRequest, match="may have taken effect") as raised, client.join(token):
         pass
     assert type(raised.value) is aft.InvalidRequest
+
+
+def test_finish_under_a_lock_keeps_the_update_of_an_earlier_holder(world):
+    client, bank = world.client, world.client_with()
+    client.put("wallet", b"100")
+
+    def pay(txn):
+        txn.put("wallet", b"%d" % (int(txn["wallet"]) - 30))
+
+    checked = first(client, lambda txn: txn.get("wallet"))
+    with bank.lock("wallet") as lock:
+        bank.run(lambda txn: txn.put("wallet", b"150"), lock=lock)
+    with client.lock("wallet") as lock:
+        with pytest.raises(aft.Conflict) as raised:
+            client.finish(checked, pay, lock=lock)
+        client.finish(first(client, lambda txn: txn.get("wallet")), pay, lock=lock)
+    assert (raised.value.step, client.get("wallet")) == ("reserve", b"120")
+
+
+def test_run_dag_refuses_other_work_under_an_id_that_finish_has_committed(world):
+    client = world.client
+
+    def order(item):
+        def steps(given):
+            return client.finish(first(client, charge, id=given), lambda txn: item).value
+
+        return client.run_dag(steps, id="order", fingerprint=item)
+
+    assert [order("lamp").replayed for _ in range(2)] == [False, True]
+    with pytest.raises(aft.IdReused):
+        order("desk")
+    assert client.get("paid") == b"30"

@@ -35,6 +35,10 @@ def begin(
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
     attempt.function = step
     hands_on = step is not None
+    is_named = step is not None and step.is_named
+    if is_named and len(tries) == 1 and attempt.once is not None:
+        # `finish` may commit in place of `run_dag`, and knows only what its tokens carry.
+        attempt.once.fingerprint = attempt.once.fingerprint or tries[0].fingerprint
     brought = options.brought()
     attempt.after = (*(brought or ()), *attempt.after)
     # The caller of `run_dag` in another process has commits that its first function must see.

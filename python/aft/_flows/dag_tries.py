@@ -31,6 +31,8 @@ class DagTry:
     """Why the try before this one has failed."""
     may_take_row: bool = False
     """Whether the next try could run the functions in a row. Only a plan can do that."""
+    fingerprint: bytes = b""
+    """The digest of the fingerprint that the caller of `run_dag` has given."""
 
     def note_beginning(self, attempt: str) -> None:
         """Take the attempt of a first step. It replaces an earlier attempt of this try."""

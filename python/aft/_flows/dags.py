@@ -56,6 +56,7 @@ def run_dag(
     while True:
         began = settings.clock()
         dag = dag_tries.DagTry(id, settings.session, named, last_error=last_error)
+        dag.fingerprint = once.fingerprint
         try:
             value = yield from _try_functions(settings, sidecar, call, dag, options, is_unknown)
             if isinstance(value, Uncommitted):

@@ -16,7 +16,7 @@ from aft._protocol.flow import Flow, Reply
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, AlreadyCommitted
-from aft.policy import Retry
+from aft.policy import Level, Retry
 from aft.results import Result
 from aft.tokens import Token, commits_of, session_of_commit
 
@@ -50,6 +50,9 @@ class Finish(Run):
             self._settings, lambda: attempt.join(self._tokens, self._step), self._until
         )
         blocks.adopt_dag(attempt)
+        # Earlier steps have read without the fence, so an earlier holder may have changed their keys.
+        if options.fence:
+            attempt.raise_level(Level.UPDATE_ATOMIC)
         if self._is_fresh:
             attempt.read_fresh_from_now()
         yield from attempt.begin(self._keys, fence=options.fence)
