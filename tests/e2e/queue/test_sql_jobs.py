@@ -508,6 +508,34 @@ def test_equal_calls_for_different_rows_get_one_warning(
     assert (payloads(client), len(warnings)) == ([b"p"] * 9, 3)
 
 
+def test_a_call_in_the_condition_of_a_joined_subquery_gets_a_warning(database: Database) -> None:
+    database.execute(TOTALS)
+    database.execute("CREATE TABLE batch AS SELECT id, 'sale-' || id AS sale FROM totals")
+    warnings = warnings_of(database)
+    fresh = "(SELECT id FROM batch WHERE aft.once(sale))"
+    for statement, count in [
+        (f"UPDATE totals SET sum = 1 WHERE id IN {fresh}", 1),
+        (f"UPDATE totals SET sum = 1 FROM {fresh} AS fresh WHERE fresh.id = totals.id", 1),
+        (f"DELETE FROM totals USING (SELECT * FROM {fresh} AS a) AS b WHERE b.id = totals.id", 1),
+        (f"SELECT FROM totals WHERE id = ANY {fresh} FOR UPDATE", 1),
+        (f"WITH fresh AS {fresh} UPDATE totals SET sum = 1 WHERE id IN (SELECT id FROM fresh)", 0),
+    ]:
+        warnings.clear()
+        database.execute(statement.encode())
+        assert len(warnings) == count, statement
+
+
+def test_the_locks_of_a_join_are_no_repetition(client: aft.Client[bytes], database: Database) -> None:
+    database.execute(TOTALS)
+    database.execute("CREATE TABLE a AS SELECT id FROM totals; CREATE TABLE b AS TABLE a")
+    join = "totals JOIN a USING (id) JOIN b USING (id)"
+    database.execute(f"CREATE VIEW joined AS SELECT * FROM {join}".encode())
+    warnings = warnings_of(database)
+    for source in (join, "joined", "totals, a, b WHERE a.id = totals.id AND b.id = a.id"):
+        database.execute(f"SELECT aft.emit('t', 'p') FROM {source} ORDER BY sum FOR UPDATE".encode())
+    assert (payloads(client), len(warnings)) == ([b"p"] * 9, 3)
+
+
 def test_bytes_without_a_type_ask_for_a_cast(client: aft.Client[bytes], database: Database) -> None:
     for call in ("emit('t', %s)", "emit(payload => %s, topic => 't')"):
         with pytest.raises(errors.IndeterminateDatatype, match="bytea"):

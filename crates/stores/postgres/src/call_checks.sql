@@ -9,6 +9,9 @@ DECLARE
     literal_or_comment CONSTANT text := $r$'[^']*'|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/$r$;
     query_start CONSTANT text := $r$\s*(?:select|with|insert|update|delete)\M$r$;
     subquery CONSTANT text := '[(](' || query_start || '[^()]*)[)]';
+    -- The planner can move a subquery's conditions into the statement around it, unless the subquery is one of WITH.
+    subquery_with_call_in_condition CONSTANT text :=
+        $r$(?:\m(?:in|any|some|exists|from|join|lateral|using)|,)\s*[(]\s*select\M[^()]*\mfrom\M[^()]*\u0001[^()]*[)]$r$;
     levels text := '';
     before text;
 BEGIN
@@ -18,6 +21,7 @@ BEGIN
         before := code;
         code := regexp_replace(code, '[(](?!' || query_start || ')([^()]*)[)]', $r$ \1 $r$, 'gi');
         levels := levels || ';' || array_to_string(ARRAY(SELECT parts[1] FROM regexp_matches(code, subquery, 'gi') AS parts), ';');
+        code := regexp_replace(code, subquery_with_call_in_condition, $r$\& $r$ || chr(1), 'gi');
         code := regexp_replace(code, subquery, ' ', 'gi');
     END LOOP;
     RETURN code || levels;
@@ -25,7 +29,8 @@ END
 $$;
 
 -- Whether a running statement locks rows at the query level at which it calls a function of the call stack.
-CREATE OR REPLACE FUNCTION aft.check_may_repeat(routine text, stack text) RETURNS boolean LANGUAGE plpgsql AS $$
+-- The result is 'none' if it does not, 'visible' if the counters can show a repetition, and otherwise 'hidden'.
+CREATE OR REPLACE FUNCTION aft.check_risk(routine text, stack text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     characters_max CONSTANT integer := 100000;
     locking_word CONSTANT text := $r$\m(?:update|delete|merge|share)\M$r$;
@@ -33,6 +38,7 @@ DECLARE
     late_clause CONSTANT text := $r$\m(?:returning|do\s+update)\M[^;]*$r$;
     call_in_change CONSTANT text := $r$\m(?:update\M[^;]*\mset|delete\s+from|merge\s+into)\M[^;]*\u0001$r$;
     call_before_lock CONSTANT text := $r$\u0001[^;]*\mfor\s+(?:(?:no\s+)?key\s+)?(?:update|share)\M$r$;
+    second_table CONSTANT text := $r$\mjoin\M|\mfrom\M(?:(?!\m(?:where|order)\M)[^;])*,$r$;
     code text := left(coalesce(current_query(), ''), characters_max);
     calls text;
 BEGIN
@@ -41,7 +47,7 @@ BEGIN
         WHERE lower(name) = substring(lower(code) FROM $r$execute\s+"?(\w+)$r$);
     END IF;
     IF code !~* locking_word AND stack !~* locking_word THEN
-        RETURN false;
+        RETURN 'none';
     END IF;
     SELECT concat_ws(E'\n;', code, string_agg(parts[1], E'\n;')) INTO code
     FROM regexp_matches(stack, $r$SQL statement "(.*?)"\nPL/pgSQL$r$, 'g') AS parts;
@@ -49,10 +55,19 @@ BEGIN
     FROM regexp_matches(stack, $r$SQL function (?:[^ (]+\.)?"?(\w+)$r$, 'g') AS parts;
     -- The statement that has fired a trigger ends here.
     IF code !~* calls THEN
-        RETURN false;
+        RETURN 'none';
     END IF;
     code := regexp_replace(aft.check_levels(code, calls), late_clause, '', 'gi');
-    RETURN code ~* call_in_change OR code ~* call_before_lock;
+    IF code !~* call_before_lock THEN
+        RETURN CASE WHEN code ~* call_in_change THEN 'visible' ELSE 'none' END;
+    END IF;
+    -- A SELECT locks a row in each table of a join, which reads as many pages as a repetition does. A view may contain a join.
+    IF code ~* second_table OR EXISTS (
+        SELECT FROM pg_locks JOIN pg_class ON oid = relation WHERE pid = pg_backend_pid() AND mode = 'RowShareLock' AND relkind = 'v'
+    ) THEN
+        RETURN 'hidden';
+    END IF;
+    RETURN 'visible';
 END
 $$;
 
@@ -75,11 +90,12 @@ CREATE OR REPLACE FUNCTION aft.check_call(routine text) RETURNS void LANGUAGE pl
 DECLARE
     -- The server reads the row, follows it to its new version, and locks that one.
     recheck_pages_min CONSTANT integer := 3;
-    -- The setting has the digest of the statement. If that may repeat a call, the last pages and steps follow, and then the relations.
+    -- The setting has the digest of the statement. If its risk is visible, the last pages and steps follow, and then the relations.
     setting CONSTANT text := 'aft_call.' || routine;
     noted bigint[] := nullif(current_setting(setting, true), '');
     stack text;
     digest bigint;
+    risk text := 'none';
     advice text;
     pages bigint;
     steps bigint;
@@ -92,15 +108,17 @@ BEGIN
     GET DIAGNOSTICS stack = PG_CONTEXT;
     digest := hashtextextended(stack, (date_part('epoch', statement_timestamp()) * 1000000)::bigint);
     IF noted[1] IS DISTINCT FROM digest THEN
-        noted := CASE WHEN aft.check_may_repeat(routine, stack) THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
+        risk := aft.check_risk(routine, stack);
+        noted := CASE WHEN risk = 'visible' THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
         ignored := set_config(setting, noted::text, true);
     END IF;
-    IF cardinality(noted) <= 3 THEN
+    IF cardinality(noted) <= 3 AND risk <> 'hidden' THEN
         RETURN;
     END IF;
 
     advice := replace(CASE routine
-        WHEN 'once' THEN 'Write (SELECT aft.once($1)). For a batch, write WITH fresh AS (SELECT * FROM batch WHERE aft.once(id)) in front.'
+        WHEN 'once' THEN 'Write (SELECT aft.once($1)). If the text comes from a column, '
+            'write WITH fresh AS (SELECT * FROM batch WHERE aft.once(id)) in front.'
         ELSE 'Call aft.emit in RETURNING, or in a statement of its own. For one message, (SELECT aft.emit($1, $2)) is right, too.'
     END, '"', '');
     SELECT sum(pg_stat_get_xact_blocks_fetched(relation)), sum(
@@ -134,4 +152,4 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.check_levels, aft.check_may_repeat, aft.check_relations, aft.check_call, aft.check_text_payload TO PUBLIC;
+GRANT EXECUTE ON FUNCTION aft.check_levels, aft.check_risk, aft.check_relations, aft.check_call, aft.check_text_payload TO PUBLIC;
