@@ -53,7 +53,14 @@ def reads(run, key):
     return False
 
 
-def loses_update(runs, key, loser, winner):
+def relies_on(run, key):
+    """Like `reads`, but a scan counts for its whole range, also for the run's own puts."""
+    return reads(run, key) or any(
+        call.kind == "scan" and key in values for call, values, _ in run.answers
+    )
+
+
+def loses_update(runs, key, loser, winner, *, reads):
     """Whether the write of one run cannot stand beside the write of a parallel one."""
     if not (writes(loser, key) and writes(winner, key)):
         return False
@@ -63,16 +70,21 @@ def loses_update(runs, key, loser, winner):
     return writes(loser, key).isdisjoint(REPLACING) or any(reads(run, key) for run in lineage(loser))
 
 
-def lost_updates(runs):
+def lost_updates(runs, reads):
     return [
-        (key, *pair) for pair in parallel_pairs(runs) for key in KEYS if loses_update(runs, key, *pair)
+        (key, *pair)
+        for pair in parallel_pairs(runs)
+        for key in KEYS
+        if loses_update(runs, key, *pair, reads=reads)
     ]
 
 
 def may_have_cycle(runs):
     """Whether the textbook's graph of conflicts has a cycle, for some winners of the blind writes."""
     pairs = list(itertools.product(parallel_pairs(runs), KEYS))
-    unseen = [(left, right) for (left, right), key in pairs if reads(left, key) and writes(right, key)]
+    unseen = [
+        (left, right) for (left, right), key in pairs if relies_on(left, key) and writes(right, key)
+    ]
     blind = [pair for pair, key in pairs if all(writes(run, key) - {"add"} for run in pair)]
     for order in orders(runs):
         graph = graphlib.TopologicalSorter({run: run.parents for run in runs})
@@ -289,14 +301,14 @@ class Judge:
                 "a false alarm"
             )
             return "warned"
-        assert not lost_updates(self.runs), "a branch has lost its update"
+        assert not lost_updates(self.runs, reads), "a branch has lost its update"
         if self.is_serializable:
             assert any(map(self.explains_serially, orders(self.runs))), "no order explains all answers"
         return "joined" if parallel_pairs(self.runs) else "committed"
 
     def overlaps(self):
         """Each key and pair of runs that a refusal may name."""
-        found = lost_updates(self.runs)
+        found = lost_updates(self.runs, relies_on)
         has_cycle = self.is_serializable and may_have_cycle(self.runs)
         for (left, right), key in itertools.product(parallel_pairs(self.runs), KEYS):
             is_in_cycle = has_cycle and (reads(left, key) or writes(left, key))

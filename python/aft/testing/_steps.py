@@ -191,8 +191,7 @@ class Work:
             else dataclasses.replace(rest, up_to=page.next)
         )
         view.reads.ranges.add(dataclasses.replace(seen, own_writes=frozenset(view.writes)))
-        own_puts = frozenset(key for key, effect in view.run.effects.items() if effect.has_put)
-        view.run.ranges.add(dataclasses.replace(seen, own_writes=own_puts))
+        view.run.ranges.add(seen)
         return page
 
     def _moment_for_scan(self, keys: Sequence[str]) -> int | None:
