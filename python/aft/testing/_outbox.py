@@ -108,7 +108,8 @@ class _Group:
         """Give the time-out of a try that the message's own overdue copies keep from beginning."""
         delivery = self.deliveries[message.id]
         copies, _ = self.overdue_in(message)
-        is_blocked = copies >= min(COPIES_MAX, self.settings.limit or COPIES_MAX)
+        fills_limit = copies > 0 and 0 < self.settings.limit <= len(self.overdue)
+        is_blocked = copies >= COPIES_MAX or fills_limit
         counts_tries = self.settings.deliveries_max and delivery.ends_ms and not self.is_paused
         if not (is_blocked and counts_tries and self.wants(message)) or message.id in self.holders:
             return None

@@ -95,11 +95,14 @@ impl Chooser<'_> {
         if pinned.is_some() || is_from_future || self.wants_newest(get, key) {
             return AtMoment::OutOfReach;
         }
+        // After an eviction, only the store can tell whether a key is new.
+        let may_ask_store =
+            self.config.mode().store_answers_alone() || self.replication.index().has_gaps_at(key);
         let mut older = known.versions.iter().rev();
         let commit = match older.find(|commit| commit.version.timestamp <= moment.at) {
             Some(commit) if self.replication.has_seen_moment(self.now, moment) => commit,
             None if !known.is_pruned => return self.unborn(moment, get, key, reads),
-            _ if !self.config.mode().store_answers_alone() => return AtMoment::OutOfReach,
+            _ if !may_ask_store => return AtMoment::OutOfReach,
             _ => match get.at_moment.get(key) {
                 Some(OlderVersion::Committed(commit)) => commit,
                 Some(OlderVersion::Never) => return self.unborn(moment, get, key, reads),

@@ -199,8 +199,9 @@ impl Rules<'_> {
         let of_loops = self.overdue_jobs().filter(|(consumer, _)| !consumer.is_pool);
         let copies: Vec<_> = of_loops.filter(|(_, job)| job.message_id == id).collect();
         let has_all_copies = copies.len() >= COPIES_MAX;
-        let fills_limit =
-            (1..=copies.len()).contains(&(self.input.records.declaration.limit as usize));
+        // The copies of several messages can fill the limit together.
+        let limit = self.input.records.declaration.limit as usize;
+        let fills_limit = !copies.is_empty() && (1..=self.overdue_jobs().count()).contains(&limit);
         if !has_all_copies && !fills_limit || self.is_held(id) {
             return None;
         }

@@ -229,6 +229,18 @@ fn one_copy_uses_up_tries_only_if_it_fills_the_limit() {
 }
 
 #[test]
+fn messages_whose_copies_fill_the_limit_together_use_up_their_tries() {
+    let mut queue = Queue::new(&[PAID, OTHER], 2, 3);
+    queue.take("first");
+    queue.take("second");
+    queue.pass(100);
+    for name in ["first", "second", "first"] {
+        queue.renew(worker(name));
+    }
+    assert_eq!(queue.dead_letters.len(), 2);
+}
+
+#[test]
 fn the_next_message_of_a_key_waits_for_the_end_of_an_overdue_job_or_of_its_lease() {
     for is_killed in [false, true] {
         let mut queue = Queue::new(&[PAID, SHIPPED], 0, 0);
