@@ -313,6 +313,8 @@ class View:
     way: Way = Way.USUAL
     #: The keys on whose versions from the moment an earlier try has failed.
     updated: frozenset[str] = frozenset()
+    #: The names of the steps behind all branches, if an earlier try has failed on their old versions.
+    last_steps: frozenset[str] = frozenset()
     #: The keys that this run reads at their newest versions, in spite of the moment.
     newest: set[str] = field(default_factory=set)
     #: The commits that all further functions must see.
@@ -335,8 +337,8 @@ class Cluster:
         self.given_up: set[str] = set()
         #: Why a chain has ended, by the name of its aborted id.
         self.failures: dict[str, v1.Failure] = {}
-        #: The `way` and `updated` for the try under an id, if the try before it has failed in its way.
-        self.ways: dict[str, tuple[Way, frozenset[str]]] = {}
+        #: The `way`, `updated` and `last_steps` for the try under an id, after a failure of the last way.
+        self.ways: dict[str, tuple[Way, frozenset[str], frozenset[str]]] = {}
         #: What each token of a DAG holds, by its sealed part.
         self.sealed: dict[bytes, View] = {}
         #: Commit tokens by the name of the transaction id.

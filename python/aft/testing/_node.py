@@ -176,7 +176,8 @@ class _Served:
                     node.fenced.add(earlier)
                 view = View(self._cluster.now_ms(), id=self.reply.id, first=self._attempt)
                 view.run = Run(self._request.function)
-                view.way, view.updated = self._cluster.ways.get(view.id, (view.way, view.updated))
+                if view.id in self._cluster.ways:
+                    view.way, view.updated, view.last_steps = self._cluster.ways[view.id]
                 view.fingerprint = once.fingerprint
                 view.to_remember = (named, once.remember_ms) if once.remember_ms else None
                 node.running[self._attempt] = view

@@ -20,6 +20,7 @@ _AFTER_DISAGREEMENT = (Way.AT_MOMENT, Way.WITHOUT_SESSIONS)
 
 def choose_versions(cluster: Cluster, view: View, resume: v1.Resume) -> None:
     """Decide which keys a later function reads at the moment, on which its siblings can agree."""
+    view.is_alone |= view.run.function.name in view.last_steps
     view.reads_at_moment = _prefers_moment(view)
     if not view.reads_at_moment:
         return
@@ -84,12 +85,17 @@ def why_aborted(cluster: Cluster, name: str) -> Refusal:
 
 
 def _change_way(
-    cluster: Cluster, view: View, runs: list[Run], way: Way, updated: Iterable[str] = ()
+    cluster: Cluster,
+    view: View,
+    runs: list[Run],
+    way: Way,
+    updated: Iterable[str] = (),
+    last_steps: Iterable[str] = (),
 ) -> None:
     """Let the next try choose its versions in the other way. Only a new id tells the tries apart."""
     if not any(map(_has_owner, runs)):
         end(cluster, name_of_id(view.id), aborted_by(None))
-        cluster.ways[successor(view.id)] = way, frozenset(updated)
+        cluster.ways[successor(view.id)] = way, frozenset(updated), frozenset(last_steps)
 
 
 def disagreement(cluster: Cluster, view: View, runs: list[Run]) -> Refusal:
@@ -117,10 +123,15 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
     if reader is view.run and not reader.passed_over:
         return refusal
     if any(run.passed_over for run in runs):
-        # Branches that have disagreed keep the moment, but for the keys that the transaction updates.
-        if view.way in _AFTER_DISAGREEMENT and key not in view.updated:
+        # Branches that have disagreed keep the moment. The steps behind them leave it, or else the keys.
+        behind = _behind_branches(view, runs)
+        last_steps = {run.function.name for run in behind if run.kind is Kind.NAMED}
+        last_steps -= {run.function.name for run in runs[: len(runs) - len(behind)]}
+        if view.way in _AFTER_DISAGREEMENT and reader.function.name in last_steps:
+            _change_way(cluster, view, runs, view.way, view.updated, last_steps)
+        elif view.way in _AFTER_DISAGREEMENT and key not in view.updated:
             updated = (outdated for outdated, _ in _outdated_updates(view, runs))
-            _change_way(cluster, view, runs, view.way, {key, *view.updated, *updated})
+            _change_way(cluster, view, runs, view.way, {key, *view.updated, *updated}, last_steps)
         else:
             _change_way(cluster, view, runs, Way.NEWEST)
     return refusal.caused_by(reader.function)
@@ -152,12 +163,17 @@ def _outdated_updates(view: View, runs: list[Run]) -> Iterator[tuple[str, Run]]:
         yield from ((key, readers.pop(key)) for key in sorted(readers.keys() & run.effects.keys()))
 
 
-def _has_siblings(run: Run, runs: list[Run]) -> bool:
-    descendants = {run}
-    for other in runs:
-        if descendants.intersection(other.parents):
-            descendants.add(other)
-    return run.function.has_siblings or len(descendants.union(in_order([run]))) < len(runs)
+def _behind_branches(view: View, runs: list[Run]) -> list[Run]:
+    """Give the runs that come behind all branches."""
+    run = view.run
+    if len(in_order([run])) < len(runs):
+        return []
+    position = len(runs) - 1
+    # The run before is the only real parent if all earlier runs lead to it.
+    while position > 0 and (len(run.parents) == 1 or len(in_order([runs[position - 1]])) == position):
+        position -= 1
+        run = runs[position]
+    return runs[position:]
 
 
 def check_outdated_updates(cluster: Cluster, view: View) -> None:
@@ -169,6 +185,6 @@ def check_outdated_updates(cluster: Cluster, view: View) -> None:
         if reader.kind is Kind.PLANNED:
             why = f"the plan has written {quoted(key)}, whose newest value {reader} has not read"
             raise Refusal("CONFLICT", "needs_row", why, key).caused_by(reader.function)
-        # A branch may need the old version to agree with its siblings.
-        if not _has_siblings(reader, runs):
+        # A newer read in or before a branch could keep the branches from agreeing.
+        if reader in _behind_branches(view, runs) and not _has_owner(reader):
             raise conflict(cluster, view, [key])

@@ -113,7 +113,7 @@ def test_each_variable_exists() -> None:
     variable = r"\bAFT_[A-Z0-9_]+"
     known = {"AFT_" + option[2:].upper().replace("-", "_") for option in options_of("sidecar")}
     code = sources(*PROGRAMS, "src/**/*.rs", "crates/**/*.rs", "tests/**/*.rs", "tests/e2e/**/*.py")
-    known |= set(re.findall(variable, code))
+    known |= set(re.findall(variable, code + sources("python/tests/*.py")))
     named = {(page, name) for page in TEXTS for name in re.findall(variable, (ROOT / page).read_text())}
     assert sorted((page, name) for page, name in named if name not in known) == []
 

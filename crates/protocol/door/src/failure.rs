@@ -46,6 +46,7 @@ pub(crate) fn refused(why: &Refusal) -> Failure {
         | R::ValueLost(key)
         | R::ForeignChanged(key)
         | R::Conflict(key)
+        | R::BusySum(key)
         | R::LostUpdate(key)
         | R::ParallelWrites(key)
         | R::Fractured(key)

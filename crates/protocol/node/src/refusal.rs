@@ -109,6 +109,11 @@ pub enum Refusal {
     /// A key has changed since the door has added to it. Only the door gets this answer, and must commit again or abort.
     #[error("the commit is under way")]
     OutdatedSum,
+    /// Other nodes have changed a key with an addition, and the commit has no time for a further round.
+    #[error(
+        "other transactions have changed {key} each time that this commit added to it; it was not committed, try again", key = .0.abbreviated()
+    )]
+    BusySum(Key),
     /// This node has restarted since the transaction was there, or may have forgotten that the transaction ended there.
     #[error(
         "node {0} has restarted since this transaction began, or has forgotten which transactions ended there; writes of this transaction may be lost, start it again"
@@ -386,9 +391,10 @@ impl Refusal {
             | Self::SettledAborted => Advice::Retry,
             Self::HasAdditions => Advice::Correct,
             Self::OutdatedSum => Advice::AskAgain,
-            Self::Conflict(_) | Self::LostUpdate(_) | Self::ParallelWrites(_) => {
-                Advice::RetryAfterConflict
-            }
+            Self::Conflict(_)
+            | Self::BusySum(_)
+            | Self::LostUpdate(_)
+            | Self::ParallelWrites(_) => Advice::RetryAfterConflict,
             Self::Sibling
             | Self::NotGuarded(_)
             | Self::RangeNotGuarded
@@ -433,6 +439,7 @@ impl Refusal {
             | Self::ValueLost(key)
             | Self::ForeignChanged(key)
             | Self::Conflict(key)
+            | Self::BusySum(key)
             | Self::LostUpdate(key)
             | Self::ParallelWrites(key)
             | Self::Fractured(key)
@@ -450,6 +457,7 @@ impl Refusal {
             Self::Sealed => "sealed",
             Self::HasAdditions => "has_additions",
             Self::OutdatedSum => "outdated_sum",
+            Self::BusySum(_) => "busy_sum",
             Self::ParallelWrites(_) => "parallel_writes",
             Self::AbortedByClient => "client",
             Self::Idle(_) => "idle",

@@ -13,6 +13,8 @@ ITEM = re.compile(
     r"(?P<head>(?:[^{;\[]|\[[^\]]*\])*)(?:;|\{\}|\{$(?P<body>(?s:.*?))^\})",
     re.MULTILINE,
 )
+# A hidden function serves only our own crates. Without its first word, no other pattern finds it.
+HIDDEN = re.compile(r"#\[doc\(hidden\)\]\s+(?:pub )?(?:async )?fn ")
 USED_NAME = r"(\w+)\s*(?:,|\}|$)"
 METHOD = re.compile(r"^    (pub )?((?:const |async )*fn \w+(?:[^{;\[]|\[[^\]]*\])*)([{;])", re.MULTILINE)
 
@@ -58,7 +60,7 @@ def _required_members(item):
 def _files(source):
     paths = [path for path in source.rglob("*.rs") if "generated" not in path.parts]
     return {
-        path: re.sub(r"^ *//.*\n", "", without_tests(path.read_text()), flags=re.MULTILINE)
+        path: re.sub(r"^ *//.*\n", "", HIDDEN.sub("", without_tests(path.read_text())), flags=re.MULTILINE)
         for path in paths
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Addition, BUSY_SUM, OUT_OF_RANGE};
+use super::{Addition, OUT_OF_RANGE};
 use crate::attempt::{Attempt, Verdict};
 use crate::plan::Commit;
 use crate::task::Task;
@@ -125,15 +125,12 @@ async fn commit_in_rounds(
             Err(failure) if failure.reason == Refusal::OutdatedSum.label() => {}
             verdict => return verdict,
         }
+        // No commit of the attempt is in flight now. A log scan that waited for one would hold up its next round.
+        task.state().attempt_ended(&attempt.stored);
         let now = task.now().elapsed;
         if now >= last_round_at(task) {
             // The node answers with the conflict. The id stays open, so tokens stay good.
-            return Ok(match task.abort(attempt).await? {
-                Verdict::Aborted(conflict) => {
-                    Verdict::Aborted(Failure { reason: BUSY_SUM.to_owned(), ..conflict })
-                }
-                committed => committed,
-            });
+            return task.abort(attempt).await;
         }
         // The first conflict may only say that this node had not heard of a commit.
         let longest = (now - began).max(ROUND_TIME_MIN) * conflicts.min(PAUSE_ROUNDS_MAX);

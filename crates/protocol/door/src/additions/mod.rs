@@ -22,8 +22,6 @@ pub(crate) use pending::{Additions, Overlay, inherit};
 
 /// The reason of the failure for a sum outside of its bounds.
 pub(crate) const OUT_OF_RANGE: &str = "out_of_range";
-/// The reason of the conflict when other sidecars have changed a key in each round.
-pub(crate) const BUSY_SUM: &str = "busy_sum";
 
 /// What one or more steps add to a key.
 #[derive(Debug, Clone)]

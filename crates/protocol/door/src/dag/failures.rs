@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::lineage::{Lineage, Run};
 use super::role::{Kind, culprit, label};
 use super::{Function, notes, overlaps, read_commits};
-use crate::additions::{BUSY_SUM, OUT_OF_RANGE};
+use crate::additions::OUT_OF_RANGE;
 use crate::attempt::Verdict;
 use crate::failure::is_fault_of_program;
 use crate::records::{AbortNote, Way};
@@ -21,8 +21,8 @@ use aft_node::{Isolation, Lifetime, NewValue, Refusal, ValueSource};
 
 /// Branches of a younger transaction have not lost a version. They have disagreed about a commit that was under way.
 const LOSES_VERSIONS_FROM: Duration = Duration::from_secs(1);
-/// The most keys in a note.
-const UPDATED_KEYS_MAX: usize = 1_000;
+/// The most keys and steps in a note.
+const NAMES_MAX: usize = 1_000;
 
 impl Function {
     /// Names the step that has caused a failure, and says so if no run with the same tokens can commit.
@@ -33,7 +33,7 @@ impl Function {
         }
         let is_about_reads =
             matches!(failure.error_code(), ErrorCode::Conflict | ErrorCode::Aborted)
-                && failure.reason != BUSY_SUM;
+                && !has_reason(failure, Refusal::BusySum);
         if !is_about_reads || is_fault_of_program(failure) || failure.key.is_empty() {
             return;
         }
@@ -122,16 +122,32 @@ impl Function {
     }
 }
 
-/// Branches that have disagreed before keep the moment, but for the keys that the transaction updates.
+/// Branches that have disagreed before keep the moment. The steps behind them leave it, or else the updated keys do.
 fn after_conflict(way: Way, lineage: &Lineage, key: &str) -> AbortNote {
     let mut updated: BTreeSet<_> = lineage.updated_keys().iter().map(String::as_str).collect();
-    let is_new_key = updated.insert(key);
-    updated.extend(overlaps::outdated_updates(lineage).into_iter().map(|(key, _)| key));
+    let last_steps = names_behind_branches(lineage);
+    let is_of_last_step =
+        lineage.first_reader_of(key).is_some_and(|run| last_steps.contains(run.name().1));
+    let has_cure = is_of_last_step || updated.insert(key);
+    if !is_of_last_step {
+        updated.extend(overlaps::outdated_updates(lineage).into_iter().map(|(key, _)| key));
+    }
     let has_disagreed = matches!(way, Way::AtMoment | Way::WithoutSessions);
-    if !has_disagreed || !is_new_key || updated.len() > UPDATED_KEYS_MAX {
+    if !has_disagreed || !has_cure || updated.len() + last_steps.len() > NAMES_MAX {
         return Way::Newest.into();
     }
-    AbortNote { updated: updated.into_iter().map(str::to_owned).collect(), ..way.into() }
+    let [updated, last_steps] =
+        [updated, last_steps].map(|names| names.into_iter().map(str::to_owned).collect());
+    AbortNote { updated, last_steps, ..way.into() }
+}
+
+/// Without the names that a loop has used earlier, too.
+fn names_behind_branches(lineage: &Lineage) -> BTreeSet<&str> {
+    let (earlier, behind) = lineage.runs.split_at(lineage.end_of_branches());
+    let named = behind.iter().filter(|run| run.kind() == Kind::Named);
+    let mut names: BTreeSet<_> = named.map(|run| run.name().1).collect();
+    earlier.iter().for_each(|run| _ = names.remove(run.name().1));
+    names
 }
 
 impl Run {

@@ -94,12 +94,14 @@ impl Function {
         if is_renamed {
             header.first = attempt.clone();
         }
+        let is_last_step =
+            plan.role.as_ref().is_some_and(|role| opened.lineage.last_steps().contains(&role.name));
         Arc::new(Self {
             header,
             role: plan.role.clone(),
             session: opened.session.clone(),
             is_renamed,
-            is_alone: plan.resume.as_ref().is_some_and(|resume| resume.is_alone),
+            is_alone: is_last_step || plan.resume.as_ref().is_some_and(|resume| resume.is_alone),
             isolation: plan.isolation,
             progress: Mutex::new(Progress {
                 lineage: opened.lineage.clone(),
@@ -233,7 +235,8 @@ impl Function {
         level: Isolation,
     ) -> Result<Option<Warning>, Failure> {
         let tolerated = self.judge(level)?;
-        if self.has_relatives() {
+        // At serializable, the guards notice each lost version.
+        if self.has_relatives() && level < Isolation::Serializable {
             read_commits::check_not_undone(task, &self.lineage(), self.header.beginning).await?;
         }
         let warning = tolerated.map(|tolerated| logged(task, tolerated.warning));

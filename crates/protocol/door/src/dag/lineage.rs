@@ -100,6 +100,19 @@ impl Lineage {
         self.parents.iter().enumerate().skip(1).any(|(run, parents)| !parents.contains(&(run - 1)))
     }
 
+    /// The position of the first run that comes behind all branches.
+    pub(super) fn end_of_branches(&self) -> usize {
+        if self.heads().len() > 1 {
+            return self.runs.len();
+        }
+        self.parents.iter().rposition(|parents| parents.len() > 1).unwrap_or_default()
+    }
+
+    /// The names of the steps for which the moment of this try does not count.
+    pub(super) fn last_steps(&self) -> &[String] {
+        self.runs.first().map_or(&[], |first| &first.contents.last_steps)
+    }
+
     /// The keys for which the moment of this try does not count.
     pub(super) fn updated_keys(&self) -> &[String] {
         self.runs.first().map_or(&[], |first| &first.contents.updated)

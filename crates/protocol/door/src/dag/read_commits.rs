@@ -10,6 +10,7 @@ use super::ancestry::Ancestry;
 use super::contents::Commits;
 use super::foreign;
 use super::lineage::Lineage;
+use super::role::Kind;
 use crate::failure::{mismatch, refused};
 use crate::records::ReadCommit;
 use crate::task::Task;
@@ -17,7 +18,8 @@ use aft_api::v1::Failure;
 use aft_core::{Commit, Key, Timestamp, Version};
 use aft_node::{Beginning, Errand, Refusal, Report};
 
-/// From this age on, a restore or a failover may lie between two functions, and their sidecars need not have noticed it.
+/// A sidecar notices a new history within this time. A younger chain without names takes that risk as one block does, and keeps
+/// its number of round trips.
 const MAY_SPAN_LOSS_FROM: Duration = Duration::from_secs(1);
 /// A loss undoes the latest commits, so a look at this number of the newest ones finds it.
 const LOOKED_AT_MAX: usize = 8;
@@ -84,9 +86,11 @@ pub(super) async fn check_not_undone(
     let node = &task.shared.node;
     let now = task.now();
     let age = Duration::from_nanos(now.wall_ns.saturating_sub(beginning.at.0));
-    // A store without histories is restored only while its sidecars are stopped.
-    let may_span_loss =
-        if beginning.history == 0 { age >= now.elapsed } else { age >= MAY_SPAN_LOSS_FROM };
+    let may_span_loss = match beginning.history {
+        // Such a store is restored only while its sidecars are stopped.
+        0 => age >= now.elapsed,
+        _ => age >= MAY_SPAN_LOSS_FROM || lineage.runs.iter().any(|run| run.kind() == Kind::Named),
+    };
     if !may_span_loss {
         return Ok(());
     }

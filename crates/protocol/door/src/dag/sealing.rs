@@ -123,6 +123,7 @@ pub(crate) async fn seal(
     };
     record.contents.session = session.iter().map(SessionCommit::of).collect();
     record.contents.updated = note.updated;
+    record.contents.last_steps = note.last_steps;
     let layout = Layout::new(&function.map(Function::lineage).unwrap_or_default(), record);
     text_of(task, &header, &demands, layout, seal.chars_max(task, kind)).await.map(Some)
 }

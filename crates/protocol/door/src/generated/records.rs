@@ -312,6 +312,9 @@ pub struct Contents {
     /// The run has no name, and its client had committed since the moment.
     #[prost(bool, tag = "20")]
     pub has_later_session: bool,
+    /// Only in the first run: see AbortNote.
+    #[prost(string, repeated, tag = "21")]
+    pub last_steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Why a try was aborted: the value of `_aft.results/.tokens/aborted/ID`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -325,6 +328,9 @@ pub struct AbortNote {
     /// Keys that earlier tries have updated from an old version. The next try reads their newest versions, in spite of its moment.
     #[prost(string, repeated, tag = "3")]
     pub updated: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The names of the steps behind all branches. They read the newest versions in the next try.
+    #[prost(string, repeated, tag = "4")]
+    pub last_steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An attempt id. The usual one, a UUID with a nonce, is packed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -143,3 +143,15 @@ fn increments_and_additions_do_not_wait_for_each_other_in_a_circle() {
     assert_eq!(calls.map(|call| driver.response(call).state()), [State::Committed; 3]);
     assert!(driver.elapsed.as_millis() < 100, "{:?}", driver.elapsed);
 }
+
+#[test]
+fn a_log_scan_does_not_wait_for_a_commit_between_two_rounds() {
+    let mut driver = Driver::among_strangers();
+    driver.scans_log = true;
+    driver.ask(1, alone(add("stock", 1)));
+    let mut rival = driver.beside();
+    rival.event(Event::LogSkipped);
+    assert_eq!(rival.ask(1, alone(add("stock", -1))).error, None);
+    driver.send(2, TransactRequest { fresh: true, ..alone(get(["other"])) });
+    assert_eq!(reason(&driver.ask(1, alone(add("stock", -1)))), "out_of_range");
+}

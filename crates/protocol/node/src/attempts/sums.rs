@@ -22,6 +22,8 @@ pub(crate) struct Sums {
     pub(crate) bases: BTreeMap<Key, SumBase>,
     /// Whether the bases without a value were taken for forgotten. That happens once.
     pub(crate) has_presumed: bool,
+    /// Whether a delayed copy of an earlier round could pass its guards one day. The id must then get an outcome.
+    pub(crate) has_unconfirmed_round: bool,
     /// The key of the last conflict and all writes of the commit, while the adder computes new sums.
     pub(crate) outdated: Option<(Key, Vec<(Key, Write)>)>,
 }

@@ -348,10 +348,14 @@ impl Transactions {
     /// Ends an attempt whose commit record is not in the store and will never be.
     pub(super) fn commit_not_made(&mut self, turn: &mut Turn<'_>, txn: &AttemptId, why: Refusal) {
         // No other node can commit the attempt after a conflict, so the id stays open for the next attempt.
-        let is_conflict = matches!(why, Refusal::Conflict(_) | Refusal::LostUpdate(_));
-        if !is_conflict
-            && self.attempts.get(txn).is_some_and(|attempt| !attempt.branch_clock.stayed_here())
-        {
+        let is_conflict =
+            matches!(why, Refusal::Conflict(_) | Refusal::BusySum(_) | Refusal::LostUpdate(_));
+        let may_still_commit = self.attempts.get_mut(txn).is_some_and(|attempt| {
+            let has_unconfirmed_round =
+                attempt.sums.take().is_some_and(|sums| sums.has_unconfirmed_round);
+            has_unconfirmed_round || !(is_conflict || attempt.branch_clock.stayed_here())
+        });
+        if may_still_commit {
             let then = SettleReason::Attempt { why, wrote: true };
             return self.settle_unless_tried_again(turn, txn.clone(), then);
         }

@@ -218,8 +218,14 @@ impl Transactions {
                 let key = self.key_in_conflict(&attempt, &batch, &commits);
                 // An unconfirmed copy would pass when the key in the way has been deleted, and has left the store.
                 if last_error.is_some() && self.config.forgets_keys() && guards_absence(&batch) {
-                    let then = SettleReason::Attempt { why: Refusal::Conflict(key), wrote: true };
-                    return self.settle_unless_tried_again(turn, attempt, then);
+                    let Some(sums) =
+                        self.attempts.get_mut(&attempt).and_then(|running| running.sums.as_mut())
+                    else {
+                        let then =
+                            SettleReason::Attempt { why: Refusal::Conflict(key), wrote: true };
+                        return self.settle_unless_tried_again(turn, attempt, then);
+                    };
+                    sums.has_unconfirmed_round = true;
                 }
                 self.commit_conflicted(turn, &attempt, key, writes_of(batch));
             }

@@ -38,8 +38,8 @@ impl Node {
         sums: Vec<(Key, NewValue, SumBase)>,
     ) {
         let Some(attempt) = self.parts.transactions.attempts.get_mut(txn) else { return };
-        let outdated = attempt.sums.take().and_then(|sums| sums.outdated);
-        let mut new = Sums { adder: Some(adder), outdated, ..Sums::default() };
+        let earlier = *attempt.sums.take().unwrap_or_default();
+        let mut new = Sums { adder: Some(adder), has_presumed: false, ..earlier };
         for (key, value, base) in sums {
             if let Some((_, writes)) = &mut new.outdated
                 && let Ok(place) = writes.binary_search_by(|(written, _)| written.cmp(&key))
@@ -90,8 +90,11 @@ impl Transactions {
         key: Key,
         writes: Vec<(Key, Write)>,
     ) {
+        if !self.attempts.get(txn).is_some_and(|attempt| attempt.has_sum(&key)) {
+            return self.commit_not_made(turn, txn, Refusal::Conflict(key));
+        }
         // An adder that has reached its deadline would never come back.
-        if let Some(attempt) = self.attempts.get_mut(txn).filter(|attempt| attempt.has_sum(&key))
+        if let Some(attempt) = self.attempts.get_mut(txn)
             && let (Some(sums), Some(waiters)) = (&mut attempt.sums, attempt.phase.waiters())
             && let Some(place) =
                 waiters.iter().position(|waiter| Some(waiter.request_id) == sums.adder)
@@ -99,7 +102,7 @@ impl Transactions {
             sums.outdated = Some((key, writes));
             return leave_undecided(turn, waiters.remove(place), &Refusal::OutdatedSum);
         }
-        self.commit_not_made(turn, txn, Refusal::Conflict(key));
+        self.commit_not_made(turn, txn, Refusal::BusySum(key));
     }
 
     /// Serves the request with which an adder comes back. Returns `false` for all other requests.
@@ -119,7 +122,7 @@ impl Transactions {
                 Draft { fast_ballot: false, writes, latest_versions: None, held_since: None };
             self.send_draft(turn, txn, Some(draft));
         } else {
-            self.commit_not_made(turn, txn, Refusal::Conflict(key));
+            self.commit_not_made(turn, txn, Refusal::BusySum(key));
         }
         true
     }
