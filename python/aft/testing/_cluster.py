@@ -337,7 +337,7 @@ class Cluster:
         self.given_up: set[str] = set()
         #: Why a chain has ended, by the name of its aborted id.
         self.failures: dict[str, v1.Failure] = {}
-        #: The `way`, `updated` and `last_steps` for the try under an id, after a failure of the last way.
+        #: The `way`, `updated` and `last_steps` for the try under an id, if the last way has failed.
         self.ways: dict[str, tuple[Way, frozenset[str], frozenset[str]]] = {}
         #: What each token of a DAG holds, by its sealed part.
         self.sealed: dict[bytes, View] = {}

@@ -34,7 +34,7 @@ pub struct ReadsToCheck {
     pub keys: Vec<(Key, SeenValue)>,
     /// The listed ranges. In them, only `keys` and `written` had a value.
     pub ranges: Vec<KeyRange>,
-    /// The keys in `ranges` that the attempt has written, in key order.
+    /// The keys in `keys` or `ranges` that the attempt has written, in key order.
     pub written: Vec<Key>,
 }
 
@@ -57,8 +57,9 @@ impl Node {
         keys.sort_by(|(one, _), (other, _)| one.cmp(other));
         let ranges = reads.listed().to_vec();
         let written = attempt.writes.keys().chain(attempt.branch_clock.held.keys());
-        let is_listed = |key: &&Key| ranges.iter().any(|range| range.contains(key));
-        let mut written: Vec<_> = written.filter(is_listed).cloned().collect();
+        let is_read =
+            |key: &&Key| reads.has_read(key) || ranges.iter().any(|range| range.contains(key));
+        let mut written: Vec<_> = written.filter(is_read).cloned().collect();
         written.sort_unstable();
         Some(ReadsToCheck { keys, ranges, written })
     }

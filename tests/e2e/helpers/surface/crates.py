@@ -60,7 +60,9 @@ def _required_members(item):
 def _files(source):
     paths = [path for path in source.rglob("*.rs") if "generated" not in path.parts]
     return {
-        path: re.sub(r"^ *//.*\n", "", HIDDEN.sub("", without_tests(path.read_text())), flags=re.MULTILINE)
+        path: re.sub(
+            r"^ *//.*\n", "", HIDDEN.sub("", without_tests(path.read_text())), flags=re.MULTILINE
+        )
         for path in paths
     }
 

@@ -149,8 +149,9 @@ fn a_log_scan_does_not_wait_for_a_commit_between_two_rounds() {
     let mut driver = Driver::among_strangers();
     driver.scans_log = true;
     driver.ask(1, alone(add("stock", 1)));
-    let mut rival = driver.beside();
-    rival.event(Event::LogSkipped);
+    let mut child = with_stock(0);
+    child.store = driver.store.clone();
+    let mut rival = child.beside();
     assert_eq!(rival.ask(1, alone(add("stock", -1))).error, None);
     driver.send(2, TransactRequest { fresh: true, ..alone(get(["other"])) });
     assert_eq!(reason(&driver.ask(1, alone(add("stock", -1)))), "out_of_range");
