@@ -41,10 +41,12 @@ fn a_lost_commit_that_no_living_node_has_heard_of_is_caught() {
     assert_caught("what has survived is read", &options);
 }
 
+/// The fault shows only around the first commit of a key, so the runs are short and have many keys.
 #[test]
 fn overwritten_values_that_read_as_missing_are_caught() {
-    let options = Options { nodes: 3, flaw: Some(Flaw::MissesOverwritten), ..on_anna() };
-    assert_caught("no value is only for a key that had none", &options);
+    let flaw = Some(Flaw::MissesOverwritten);
+    let options = Options { nodes: 3, keys: 12, requests: 80, flaw, ..on_anna() };
+    assert_caught_within(RARE_CANARY_SEEDS, "no value is only for a key that had none", &options);
 }
 
 #[test]
