@@ -266,8 +266,20 @@ class Judge:
         for read in together:
             newest = self.newest(read.key, read.time)
             due = [number for number in self.versions(read.key, read.time) if self.is_due(number, read)]
-            if self.fits(newest, [other for other in earlier if other is not read]):
+            binding = [other for other in earlier if other is not read] + self.scanned_before(read)
+            if self.fits(newest, binding):
                 assert read.version >= due[-1], f"{read.run.name} has read an old {read.key}"
+
+    def scanned_before(self, read):
+        """As in a block, a scan has also read the stored versions beneath the transaction's own writes."""
+        scanned = [
+            Read(run, at, key, self.newest(key, time))
+            for run in lineage(read.run)
+            for at, (call, values, time) in enumerate(run.answers)
+            if call.kind == "scan"
+            for key in values
+        ]
+        return [other for other in scanned if other.version >= 0 and other.precedes(read)]
 
     def is_due(self, version, read):
         """Whether a read must show a commit, or a newer one."""
