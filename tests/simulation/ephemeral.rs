@@ -34,8 +34,7 @@ fn frozen_copies_of_one_snapshot_keep_all_promises() {
             assert!(total.counts.of(kind) > 0, "never happened on {store:?}: {kind}");
         }
         assert!(total.counts.of("door: ask: page with versions") > 0, "{:?}", total.counts);
-        let is_checked = total.counts.of("door: ask: commit as the latest") > 0;
-        assert_eq!(is_checked, store == StoreKind::Redis, "{:?}", total.counts);
+        assert!(total.counts.of("door: ask: commit as the latest") > 0, "{:?}", total.counts);
     }
 }
 
