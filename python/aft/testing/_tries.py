@@ -123,10 +123,11 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
     if reader is view.run and not reader.passed_over:
         return refusal
     if any(run.passed_over for run in runs):
-        # Branches that have disagreed keep the moment. The steps behind them leave it, or else the keys.
+        # Branches that have disagreed keep the moment. Steps outside leave it, or else the keys.
         behind = _behind_branches(view, runs)
         last_steps = {run.function.name for run in behind if run.kind is Kind.NAMED}
         last_steps -= {run.function.name for run in runs[: len(runs) - len(behind)]}
+        last_steps |= view.last_steps | _names_of_lone_updaters(view, runs)
         if view.way in _AFTER_DISAGREEMENT and reader.function.name in last_steps:
             _change_way(cluster, view, runs, view.way, view.updated, last_steps)
         elif view.way in _AFTER_DISAGREEMENT and key not in view.updated:
@@ -163,6 +164,20 @@ def _outdated_updates(view: View, runs: list[Run]) -> Iterator[tuple[str, Run]]:
         yield from ((key, readers.pop(key)) for key in sorted(readers.keys() & run.effects.keys()))
 
 
+def _has_siblings(run: Run, runs: list[Run]) -> bool:
+    descendants = {run}
+    for other in runs:
+        if descendants.intersection(other.parents):
+            descendants.add(other)
+    return len(descendants.union(in_order([run]))) < len(runs)
+
+
+def _names_of_lone_updaters(view: View, runs: list[Run]) -> set[str]:
+    """Name the steps without siblings that have updated a key from an old version."""
+    readers = {run for _, run in _outdated_updates(view, runs) if run.kind is Kind.NAMED}
+    return {run.function.name for run in readers if not _has_siblings(run, runs)}
+
+
 def _behind_branches(view: View, runs: list[Run]) -> list[Run]:
     """Give the runs that come behind all branches."""
     run = view.run
@@ -185,6 +200,6 @@ def check_outdated_updates(cluster: Cluster, view: View) -> None:
         if reader.kind is Kind.PLANNED:
             why = f"the plan has written {quoted(key)}, whose newest value {reader} has not read"
             raise Refusal("CONFLICT", "needs_row", why, key).caused_by(reader.function)
-        # A newer read in or before a branch could keep the branches from agreeing.
-        if reader in _behind_branches(view, runs) and not _has_owner(reader):
+        # A branch may need the old version to agree with its siblings.
+        if not _has_siblings(reader, runs) and not _has_owner(reader):
             raise conflict(cluster, view, [key])

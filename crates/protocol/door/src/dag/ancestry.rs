@@ -48,6 +48,10 @@ impl Ancestry {
     pub(super) fn are_parallel(&self, left: usize, right: usize) -> bool {
         !self.leads_to(left.min(right), left.max(right))
     }
+
+    pub(super) fn has_siblings(&self, run: usize) -> bool {
+        (0..self.0.len()).any(|other| self.are_parallel(run, other))
+    }
 }
 
 pub(super) fn too_tangled() -> Failure {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::ancestry::Ancestry;
 use super::lineage::{Lineage, Run};
 use super::role::{Kind, culprit, label};
 use super::{Function, notes, overlaps, read_commits};
@@ -122,10 +123,12 @@ impl Function {
     }
 }
 
-/// Branches that have disagreed before keep the moment. The steps behind them leave it, or else the updated keys do.
+/// Branches that have disagreed before keep the moment. Steps outside of them leave it, or else the updated keys do.
 fn after_conflict(way: Way, lineage: &Lineage, key: &str) -> AbortNote {
     let mut updated: BTreeSet<_> = lineage.updated_keys().iter().map(String::as_str).collect();
-    let last_steps = names_behind_branches(lineage);
+    let mut last_steps = names_behind_branches(lineage);
+    last_steps.extend(names_of_lone_updaters(lineage));
+    last_steps.extend(lineage.last_steps().iter().map(String::as_str));
     let is_of_last_step =
         lineage.first_reader_of(key).is_some_and(|run| last_steps.contains(run.name().1));
     let has_cure = is_of_last_step || updated.insert(key);
@@ -148,6 +151,14 @@ fn names_behind_branches(lineage: &Lineage) -> BTreeSet<&str> {
     let mut names: BTreeSet<_> = named.map(|run| run.name().1).collect();
     earlier.iter().for_each(|run| _ = names.remove(run.name().1));
     names
+}
+
+/// The steps without siblings that have updated a key from an old version. Further branches agree on the end of such a step.
+fn names_of_lone_updaters(lineage: &Lineage) -> Vec<&str> {
+    let Ok(ancestry) = Ancestry::of(lineage) else { return Vec::new() };
+    let readers = overlaps::outdated_updates(lineage).into_iter().map(|(_, reader)| reader);
+    let lone = readers.filter(|run| !ancestry.has_siblings(*run)).map(|run| &lineage.runs[run]);
+    lone.filter(|run| run.kind() == Kind::Named).map(|run| run.name().1).collect()
 }
 
 impl Run {

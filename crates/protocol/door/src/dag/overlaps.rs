@@ -177,7 +177,7 @@ fn check_passed_over(lineage: &Lineage) -> Result<(), Failure> {
     if updates.is_empty() {
         return Ok(());
     }
-    let end_of_branches = lineage.end_of_branches();
+    let ancestry = Ancestry::of(lineage)?;
     for (key, reader) in updates {
         let run = &lineage.runs[reader];
         if run.kind() == Kind::Planned {
@@ -188,8 +188,8 @@ fn check_passed_over(lineage: &Lineage) -> Result<(), Failure> {
             );
             return Err(conflict(NEEDS_ROW, why, run).about(key));
         }
-        // A newer read in or before a branch could keep the branches from agreeing, and a platform has no row to fall back on.
-        if reader >= end_of_branches && !run.knows_siblings() {
+        // A branch may need the old version to agree with its siblings, and its platform has no row to fall back on.
+        if !ancestry.has_siblings(reader) && !run.knows_siblings() {
             return Err(refused(&Refusal::Conflict(contents::key(key)?)));
         }
     }

@@ -328,7 +328,7 @@ pub struct AbortNote {
     /// Keys that earlier tries have updated from an old version. The next try reads their newest versions, in spite of its moment.
     #[prost(string, repeated, tag = "3")]
     pub updated: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The names of the steps behind all branches. They read the newest versions in the next try.
+    /// The names of steps without siblings. They read the newest versions in the next try.
     #[prost(string, repeated, tag = "4")]
     pub last_steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
