@@ -271,7 +271,7 @@ class Judge:
                 assert read.version >= due[-1], f"{read.run.name} has read an old {read.key}"
 
     def scanned_before(self, read):
-        """As in a block, a scan has also read the stored versions beneath the transaction's own writes."""
+        """As in a block, a scan has also read the stored versions beneath its own writes."""
         scanned = [
             Read(run, at, key, self.newest(key, time))
             for run in lineage(read.run)
