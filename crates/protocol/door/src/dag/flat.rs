@@ -131,7 +131,7 @@ fn join_key(candidates: &[Written]) -> Option<(Written, bool)> {
     let all = candidates.iter().flat_map(|written| &written.writers);
     let all: BTreeMap<u64, &Writer> = all.map(|writer| (writer.run, writer)).collect();
     let knows_all = |written: &&Written| written.writers.len() == all.len();
-    if let Some(latest) = candidates.iter().filter(knows_all).max_by_key(|one| one.rank()) {
+    if let Some(latest) = candidates.iter().filter(knows_all).max_by_key(|writer| writer.rank()) {
         return Some((latest.clone(), false));
     }
     let winner = winner_of(candidates)?;
@@ -162,7 +162,8 @@ fn sum_of(
 ) -> Option<Bytes> {
     let is_put = |writer: &&Writer| writer.added.is_empty();
     let puts: BTreeSet<_> = winner.writers.iter().filter(is_put).map(|writer| writer.run).collect();
-    let has_news = |written: &&Written| written.writers.iter().any(|one| !known.contains(&one.run));
+    let has_news =
+        |written: &&Written| written.writers.iter().any(|writer| !known.contains(&writer.run));
     // An addition to a value that the winner has replaced cannot count.
     let follows_puts = |written: &Written| {
         written.writers.iter().filter(|writer| puts.contains(&writer.run)).count() == puts.len()

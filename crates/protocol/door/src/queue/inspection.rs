@@ -224,8 +224,11 @@ impl<'a> View<'a> {
         self.count_backlog(self.walk("", "", None), &mut status).await?;
         self.count_backlog(self.walk(DELAYED, "", Some(due.clone())), &mut status).await?;
         // A transaction may have acknowledged a message that its consumer still holds.
-        status.held =
-            self.living().map(|one| one.held.len() as u64).sum::<u64>().min(status.backlog);
+        status.held = self
+            .living()
+            .map(|consumer| consumer.held.len() as u64)
+            .sum::<u64>()
+            .min(status.backlog);
         status.held += self.living().map(|consumer| consumer.overdue.len() as u64).sum::<u64>();
         let delayed = messages_of(&group.topic, DELAYED);
         status.is_partial |= count(task, &delayed, due, |_| status.delayed += 1).await?;

@@ -64,7 +64,8 @@ impl Rules<'_> {
         }
         let consumers = &self.made.state.consumers;
         let job_ends = consumers.iter().flat_map(|one| &one.held).map(|held| held.ends_ns);
-        let lease_ends = consumers.iter().map(|one| one.lease_end_with(self.input.grace_end_ns));
+        let lease_ends =
+            consumers.iter().map(|consumer| consumer.lease_end_with(self.input.grace_end_ns));
         let ends = lease_ends.chain(job_ends);
         let end_ns = ends.filter(|end_ns| *end_ns > self.input.now_ns).min();
         let next_ns = self.input.fetched.rest.and_then(|rest| rest.next_ns);

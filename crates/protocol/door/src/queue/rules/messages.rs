@@ -136,8 +136,9 @@ impl<'a> Rules<'a> {
         self.histories.insert(id.to_owned(), history);
         let in_order = |one: &&mut Consumer| !declaration.shared && !one.is_receive;
         let consumers = self.made.state.consumers.iter_mut().filter(in_order);
-        let later = consumers.flat_map(|one| &mut one.held).filter(|it| *it.message_id > *id);
-        later.filter(|it| *it.follows < *id).for_each(|it| id.clone_into(&mut it.follows));
+        let later =
+            consumers.flat_map(|consumer| &mut consumer.held).filter(|held| *held.message_id > *id);
+        later.filter(|held| *held.follows < *id).for_each(|held| id.clone_into(&mut held.follows));
         self.made.changed.insert(id.to_owned());
         Ok(())
     }

@@ -67,7 +67,9 @@ impl Rules<'_> {
         let now_ns = self.input.now_ns;
         let declaration = &self.input.records.declaration;
         let mut ended = Vec::new();
-        for consumer in self.made.state.consumers.iter_mut().filter(|one| one.is_meant_by(name)) {
+        for consumer in
+            self.made.state.consumers.iter_mut().filter(|consumer| consumer.is_meant_by(name))
+        {
             let is_late = |held: &&Delivery| {
                 held.is_overdue(now_ns) && !consumer.must_confirm(held, declaration)
             };
@@ -135,7 +137,8 @@ impl Rules<'_> {
         if !self.input.records.declaration.shared {
             return;
         }
-        for consumer in self.made.state.consumers.iter_mut().filter(|one| one.tells_ends_of_jobs())
+        for consumer in
+            self.made.state.consumers.iter_mut().filter(|consumer| consumer.tells_ends_of_jobs())
         {
             let running = consumer.held.iter().filter(|held| dropped.contains(&held.message_id));
             for delivery in running.cloned().collect::<Vec<_>>() {
