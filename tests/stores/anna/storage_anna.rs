@@ -56,16 +56,11 @@ impl Anna {
         Client::open(config).expect("a client")
     }
 
-    async fn open(&self, incarnation: u64, acks: Acks) -> Arc<AnnaStore<Connection>> {
+    async fn open(&self, incarnation: u64, acks: Acks) -> Arc<AnnaStore> {
         self.open_as("node", incarnation, acks).await
     }
 
-    async fn open_as(
-        &self,
-        node: &str,
-        incarnation: u64,
-        acks: Acks,
-    ) -> Arc<AnnaStore<Connection>> {
+    async fn open_as(&self, node: &str, incarnation: u64, acks: Acks) -> Arc<AnnaStore> {
         let options = AnnaOptions {
             node: format!("{node}-{}", self.run),
             host: self.ip.to_string(),
@@ -106,7 +101,7 @@ async fn several_sidecars_conform() {
     conformance::run_together(stores, anna.run).await;
 }
 
-fn counted(store: &AnnaStore<Connection>, what: &str) -> u64 {
+fn counted(store: &AnnaStore, what: &str) -> u64 {
     store.metrics().iter().find(|metric| metric.name == what).expect("a metric").value
 }
 

@@ -15,7 +15,6 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::compact::left_before;
-use super::kv::KeyValue;
 use super::names::LogName;
 use super::objects::{delete, read_max, string_set, write_max};
 use super::pack::DecodedOutcome;
@@ -38,7 +37,7 @@ pub(super) struct Sighting {
     followed: u64,
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Looks for nodes that are gone and takes over their logs. `sweep.share` selects the nodes for which this process
     /// is responsible.
     pub(super) async fn adopt(&self, sweep: &Sweep) -> Result<(), StorageError> {

@@ -14,10 +14,10 @@ use aft_storage::StorageError;
 use aft_wire::lattice::Lattice;
 
 /// A store whose reads fail unless each replica answers.
-pub(super) struct AllReplicas<K>(Arc<K>);
+pub(super) struct AllReplicas(Arc<dyn KeyValue>);
 
 #[async_trait]
-impl<K: KeyValue> KeyValue for AllReplicas<K> {
+impl KeyValue for AllReplicas {
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
         self.0.get_from_all(key).await
     }
@@ -27,8 +27,8 @@ impl<K: KeyValue> KeyValue for AllReplicas<K> {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
-    pub(super) fn all_replicas(&self) -> AllReplicas<K> {
+impl AnnaStore {
+    pub(super) fn all_replicas(&self) -> AllReplicas {
         AllReplicas(self.kv.clone())
     }
 

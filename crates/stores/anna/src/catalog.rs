@@ -175,7 +175,7 @@ impl Catalog {
     /// Looks in the buckets in which the ids were seen.
     pub(super) async fn look(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         search: &mut Search,
     ) -> Result<(), StorageError> {
         let places = self.places(|known| known.holders(search));
@@ -185,7 +185,7 @@ impl Catalog {
     /// Looks in the newest buckets of all logs but `skip`. Gossip brings a commit before a log scan does.
     pub(super) async fn look_at_ends(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         search: &mut Search,
         skip: Option<&LogName>,
     ) -> Result<(), StorageError> {
@@ -206,7 +206,7 @@ impl Catalog {
     /// Looks everywhere. An id that is not found was in no confirmed bucket when this call began, or is forgotten.
     pub(super) async fn look_everywhere(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         search: &mut Search,
     ) -> Result<(), StorageError> {
         if search.missing.is_empty() {
@@ -238,7 +238,7 @@ impl Catalog {
     /// The entries with a timestamp, in the buckets where they were seen. If none was seen, in the newest bucket of each log.
     pub(super) async fn entries_nearby(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         at: Timestamp,
     ) -> Result<Vec<FoundEntry>, StorageError> {
         let mut places = self.places(|known| known.buckets_with(at));
@@ -251,7 +251,7 @@ impl Catalog {
     /// The entries with a timestamp, in all logs. They include each live entry that was confirmed when this call began.
     pub(super) async fn entries_anywhere(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         at: Timestamp,
     ) -> Result<Vec<FoundEntry>, StorageError> {
         let mut before = read::logs(kv).await?;
@@ -270,7 +270,7 @@ impl Catalog {
 
     async fn entries_of_log(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         extent: &Extent,
         at: Timestamp,
     ) -> Result<Vec<FoundEntry>, StorageError> {
@@ -297,7 +297,7 @@ impl Catalog {
 
     async fn entries_in(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         places: &[(Chain, u64)],
         at: Timestamp,
     ) -> Result<Vec<FoundEntry>, StorageError> {
@@ -322,7 +322,7 @@ impl Catalog {
 
     async fn look_in(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         places: &[(Chain, u64)],
         search: &mut Search,
     ) -> Result<(), StorageError> {
@@ -338,7 +338,7 @@ impl Catalog {
 
     async fn search_log(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         extent: &Extent,
         search: &mut Search,
     ) -> Result<(), StorageError> {
@@ -363,7 +363,7 @@ impl Catalog {
 
     async fn search_tombstones(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         list: &List,
         search: &mut Search,
     ) -> Result<(), StorageError> {
@@ -483,12 +483,12 @@ fn entries_with(read: ReadBucket, at: Timestamp) -> impl Iterator<Item = FoundEn
         .map(move |entry| FoundEntry { entry, source: source.clone() })
 }
 
-async fn survey(kv: &impl KeyValue) -> Result<Survey, StorageError> {
+async fn survey(kv: &dyn KeyValue) -> Result<Survey, StorageError> {
     let (logs, lists) = read::logs_and_lists(kv).await?;
     Ok(Survey { logs, lists: try_join_all(lists.iter().map(|log| list_of(kv, log))).await? })
 }
 
-async fn list_of(kv: &impl KeyValue, log: &LogName) -> Result<List, StorageError> {
+async fn list_of(kv: &dyn KeyValue, log: &LogName) -> Result<List, StorageError> {
     let first = log.first_tombstones();
     let (chain, first) = try_join(Chain::load(kv, log.tombstones()), read_max(kv, &first)).await?;
     Ok(List { chain, first })

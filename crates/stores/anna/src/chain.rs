@@ -54,7 +54,7 @@ impl Chain {
         Self { name, rings: rings.rings }
     }
 
-    pub(super) async fn load(kv: &impl KeyValue, name: ChainName) -> Result<Self, StorageError> {
+    pub(super) async fn load(kv: &dyn KeyValue, name: ChainName) -> Result<Self, StorageError> {
         let found = read_message::<Rings>(kv, &name.rings()).await?;
         Ok(Self::new(name, found.unwrap_or_default().1))
     }
@@ -97,7 +97,7 @@ impl Chain {
     /// Reads a bucket. Returns `None` if the bucket is missing.
     pub(super) async fn read<M: Message + Default>(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         number: u64,
     ) -> Result<Option<Stored<M>>, StorageError> {
         self.decode(number, kv.get_newest(&self.object_name(number)).await?)
@@ -122,7 +122,7 @@ impl Chain {
     /// Deletes buckets. A write of these buckets that arrives later changes nothing.
     pub(super) async fn delete(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         numbers: impl IntoIterator<Item = u64>,
     ) -> Result<(), StorageError> {
         let deletions = numbers.into_iter().map(async |number| {
@@ -200,7 +200,7 @@ impl OwnChain {
     }
 
     /// Reads each name that the next buckets will take and that may be new to Anna. Then begins a larger ring, if one is due.
-    pub(super) async fn look_ahead(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn look_ahead(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         self.state.lock().awaits_names = true;
         // After a failure, the first name is the one that has got no answer, or is close to it.
         let mut at_once = 1;
@@ -214,7 +214,7 @@ impl OwnChain {
     }
 
     /// Reads the names of the first ring, before any bucket has a name. After a failure, the next call goes on there.
-    pub(super) async fn serve_first_ring(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn serve_first_ring(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let name = self.view().name;
         let mut next = self.state.lock().served;
         let mut at_once = 1;
@@ -245,7 +245,7 @@ impl OwnChain {
     }
 
     /// Writes the list of rings, unless the store has confirmed all of them.
-    pub(super) async fn store_new_rings(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn store_new_rings(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let is_stored = {
             let state = self.state.lock();
             state.stored == state.chain.rings()
@@ -262,7 +262,7 @@ impl OwnChain {
     /// Returns the name and the object for a write of a bucket, when readers can find that name.
     pub(super) async fn object(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         number: u64,
         generation: u64,
         value: Bytes,
@@ -282,7 +282,7 @@ impl OwnChain {
     }
 
     /// Writes the list of rings. Every live replica must have it, because it leads to the buckets.
-    pub(super) async fn store_rings(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn store_rings(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let Chain { name, rings } = self.view();
         let count = rings.len();
         let value = Rings { rings }.encode_to_vec().into();

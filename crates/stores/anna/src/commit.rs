@@ -12,7 +12,6 @@ use prost::Message;
 
 use super::AnnaStore;
 use super::ids::KnownOutcome;
-use super::kv::KeyValue;
 use super::log::FlushPoint;
 use super::pack::{self, DecodedOutcome};
 use super::paxos::{self, ConsensusState, ProposeError};
@@ -22,7 +21,7 @@ use super::tombstones::tombstone;
 /// Maximum number of concurrent writes of out-of-line values for one commit.
 const LARGE_VALUES_AT_ONCE: usize = 8;
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     pub(super) async fn commit_batch(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
         if let Some(why) = self.exclusion() {

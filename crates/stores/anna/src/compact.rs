@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ids::KnownOutcome;
-use super::kv::KeyValue;
 use super::log::BUCKETS_AT_ONCE;
 use super::objects::{delete, lww, write_max};
 use super::pack::{CompactedOutcome, DecodedOutcome};
@@ -35,7 +34,7 @@ struct Going {
     is_over: bool,
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Deletes superseded versions.
     ///
     /// The order of the steps allows a repetition after a crash at any point. It also ensures that the stored latest

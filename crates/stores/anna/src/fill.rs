@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::chain::Chain;
 use super::kv::KeyValue;
@@ -25,8 +26,8 @@ const READS_AT_ONCE: usize = 16;
 const WALKS_MAX: usize = 10;
 
 /// One walk through the store.
-struct Walk<'a, K> {
-    kv: &'a K,
+struct Walk<'a> {
+    kv: &'a dyn KeyValue,
     has_claims: bool,
     /// The user keys that were read.
     keys: BTreeSet<Key>,
@@ -38,24 +39,26 @@ struct Walk<'a, K> {
 ///
 /// # Errors
 /// If Anna does not answer, if a newer version of aft wrote the store, or if an object that leads to others is damaged.
-pub async fn read_all_names(
-    kv: &impl KeyValue,
+pub fn read_all_names<'a>(
+    kv: &'a dyn KeyValue,
     wall_ns: u64,
-    others: &[String],
-) -> Result<(), StorageError> {
-    let has_claims = format::has_claims(kv).await?;
-    let mut walk = Walk { kv, has_claims, keys: BTreeSet::new(), read_up_to: BTreeMap::new() };
-    walk.shared_objects(wall_ns).await?;
-    walk.nodes().await?;
-    walk.logs().await?;
-    for log in read::logs_and_lists(kv).await?.1 {
-        walk.tombstones(&log).await?;
-    }
-    walk.foreign_values().await?;
-    walk.names(others.iter().cloned()).await
+    others: &'a [String],
+) -> BoxFuture<'a, Result<(), StorageError>> {
+    Box::pin(async move {
+        let has_claims = format::has_claims(kv).await?;
+        let mut walk = Walk { kv, has_claims, keys: BTreeSet::new(), read_up_to: BTreeMap::new() };
+        walk.shared_objects(wall_ns).await?;
+        walk.nodes().await?;
+        walk.logs().await?;
+        for log in read::logs_and_lists(kv).await?.1 {
+            walk.tombstones(&log).await?;
+        }
+        walk.foreign_values().await?;
+        walk.names(others.iter().cloned()).await
+    })
 }
 
-impl<K: KeyValue> Walk<'_, K> {
+impl Walk<'_> {
     async fn names(&self, names: impl IntoIterator<Item = String>) -> Result<(), StorageError> {
         let reads = names.into_iter().map(async |name| self.kv.get_newest(&name).await.map(drop));
         together(READS_AT_ONCE, reads).await.map(drop)

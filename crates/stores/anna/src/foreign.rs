@@ -65,7 +65,7 @@ impl Foreign {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Leaves the mark, if this incarnation has met a foreign value, and lists the names of these values.
     pub(super) async fn mark_foreign(&self) -> Result<(), StorageError> {
         if self.foreign.lock().needs_mark() {
@@ -84,7 +84,7 @@ impl<K: KeyValue> AnnaStore<K> {
 ///
 /// # Errors
 /// If Anna does not answer.
-pub async fn known_foreign(kv: &impl KeyValue) -> Result<Option<&'static str>, StorageError> {
+pub async fn known_foreign(kv: &dyn KeyValue) -> Result<Option<&'static str>, StorageError> {
     for (name, what) in PROOFS {
         if kv.get(name).await?.is_some() {
             return Ok(Some(what));

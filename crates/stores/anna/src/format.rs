@@ -20,16 +20,16 @@ const WITH_CLAIMS: u64 = 3;
 ///
 /// # Errors
 /// [`StorageError::Newer`] if a newer version of aft wrote the store. Other errors if Anna does not answer.
-pub async fn check_format(kv: &impl KeyValue) -> Result<(), StorageError> {
+pub async fn check_format(kv: &dyn KeyValue) -> Result<(), StorageError> {
     read_format(kv).await.map(drop)
 }
 
 /// Like [`check_format`], and returns whether the store has isolation levels.
-pub(super) async fn has_claims(kv: &impl KeyValue) -> Result<bool, StorageError> {
+pub(super) async fn has_claims(kv: &dyn KeyValue) -> Result<bool, StorageError> {
     Ok(read_format(kv).await? == WITH_CLAIMS)
 }
 
-async fn read_format(kv: &impl KeyValue) -> Result<u64, StorageError> {
+async fn read_format(kv: &dyn KeyValue) -> Result<u64, StorageError> {
     let found = read_max(kv, names::FORMAT).await?;
     refuse_newer(found, WITH_CLAIMS, || "Anna".to_owned())?;
     Ok(found)
@@ -39,7 +39,7 @@ async fn read_format(kv: &impl KeyValue) -> Result<u64, StorageError> {
 pub(super) const NEEDS_CLAIMS: &str = "this store in Anna has isolation levels, which a process without --anna-isolation would ignore; \
                                        start it with that option";
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Checks the store's format before the first read of the logs, because [`AnnaStore::open_to_read`] does not ask Anna.
     pub(super) async fn ensure_readable(&self) -> Result<(), StorageError> {
         if !self.is_readable.load(Ordering::Relaxed) {

@@ -32,7 +32,7 @@ impl Source {
     }
 
     /// Makes sure that each later search finds the bucket. Returns whether its log was sealed by then.
-    async fn secure(&self, kv: &impl KeyValue) -> Result<bool, StorageError> {
+    async fn secure(&self, kv: &dyn KeyValue) -> Result<bool, StorageError> {
         // So far, a single replica may have this generation of the bucket.
         match kv.put(&self.name, self.object.clone()).await {
             // The living replicas have it now.
@@ -44,12 +44,12 @@ impl Source {
 }
 
 /// Keeps the entries that arrive in a log from now on from deciding anything.
-pub(super) async fn seal(kv: &impl KeyValue, log: &LogName) -> Result<(), StorageError> {
+pub(super) async fn seal(kv: &dyn KeyValue, log: &LogName) -> Result<(), StorageError> {
     write_max(kv, &log.seal(), 1).await
 }
 
 /// Whether a successor has begun to take the log over.
-pub(super) async fn is_sealed(kv: &impl KeyValue, log: &LogName) -> Result<bool, StorageError> {
+pub(super) async fn is_sealed(kv: &dyn KeyValue, log: &LogName) -> Result<bool, StorageError> {
     Ok(read_max(kv, &log.seal()).await? > 0)
 }
 
@@ -58,7 +58,7 @@ fn level(id: &TransactionId) -> u64 {
     id.created_ns().unwrap_or_default().saturating_add(1)
 }
 
-impl<K: KeyValue> Proposer<K> {
+impl Proposer {
     /// Returns the state of the consensus for an id, wherever its outcome is.
     pub(super) async fn state_of(
         &self,

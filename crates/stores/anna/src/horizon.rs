@@ -19,13 +19,13 @@ const WINDOW_BITS: u32 = 30;
 const WINDOW_MAX: u64 = (1 << WINDOW_BITS) - 1;
 
 /// The stored record with its timestamp. The record is empty if there is none.
-pub(super) async fn read(kv: &impl KeyValue) -> Result<(u64, Bytes), StorageError> {
+pub(super) async fn read(kv: &dyn KeyValue) -> Result<(u64, Bytes), StorageError> {
     Ok(lww(kv.get_newest(names::HORIZON).await?)?.unwrap_or_default())
 }
 
 /// Returns whether the stored record was `old`, and is `new` afterwards.
 pub(super) async fn replace(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     old: &Bytes,
     new: &Horizon,
 ) -> Result<bool, StorageError> {

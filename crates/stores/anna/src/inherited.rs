@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use super::chain::Chain;
-use super::kv::KeyValue;
 use super::names::LogName;
 use super::objects::{delete, read_max, write_max};
 use super::sweep::pass_over_damage;
@@ -20,7 +19,7 @@ const COPIED_MAX: usize = 8;
 /// For each list, the lowest and the greatest timestamp in each of its buckets. So a sweep reads only the buckets that are due.
 pub(super) type Inherited = BTreeMap<LogName, BTreeMap<u64, (i64, i64)>>;
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Forgets the old outcomes in the lists of earlier incarnations. Returns their number.
     pub(super) async fn forget_inherited(&self, before: Timestamp) -> Result<u64, StorageError> {
         let own = &self.log.name;

@@ -41,13 +41,13 @@ pub(super) struct Head {
 /// Writes latest-version objects to every live replica, because the node forgets these versions afterwards. Newer
 /// objects stay.
 pub(super) async fn set(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     newest: &[(Key, Arc<Commit>)],
 ) -> Result<(), StorageError> {
     together(newest.iter().map(|(key, commit)| put(kv, key, commit))).await.map(drop)
 }
 
-async fn put(kv: &impl KeyValue, key: &Key, commit: &Commit) -> Result<(), StorageError> {
+async fn put(kv: &dyn KeyValue, key: &Key, commit: &Commit) -> Result<(), StorageError> {
     let record = codec::record_of(commit);
     let head = StoredHead {
         key: key.as_str().to_owned(),
@@ -61,7 +61,7 @@ async fn put(kv: &impl KeyValue, key: &Key, commit: &Commit) -> Result<(), Stora
 }
 
 /// Reads the latest-version object of a key, if there is one.
-pub(super) async fn get(kv: &impl KeyValue, key: &Key) -> Result<Option<Head>, StorageError> {
+pub(super) async fn get(kv: &dyn KeyValue, key: &Key) -> Result<Option<Head>, StorageError> {
     let damaged = |why: &dyn std::fmt::Display| {
         StorageError::Damaged(format!("the stored latest version of key {:?}: {why}", key.as_str()))
     };
@@ -77,7 +77,7 @@ pub(super) async fn get(kv: &impl KeyValue, key: &Key) -> Result<Option<Head>, S
     Ok(Some(Head { version, commit }))
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Returns the commit that wrote the latest version of a key, also after a loss of data.
     pub(super) async fn latest_version(
         &self,

@@ -57,7 +57,7 @@ impl Lease {
     /// [`StorageError::Refused`] if another process with this node name is alive. All later calls then fail as well.
     pub(super) async fn renew(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         log: &LogName,
     ) -> Result<bool, StorageError> {
         let name = names::lease(&log.node);

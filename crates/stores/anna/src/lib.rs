@@ -110,6 +110,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::future::join4;
 use parking_lot::Mutex;
 
@@ -206,10 +207,10 @@ impl Default for AnnaOptions {
 }
 
 /// A [`Storage`] in Anna.
-pub struct AnnaStore<K> {
-    kv: Arc<K>,
+pub struct AnnaStore {
+    kv: Arc<dyn KeyValue>,
     options: AnnaOptions,
-    proposer: Proposer<K>,
+    proposer: Proposer,
     log: Log,
     registration: Registration,
     ids: Ids,
@@ -255,13 +256,23 @@ pub struct AnnaStore<K> {
     reported_ns: AtomicU64,
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Opens the store and registers the log of a new incarnation.
     ///
     /// # Errors
     /// If Anna does not answer, if a newer version of aft wrote the store, or if the sidecar's objects in Anna cannot be
     /// decoded. [`StorageError::Unsuitable`] if sidecars with and without isolation levels would meet.
-    pub async fn open(kv: Arc<K>, mut options: AnnaOptions) -> Result<Self, StorageError> {
+    pub fn open(
+        kv: Arc<dyn KeyValue>,
+        options: AnnaOptions,
+    ) -> BoxFuture<'static, Result<Self, StorageError>> {
+        Box::pin(Self::open_and_register(kv, options))
+    }
+
+    async fn open_and_register(
+        kv: Arc<dyn KeyValue>,
+        mut options: AnnaOptions,
+    ) -> Result<Self, StorageError> {
         if format::has_claims(&*kv).await? && options.isolation.is_none() {
             return Err(StorageError::Unsuitable(format::NEEDS_CLAIMS.into()));
         }
@@ -302,7 +313,7 @@ impl<K: KeyValue> AnnaStore<K> {
 
     /// Opens the store for reading only. No other process knows this instance, so the caller must neither write to the
     /// store nor close it.
-    pub fn open_to_read(kv: Arc<K>, options: AnnaOptions) -> Self {
+    pub fn open_to_read(kv: Arc<dyn KeyValue>, options: AnnaOptions) -> Self {
         let log = LogName { node: options.node.clone(), incarnation: options.incarnation.clone() };
         let proposer = Proposer::new(kv.clone(), &log);
         Self {
@@ -344,7 +355,7 @@ impl<K: KeyValue> AnnaStore<K> {
 }
 
 #[async_trait]
-impl<K: KeyValue> Storage for AnnaStore<K> {
+impl Storage for AnnaStore {
     fn profile(&self) -> Profile {
         Profile {
             is_shared: true,

@@ -309,7 +309,7 @@ impl Log {
     /// Writes the log until the entry with this flush point is durable.
     pub(super) async fn flush(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         flush_point: FlushPoint,
     ) -> Result<(), StorageError> {
         while let Some(behind) = self.too_far_behind(flush_point.bucket) {
@@ -320,7 +320,7 @@ impl Log {
 
     async fn flush_bucket(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         flush_point: FlushPoint,
     ) -> Result<(), StorageError> {
         // `acquire` cannot fail, because the semaphore is never closed. After the wait, another task may already have
@@ -432,7 +432,7 @@ impl Log {
     /// Writes a closed bucket until the store has confirmed it as closed.
     pub(super) async fn flush_closed(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         number: u64,
     ) -> Result<(), StorageError> {
         let closed_at = self.state.lock().buckets.get(&number).and_then(|bucket| bucket.closed_at);
@@ -489,7 +489,7 @@ impl Log {
     }
 
     /// Writes all buckets that have changed since they were last written.
-    pub(super) async fn flush_all(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn flush_all(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let flush_point =
             |(number, b): (&u64, &Bucket)| FlushPoint { bucket: *number, generation: b.generation };
         let all: Vec<_> = self.state.lock().buckets.iter().map(flush_point).collect();
@@ -500,7 +500,7 @@ impl Log {
     }
 
     /// Stores the marks of the finished buckets, if several wait for that. A reader writes a bucket with open entries again.
-    pub(super) async fn flush_marks(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn flush_marks(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let finished: Vec<_> = {
             let state = self.state.lock();
             let newest = state.buckets.iter().rev().take(2 * MARKED_AT_ONCE);

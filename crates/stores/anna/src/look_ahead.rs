@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures_util::future::{join, join3};
 use parking_lot::Mutex;
 
-use super::kv::KeyValue;
 use super::names::LogName;
 use super::{AnnaStore, names, together, tombstones};
 use aft_storage::StorageError;
@@ -40,7 +39,7 @@ fn names_around(log: &LogName) -> [String; 4] {
     [log.first(), log.seal(), log.first_tombstones(), log.tombstones().rings()]
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Looks up the names of the first commits. A failure only costs these commits time.
     pub(super) async fn prepare_first_commits(&self) {
         let period = names::period(self.options.started_ns);

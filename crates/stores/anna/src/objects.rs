@@ -27,7 +27,7 @@ pub(super) fn lww(found: Option<Lattice>) -> Result<Option<(u64, Bytes)>, Storag
 
 /// Reads the newest value of an object that contains a message. Returns the message with the object's timestamp.
 pub(super) async fn read_message<M: Message + Default>(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     name: &str,
 ) -> Result<Option<(u64, M)>, StorageError> {
     let Some((timestamp, stored)) = lww(kv.get_newest(name).await?)? else { return Ok(None) };
@@ -58,7 +58,7 @@ pub(super) fn string_set(found: Option<Lattice>) -> Result<Vec<String>, StorageE
 
 /// Deletes objects permanently. A write that arrives later has a lower timestamp and changes nothing.
 pub(super) async fn delete(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     names: impl IntoIterator<Item = String>,
 ) -> Result<(), StorageError> {
     let nothing = || Lattice::Lww { timestamp: FOR_GOOD, value: Bytes::new() };
@@ -76,7 +76,7 @@ pub(super) fn max_register(number: u64) -> Lattice {
 /// Writes a number that only grows, such as the first bucket of a log. The buckets before this number are deleted
 /// afterwards, so every live replica must know the number.
 pub(super) async fn write_max(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     name: &str,
     number: u64,
 ) -> Result<(), StorageError> {
@@ -84,6 +84,6 @@ pub(super) async fn write_max(
 }
 
 /// Returns the greatest number that was written, or 0 if there is none.
-pub(super) async fn read_max(kv: &impl KeyValue, name: &str) -> Result<u64, StorageError> {
+pub(super) async fn read_max(kv: &dyn KeyValue, name: &str) -> Result<u64, StorageError> {
     Ok(lww(kv.get_newest(name).await?)?.map_or(0, |(number, _)| number))
 }

@@ -37,7 +37,7 @@ impl Original {
     /// Returns the value of a key without a plain value, if there is one.
     pub(super) async fn unpublished(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         key: &Key,
     ) -> Result<Option<PlainValue>, StorageError> {
         if !key.as_str().contains(UNPUBLISHED) {
@@ -57,7 +57,7 @@ pub(super) fn is_by_original(pair: &KeyValuePair, key: &Key) -> bool {
 
 /// Returns a plain value that the original AFT stored, if its transaction committed.
 pub(super) async fn published(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     timestamp: u64,
     pair: KeyValuePair,
 ) -> Result<Option<PlainValue>, StorageError> {
@@ -67,11 +67,11 @@ pub(super) async fn published(
 }
 
 /// Reads the newest version of each key that has no plain value.
-async fn read_records(kv: &impl KeyValue) -> Result<Newest, StorageError> {
+async fn read_records(kv: &dyn KeyValue) -> Result<Newest, StorageError> {
     Ok(newest_unpublished(&records(kv).await?))
 }
 
-async fn records(kv: &impl KeyValue) -> Result<Vec<Bytes>, StorageError> {
+async fn records(kv: &dyn KeyValue) -> Result<Vec<Bytes>, StorageError> {
     let names = string_set(kv.get(TRANSACTIONS).await?).unwrap_or_default();
     let records = together(names.iter().map(async |name| lww(kv.get(name).await?))).await?;
     Ok(records.into_iter().flatten().map(|(_, stored)| stored).collect())
@@ -86,7 +86,7 @@ fn newest_unpublished(records: &[Bytes]) -> Newest {
 }
 
 /// Reads all records, and returns the names under which the newest values of their keys may be.
-pub(super) async fn names_of_values(kv: &impl KeyValue) -> Result<BTreeSet<String>, StorageError> {
+pub(super) async fn names_of_values(kv: &dyn KeyValue) -> Result<BTreeSet<String>, StorageError> {
     let records = records(kv).await?;
     let committed = records.iter().filter_map(|stored| original::committed(stored));
     let keys =

@@ -3,7 +3,6 @@
 //! Anna asks one storage node for the replication factor of a name before it serves that name for the first time. No other node has
 //! this factor. New keys, futures and the ids of callers need new names. So commits can fail while all known names, and with them the logs, can still be read.
 
-use super::kv::KeyValue;
 use super::{AnnaStore, names};
 
 /// Number of new names in a probe. One of ten nodes is met with a probability of 97 %.
@@ -24,7 +23,7 @@ pub(super) struct Outage {
     next: usize,
     /// Why commits fail. `None` if Anna serves new names.
     cause: Option<String>,
-    /// The count of [`KeyValue::empty_routings`] before the last probe of the routing.
+    /// The count of [`KeyValue::empty_routings`](crate::KeyValue::empty_routings) before the last probe of the routing.
     empty_routings: u64,
     /// Number of names that probes of the routing have found. The client remembers their addresses.
     routed: usize,
@@ -45,7 +44,7 @@ impl Outage {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Reads new names after a storage thread has fallen silent, until Anna answers for all of them.
     pub(super) async fn probe_new_names(&self) {
         self.probe_routing().await;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::kv::KeyValue;
 use super::salvage::Fate;
 use super::{AnnaStore, single_use};
 use aft_core::{Commit, Key, Timestamp};
@@ -21,7 +20,7 @@ fn may_have_been_foreign(key: &Key) -> bool {
     !key.is_future() && !single_use::covers(key)
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Adds its commit to a published value. Makes the value a foreign one if that commit is lost.
     pub(super) async fn with_commit(
         &self,

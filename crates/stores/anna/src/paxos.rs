@@ -52,8 +52,8 @@ const BALLOT_END: u64 = 1 << 62;
 const ROUNDS: usize = 4;
 
 /// Proposes outcomes for one incarnation.
-pub(super) struct Proposer<K> {
-    pub(super) kv: Arc<K>,
+pub(super) struct Proposer {
+    pub(super) kv: Arc<dyn KeyValue>,
     pub(super) catalog: Arc<Catalog>,
     tags: FixedState,
     drawn: AtomicU64,
@@ -98,8 +98,8 @@ pub(super) struct ProposeError {
     pub(super) is_forgotten: bool,
 }
 
-impl<K: KeyValue> Proposer<K> {
-    pub(super) fn new(kv: Arc<K>, log: &LogName) -> Self {
+impl Proposer {
+    pub(super) fn new(kv: Arc<dyn KeyValue>, log: &LogName) -> Self {
         let seed = FixedState::with_seed(0).hash_one(log);
         Self {
             kv,

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::chain::Chain;
-use super::kv::KeyValue;
 use super::names::LogName;
 use super::{AnnaStore, plain, read, together};
 use aft_core::{Commit, Key, Timestamp, WrittenKey};
@@ -80,7 +79,7 @@ pub(super) fn future_of(batch: &CommitBatch) -> Option<&str> {
     keys.find(|key| key.is_future()).map(Key::as_str)
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Publishes a commit whose client waits for that. The next maintenance run stores the mark.
     pub(super) async fn publish_urgent(&self, batch: &CommitBatch) -> Result<(), StorageError> {
         let values: Vec<_> = batch.commit.keys.iter().zip(&batch.values).collect();

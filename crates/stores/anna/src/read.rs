@@ -161,7 +161,7 @@ impl LastScan {
 
 /// Returns the next commits after a position. `skip` is a log to leave out.
 pub(super) async fn commits_since(
-    proposer: &Proposer<impl KeyValue>,
+    proposer: &Proposer,
     last_scan: &LastScan,
     position: &LogPosition,
     skip: Option<&LogName>,
@@ -177,7 +177,7 @@ pub(super) async fn commits_since(
 }
 
 async fn read_page(
-    proposer: &Proposer<impl KeyValue>,
+    proposer: &Proposer,
     last_scan: &LastScan,
     logs: Vec<Extent>,
     position: &LogPosition,
@@ -231,13 +231,13 @@ async fn read_page(
 }
 
 /// Returns all logs with the ranges of their buckets.
-pub(super) async fn logs(kv: &impl KeyValue) -> Result<Vec<Extent>, StorageError> {
+pub(super) async fn logs(kv: &dyn KeyValue) -> Result<Vec<Extent>, StorageError> {
     Ok(logs_and_lists(kv).await?.0)
 }
 
 /// Returns all logs, and the incarnations of all lists of tombstones.
 pub(super) async fn logs_and_lists(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
 ) -> Result<(Vec<Extent>, Vec<LogName>), StorageError> {
     let nodes = string_set(kv.get_newest(names::NODES).await?)?;
     let of_nodes = try_join_all(nodes.iter().map(|node| logs_of(kv, node))).await?;
@@ -256,13 +256,13 @@ pub(super) fn lists_without_logs(node: &str, about: &NodeLogs) -> Vec<LogName> {
 }
 
 /// Returns the range of a log's buckets.
-pub(super) async fn extent(kv: &impl KeyValue, log: &LogName) -> Result<Extent, StorageError> {
+pub(super) async fn extent(kv: &dyn KeyValue, log: &LogName) -> Result<Extent, StorageError> {
     extent_of(kv, log, &node_logs(kv, &log.node).await?.1).await
 }
 
 /// Returns the range of a log's buckets. `about` is the `NodeLogs` object of the log's node.
 async fn extent_of(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     log: &LogName,
     about: &NodeLogs,
 ) -> Result<Extent, StorageError> {
@@ -274,7 +274,7 @@ async fn extent_of(
 
 /// Returns the logs of one node and the node's `NodeLogs` object.
 pub(super) async fn logs_of(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     node: &str,
 ) -> Result<(Vec<LogName>, NodeLogs), StorageError> {
     // In this order, the successor of each log that is gone is among the incarnations.
@@ -287,7 +287,7 @@ pub(super) async fn logs_of(
 
 /// Returns the `NodeLogs` object of a node and its last-writer-wins timestamp.
 pub(super) async fn node_logs(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     node: &str,
 ) -> Result<(u64, NodeLogs), StorageError> {
     Ok(read_message(kv, &names::node_logs(node)).await?.unwrap_or_default())
@@ -295,7 +295,7 @@ pub(super) async fn node_logs(
 
 /// Continues reading one log. Returns whether the reader has reached the end of the log.
 async fn advance(
-    proposer: &Proposer<impl KeyValue>,
+    proposer: &Proposer,
     extent: &Extent,
     cursor: &mut Cursor,
     news: &mut News,
@@ -339,7 +339,7 @@ async fn advance(
 /// Reads the buckets with these numbers and returns the part of each that the reader has not received before. The entry
 /// is `None` for a missing bucket.
 async fn read_buckets(
-    proposer: &Proposer<impl KeyValue>,
+    proposer: &Proposer,
     chain: &Chain,
     cursor: &Cursor,
     numbers: Vec<u64>,
@@ -356,7 +356,7 @@ async fn read_buckets(
 /// Reads one bucket. Damaged data is reported only once, but is read again each time: perhaps only one replica is
 /// damaged.
 async fn read_bucket(
-    proposer: &Proposer<impl KeyValue>,
+    proposer: &Proposer,
     chain: &Chain,
     number: u64,
     seen: Seen,
@@ -416,7 +416,7 @@ async fn read_bucket(
 
 /// Reads one bucket of a log. Returns `None` if the bucket is missing.
 pub(super) async fn bucket(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     chain: &Chain,
     number: u64,
 ) -> Result<Option<ReadBucket>, StorageError> {
@@ -431,7 +431,7 @@ pub(super) async fn bucket(
 
 /// Reads the next buckets of a log, each with its number, and advances `next`. Returns `None` at the end of the log.
 pub(super) async fn next_buckets(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     extent: &Extent,
     next: &mut u64,
 ) -> Result<Option<Vec<(u64, ReadBucket)>>, StorageError> {
@@ -463,7 +463,7 @@ pub(super) enum Resolved {
 
 /// Finds the state of an entry. Without its `source`, an open entry that holds its outcome stays open.
 pub(super) async fn resolve(
-    proposer: &Proposer<impl KeyValue>,
+    proposer: &Proposer,
     entry: &LogEntry,
     source: Option<&Arc<Source>>,
 ) -> Result<Resolved, StorageError> {

@@ -20,7 +20,6 @@ use bytes::Bytes;
 use super::chain::Chain;
 use super::compact::left_before;
 use super::held::{self, Source};
-use super::kv::KeyValue;
 use super::names::{self, LogName};
 use super::objects::{delete, lww, read_max};
 use super::pack::{self, DecodedOutcome};
@@ -50,7 +49,7 @@ pub(super) struct DeadLogContents {
     pub(super) objects_to_delete: Vec<String>,
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Takes over the logs of all earlier incarnations. Returns the commits that took effect but were still marked open.
     /// After a failure, the call can be repeated.
     pub(super) async fn take_over_predecessors(

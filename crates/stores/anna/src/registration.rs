@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use prost::Message;
 use tokio::sync::Mutex;
 
-use super::kv::KeyValue;
 use super::lease::Lease;
 use super::log::{FlushPoint, READ_AHEAD};
 use super::names::{self, LogName};
@@ -39,7 +38,7 @@ pub(super) struct Registration {
     reporting: Mutex<()>,
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Why this incarnation must not commit, if another one has taken over its log or has switched the claims on.
     pub(super) fn exclusion(&self) -> Option<String> {
         if self.ignores_claims.load(Ordering::Relaxed) {

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::catalog::FoundEntry;
-use super::kv::KeyValue;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
 use super::plain::{self, PlainObject};
@@ -154,7 +153,7 @@ impl Losses {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Takes note of a page of a log scan, and adds what the node must learn about losses.
     pub(super) async fn salvage_in_scan(&self, page: &mut LogPage, scope: LogScope) {
         if self.duties.is_none() {

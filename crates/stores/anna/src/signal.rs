@@ -27,14 +27,14 @@ pub(super) struct Signal {
 
 impl Signal {
     /// Announces a change before it is made, because this process may die right afterwards. The change does not wait for that.
-    pub(super) fn announce(&self, kv: &impl KeyValue) {
+    pub(super) fn announce(&self, kv: &dyn KeyValue) {
         if !self.has_changed.swap(true, Ordering::Relaxed) {
             kv.put_detached(CHANGES, max_register(self.seen.load(Ordering::Relaxed) + 1));
         }
     }
 
     /// Reads the counter. Raises the counter after own changes, because their announcement may have been lost.
-    pub(super) async fn refresh(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn refresh(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let read = read_max(kv, CHANGES).await;
         self.is_current.store(read.is_ok(), Ordering::Relaxed);
         let seen = read?;
@@ -49,7 +49,7 @@ impl Signal {
     }
 
     /// Raises the counter if this incarnation has changes since the last maintenance run.
-    pub(super) async fn raise(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn raise(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         match self.has_changed.load(Ordering::Relaxed) {
             true => self.refresh(kv).await,
             false => Ok(()),

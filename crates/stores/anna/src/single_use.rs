@@ -3,7 +3,6 @@
 //! On Anna, the last version of an ordinary key stays after its end, because an older version could return. A *single-use* key
 //! belongs to one call or function, and all its versions have the same lifetime. So an older version has expired, too.
 
-use super::kv::KeyValue;
 use super::publish::unless_unsuitable;
 use super::{AnnaStore, plain, together};
 use aft_core::reserved::TOKENS;
@@ -28,7 +27,7 @@ pub(super) fn covers(key: &Key) -> bool {
         || key.as_str().starts_with(FUTURES)
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Returns the single-use keys of a commit that expired before a time. The caller may delete their versions.
     pub(super) async fn retire_single_use(
         &self,

@@ -13,7 +13,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::kv::KeyValue;
 use super::objects::delete;
 use super::pack::DecodedOutcome;
 use super::read::{self, Resolved};
@@ -84,7 +83,7 @@ pub(super) fn pass_over_damage(done: Result<(), StorageError>) -> Result<(), Sto
     done
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Examines the next part of this incarnation's log. At the end of the log, the sweep also compacts the log, takes
     /// over logs of dead nodes, and forgets old outcomes.
     pub(super) async fn sweep_own(&self, sweep: &Sweep) -> Result<Swept, StorageError> {

@@ -109,15 +109,15 @@ fn merge(map: &mut Map, key: &str, value: Lattice) -> Result<(), StorageError> {
     Ok(())
 }
 
-async fn open(kv: &Arc<Objects>, incarnation: &str) -> Arc<AnnaStore<Objects>> {
+async fn open(kv: &Arc<Objects>, incarnation: &str) -> Arc<AnnaStore> {
     open_as(kv, "127.0.0.1", incarnation).await
 }
 
-async fn open_as(kv: &Arc<Objects>, node: &str, incarnation: &str) -> Arc<AnnaStore<Objects>> {
+async fn open_as(kv: &Arc<Objects>, node: &str, incarnation: &str) -> Arc<AnnaStore> {
     open_with(kv, options(node, incarnation)).await
 }
 
-async fn open_with(kv: &Arc<Objects>, options: AnnaOptions) -> Arc<AnnaStore<Objects>> {
+async fn open_with(kv: &Arc<Objects>, options: AnnaOptions) -> Arc<AnnaStore> {
     Arc::new(AnnaStore::open(kv.clone(), options).await.unwrap())
 }
 
@@ -146,13 +146,13 @@ fn batch(name: &str, timestamp: u64, writes: &[(&str, Bytes)]) -> CommitBatch {
     }
 }
 
-async fn publish(store: &AnnaStore<Objects>, batch: &CommitBatch) {
+async fn publish(store: &AnnaStore, batch: &CommitBatch) {
     for (written, value) in batch.commit.keys.iter().zip(&batch.values) {
         store.publish(&written.key, &batch.commit.version, value).await.unwrap();
     }
 }
 
-async fn log(store: &AnnaStore<impl KeyValue>) -> Vec<Arc<Commit>> {
+async fn log(store: &AnnaStore) -> Vec<Arc<Commit>> {
     let (mut commits, mut position) = (Vec::new(), LogPosition::default());
     loop {
         let page = store.commits_since(&position, LogScope::All).await.unwrap();

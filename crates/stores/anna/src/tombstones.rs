@@ -118,7 +118,7 @@ impl TombstoneList {
     }
 
     /// Writes all tombstones that were added so far.
-    pub(super) async fn flush(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn flush(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let _turn = self.writing.lock().await;
         while let Some((number, generation, bucket)) = self.next_write() {
             self.write(kv, number, generation, &bucket).await?;
@@ -159,7 +159,7 @@ impl TombstoneList {
 
     async fn write(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         number: u64,
         generation: u64,
         bucket: &GraveBucket,
@@ -171,7 +171,7 @@ impl TombstoneList {
     }
 
     /// Lets readers find the later buckets after the store has lost data. They take a missing bucket for the end.
-    pub(super) async fn mend(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn mend(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         let _turn = self.writing.lock().await;
         let closed = {
             let state = &mut *self.state.lock();
@@ -189,7 +189,7 @@ impl TombstoneList {
     /// contains such tombstones, it is closed first.
     pub(super) async fn due(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         before: Timestamp,
     ) -> Result<Vec<u64>, StorageError> {
         self.flush(kv).await?;
@@ -206,7 +206,7 @@ impl TombstoneList {
 
     pub(super) async fn read(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         number: u64,
     ) -> Result<Vec<Grave>, StorageError> {
         Ok(bucket(kv, &self.chain.view(), number).await?.unwrap_or_default().graves)
@@ -216,7 +216,7 @@ impl TombstoneList {
     /// now.
     pub(super) async fn keep(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         number: u64,
         left: Vec<Grave>,
     ) -> Result<(), StorageError> {
@@ -264,7 +264,7 @@ impl State {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Takes over the tombstones of another node's incarnation, bucket by bucket. With `keeps_last`, the last bucket stays,
     /// because its owner may still write to the bucket.
     pub(super) async fn take_over_tombstones(
@@ -294,7 +294,7 @@ impl<K: KeyValue> AnnaStore<K> {
 
 /// Reads one bucket of tombstones. Returns `None` if the bucket is missing.
 pub(super) async fn bucket(
-    kv: &impl KeyValue,
+    kv: &dyn KeyValue,
     chain: &Chain,
     number: u64,
 ) -> Result<Option<GraveBucket>, StorageError> {

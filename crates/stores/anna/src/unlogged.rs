@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::kv::KeyValue;
 use super::{AnnaStore, latest_versions, single_use, together};
 use aft_core::{Commit, Version};
 use aft_storage::StorageError;
@@ -39,7 +38,7 @@ fn remember(versions: &Mutex<BTreeSet<Version>>, commit: &Commit) {
     versions.insert(commit.version.clone());
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Checks the commits that look-ups of keys have found. Each look-up has checked only its own key.
     ///
     /// # Errors

@@ -3,7 +3,6 @@
 //! Such a sidecar finds no outcome in a log and no bucket in a ring, and raises no watermark. None can start once the store
 //! has the format 2. So this incarnation writes as they do until their leases have stood still for some time.
 
-use super::kv::KeyValue;
 use super::objects::read_max;
 use super::{AnnaStore, names, read};
 use aft_core::{Timestamp, TransactionId};
@@ -42,7 +41,7 @@ impl Upgrade {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Ends the upgrade at once if no other node has a log of the format 1.
     pub(super) async fn begin_upgrade(&self) {
         // After an error, the maintenance runs look again.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::chain::Chain;
 use super::held::Source;
-use super::kv::KeyValue;
 use super::objects::read_max;
 use super::pack::DecodedOutcome;
 use super::read::{Extent, Resolved};
@@ -30,7 +29,7 @@ struct Measured {
     bytes: usize,
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Counts the contents of the store. Objects that no log leads to are not counted.
     pub(super) async fn count(&self) -> Result<Usage, StorageError> {
         let mut count = Count::default();

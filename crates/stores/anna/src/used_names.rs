@@ -89,11 +89,7 @@ impl UsedNames {
     }
 
     /// Writes the waiting names.
-    pub(super) async fn flush(
-        &self,
-        kv: &impl KeyValue,
-        log: &LogName,
-    ) -> Result<(), StorageError> {
+    pub(super) async fn flush(&self, kv: &dyn KeyValue, log: &LogName) -> Result<(), StorageError> {
         let mut page = self.last_page.lock().await;
         loop {
             let names = self.backlog.lock().oldest(PAGE_BYTES - page.bytes);

@@ -10,12 +10,11 @@ use bytes::Bytes;
 use futures_util::future::try_join;
 
 use super::catalog::Search;
-use super::kv::KeyValue;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
 use super::{AnnaStore, names, original, plain, salvage, together};
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Reads the outcome object of an id from one replica.
     pub(super) async fn read_pack(
         &self,

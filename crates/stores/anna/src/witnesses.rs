@@ -58,7 +58,7 @@ impl Witnesses {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Reads the next witnesses after a log scan. So a resting sidecar hardly reads any.
     pub(super) async fn ask_witnesses(&self) -> Result<(), StorageError> {
         self.witnesses.lock().runs += 1;
@@ -118,7 +118,7 @@ impl<K: KeyValue> AnnaStore<K> {
 }
 
 /// The epoch of the store. Writes the witnesses if no sidecar has done that. `found` is the greatest epoch of some of them.
-async fn first_epoch(kv: &impl KeyValue, found: u64) -> Result<u64, StorageError> {
+async fn first_epoch(kv: &dyn KeyValue, found: u64) -> Result<u64, StorageError> {
     if found >= FIRST_EPOCH {
         return Ok(found);
     }
@@ -131,12 +131,12 @@ async fn first_epoch(kv: &impl KeyValue, found: u64) -> Result<u64, StorageError
 }
 
 /// The epoch of each of these witnesses, or 0 for a missing one.
-async fn epochs(kv: &impl KeyValue, numbers: Range<u64>) -> Result<Vec<u64>, StorageError> {
+async fn epochs(kv: &dyn KeyValue, numbers: Range<u64>) -> Result<Vec<u64>, StorageError> {
     let names: Vec<_> = numbers.map(names::witness).collect();
     together(names.iter().map(|name| read_max(kv, name))).await
 }
 
-async fn write_all(kv: &impl KeyValue, epoch: u64) -> Result<(), StorageError> {
+async fn write_all(kv: &dyn KeyValue, epoch: u64) -> Result<(), StorageError> {
     let names: Vec<_> = (0..WITNESSES).map(names::witness).collect();
     together(names.iter().map(|name| write_max(kv, name, epoch))).await.map(drop)
 }

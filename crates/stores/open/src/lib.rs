@@ -1,6 +1,4 @@
 //! The stores: the options of each, and how the daemon opens it.
-// The futures that open DynamoDB are deeply nested.
-#![recursion_limit = "256"]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
@@ -310,8 +308,8 @@ pub async fn open_to_read(
     }
 }
 
-/// A future of this crate. Each crate that awaits an `async fn` compiles its body again, here with the clients of all
-/// stores. A box is compiled once.
+/// A future of this crate. Each crate that awaits an `async fn` compiles its body again, and a box is compiled once.
+/// For that reason, the crates of the stores open them in boxes, too.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + 'a>>;
 
 /// Opens the configured store as [`open`] does, even if the store is an unfinished copy.
@@ -350,14 +348,11 @@ async fn open_by_kind(
             Ok(Arc::new(opened?))
         }
         StorageKind::Memory => Ok(Arc::new(MemoryStore::default())),
-        // One future with the clients of all stores is too deep for the compiler.
-        StorageKind::Anna => Box::pin(anna::open(config)).await,
-        StorageKind::Redis => Box::pin(redis::open(store, background, purpose)).await,
-        StorageKind::Postgres => Box::pin(postgres::open(store, purpose)).await,
-        StorageKind::DynamoDb => {
-            Box::pin(dynamodb::open(store, config.node.clone(), purpose)).await
-        }
-        StorageKind::S3 => Box::pin(s3::open(store, config.node.clone(), purpose)).await,
+        StorageKind::Anna => anna::open(config).await,
+        StorageKind::Redis => redis::open(store, background, purpose).await,
+        StorageKind::Postgres => postgres::open(store, purpose).await,
+        StorageKind::DynamoDb => dynamodb::open(store, config.node.clone(), purpose).await,
+        StorageKind::S3 => s3::open(store, config.node.clone(), purpose).await,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::{join, join3, join4};
 
 use super::{
@@ -14,49 +15,52 @@ use aft_storage::{ClockReading, StorageError};
 impl RedisStore {
     /// Opens the store for an ephemeral sidecar. If the prefix is claimed already, that takes one round trip, and permissions are
     /// not checked. The sidecar of a command that `only_reads` claims no prefix, and stores no summaries.
-    pub async fn open_ephemeral(
+    pub fn open_ephemeral(
         options: RedisOptions,
         only_reads: bool,
-    ) -> Result<Self, OpenError> {
-        let failed = |fault| OpenError::of(&*options.servers, fault);
-        let timeout = options.timeout;
-        let target = Target { topology: Topology::One, purpose: Purpose::Read, timeout };
-        let connected = within(&*options.runtime, timeout, options.servers.connect(target)).await;
-        let silent = || Fault::new(FaultKind::NotSent, format!("no answer within {timeout:?}"));
-        let connection = connected.unwrap_or_else(|| Err(silent())).map_err(failed)?;
-        let mut server = Server::on_one_connection(&options, target, connection);
-        let (about, hashes, claim) = join3(
-            join(server.ask::<Info>(info::question()), server.check()),
-            server.load_scripts(),
-            open::read_claim(&server, &options),
-        )
-        .await;
-        let (info, checked) = about;
-        if info.map_err(failed)?.topology() == Topology::Cluster {
-            return Err(OpenError::EphemeralCluster(options.servers.to_string()));
-        }
-        options.servers.check(Topology::One)?;
-        checked.map_err(failed)?;
-        server.hashes = hashes.map_err(failed)?;
-        if let Some(why) = server.refusal() {
-            return Err(OpenError::Unsafe { why });
-        }
-        let names = if claim? == Some((open::FORMAT, 1)) {
-            Names::new(&options.prefix, 1)
-        } else {
-            permissions::look(&options, !only_reads).await?;
-            open::claim(&server, &options, !only_reads).await?.0
-        };
-        // Such a store was copied out of a cluster.
-        if names.partitions().len() > 1 {
-            return Err(OpenError::EphemeralCluster(options.servers.to_string()));
-        }
-        let mut store = Self::on(Arc::new(server), options, names, false);
-        if only_reads {
-            store.omit_write_sets_above(usize::MAX);
-        }
-        store.answer_without_log();
-        Ok(store)
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let failed = |fault| OpenError::of(&*options.servers, fault);
+            let timeout = options.timeout;
+            let target = Target { topology: Topology::One, purpose: Purpose::Read, timeout };
+            let connected =
+                within(&*options.runtime, timeout, options.servers.connect(target)).await;
+            let silent = || Fault::new(FaultKind::NotSent, format!("no answer within {timeout:?}"));
+            let connection = connected.unwrap_or_else(|| Err(silent())).map_err(failed)?;
+            let mut server = Server::on_one_connection(&options, target, connection);
+            let (about, hashes, claim) = join3(
+                join(server.ask::<Info>(info::question()), server.check()),
+                server.load_scripts(),
+                open::read_claim(&server, &options),
+            )
+            .await;
+            let (info, checked) = about;
+            if info.map_err(failed)?.topology() == Topology::Cluster {
+                return Err(OpenError::EphemeralCluster(options.servers.to_string()));
+            }
+            options.servers.check(Topology::One)?;
+            checked.map_err(failed)?;
+            server.hashes = hashes.map_err(failed)?;
+            if let Some(why) = server.refusal() {
+                return Err(OpenError::Unsafe { why });
+            }
+            let names = if claim? == Some((open::FORMAT, 1)) {
+                Names::new(&options.prefix, 1)
+            } else {
+                permissions::look(&options, !only_reads).await?;
+                open::claim(&server, &options, !only_reads).await?.0
+            };
+            // Such a store was copied out of a cluster.
+            if names.partitions().len() > 1 {
+                return Err(OpenError::EphemeralCluster(options.servers.to_string()));
+            }
+            let mut store = Self::on(Arc::new(server), options, names, false);
+            if only_reads {
+                store.omit_write_sets_above(usize::MAX);
+            }
+            store.answer_without_log();
+            Ok(store)
+        })
     }
 
     /// See [`Storage::check_in`](aft_storage::Storage::check_in). The four commands share one round trip.

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
@@ -193,13 +194,13 @@ pub struct RedisStore {
 
 impl RedisStore {
     /// Connects, checks whether the servers can be trusted with data, and claims the prefix.
-    pub async fn open(options: RedisOptions) -> Result<Self, OpenError> {
-        Self::connect(options, true).await
+    pub fn open(options: RedisOptions) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(Self::connect(options, true))
     }
 
     /// Opens the store for a command that only reads. Claims no prefix, and leaves an older format as it is.
-    pub async fn open_to_read(options: RedisOptions) -> Result<Self, OpenError> {
-        Self::connect(options, false).await
+    pub fn open_to_read(options: RedisOptions) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(Self::connect(options, false))
     }
 
     async fn connect(options: RedisOptions, may_write: bool) -> Result<Self, OpenError> {
@@ -294,19 +295,26 @@ fn time_ns((seconds, micros): (u64, u64)) -> u64 {
 }
 
 /// Asks the servers whether the store could be opened, and changes nothing. Returns what answers.
-pub async fn probe(options: &RedisOptions) -> Result<String, OpenError> {
-    let (connection, topology) = permissions::look(options, true).await?;
-    // In a cluster, another server may hold the number. Then only the start of a sidecar checks the number.
-    let replies = connection.send(&[open::claimed(&options.prefix)]).await;
-    let found = replies.ok().and_then(|mut replies| <[_; 2]>::of(replies.pop()?).ok());
-    open::check_format(found.and_then(|[format, _]: [Option<u64>; 2]| format), &*options.servers)?;
-    let replies = connection.send(&[info::question()]).await;
-    let info = replies.ok().and_then(|mut replies| Info::of(replies.pop()?).ok());
-    if let Some(risk) = info.and_then(|info| info.risk(topology)).filter(|_| !options.accept_risk) {
-        return Err(OpenError::Unsafe { why: format!("Redis at {}: {risk}", options.servers) });
-    }
-    let kind = if topology == Topology::One { "one server" } else { "a cluster" };
-    Ok(format!("Redis answers at {}: {kind}", options.servers))
+pub fn probe(options: &RedisOptions) -> BoxFuture<'_, Result<String, OpenError>> {
+    Box::pin(async move {
+        let (connection, topology) = permissions::look(options, true).await?;
+        // In a cluster, another server may hold the number. Then only the start of a sidecar checks the number.
+        let replies = connection.send(&[open::claimed(&options.prefix)]).await;
+        let found = replies.ok().and_then(|mut replies| <[_; 2]>::of(replies.pop()?).ok());
+        open::check_format(
+            found.and_then(|[format, _]: [Option<u64>; 2]| format),
+            &*options.servers,
+        )?;
+        let replies = connection.send(&[info::question()]).await;
+        let info = replies.ok().and_then(|mut replies| Info::of(replies.pop()?).ok());
+        if let Some(risk) =
+            info.and_then(|info| info.risk(topology)).filter(|_| !options.accept_risk)
+        {
+            return Err(OpenError::Unsafe { why: format!("Redis at {}: {risk}", options.servers) });
+        }
+        let kind = if topology == Topology::One { "one server" } else { "a cluster" };
+        Ok(format!("Redis answers at {}: {kind}", options.servers))
+    })
 }
 
 #[async_trait]

@@ -9,15 +9,14 @@ use parking_lot::Mutex;
 use super::registers::Ballot;
 use super::{Isolation, is_always_claimed};
 use crate::ids::KnownOutcome;
-use crate::kv::KeyValue;
 use crate::{AnnaStore, names, salvage};
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};
 use aft_storage::claims::{ClaimStore, Fate, KeyClaims, StoredClaims};
 use aft_storage::{Guards, Storage, StorageError};
 
 /// Serves one request for a commit.
-pub(super) struct CommitClaims<'a, K> {
-    store: &'a AnnaStore<K>,
+pub(super) struct CommitClaims<'a> {
+    store: &'a AnnaStore,
     isolation: &'a Isolation,
     guards: Option<&'a Guards>,
     /// Whether a floor has refused an earlier timestamp of this attempt.
@@ -34,9 +33,9 @@ fn commits(outcome: &Outcome, version: &Version) -> bool {
     matches!(outcome, Outcome::Committed(commit) if commit.version == *version)
 }
 
-impl<'a, K: KeyValue> CommitClaims<'a, K> {
+impl<'a> CommitClaims<'a> {
     pub(super) fn new(
-        store: &'a AnnaStore<K>,
+        store: &'a AnnaStore,
         isolation: &'a Isolation,
         guards: Option<&'a Guards>,
         was_stale: bool,
@@ -107,7 +106,7 @@ impl<'a, K: KeyValue> CommitClaims<'a, K> {
 }
 
 #[async_trait]
-impl<K: KeyValue> ClaimStore for CommitClaims<'_, K> {
+impl ClaimStore for CommitClaims<'_> {
     type Tag = Ballot;
 
     async fn read_claims(&self, keys: &[&Key]) -> Result<Vec<StoredClaims<Ballot>>, StorageError> {

@@ -52,7 +52,7 @@ impl Isolation {
     }
 
     /// Does ahead what the first claim would have to do.
-    pub(super) async fn prepare(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+    pub(super) async fn prepare(&self, kv: &dyn KeyValue) -> Result<(), StorageError> {
         self.registers.proposer_number(kv).await.map(drop)
     }
 
@@ -117,7 +117,7 @@ fn claimed_part(batch: &CommitBatch) -> Result<CommitBatch, StorageError> {
     })
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Claims the keys of a commit, checks its guards, and proposes the commit.
     pub(super) async fn claim_and_commit(
         &self,

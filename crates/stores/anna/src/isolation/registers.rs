@@ -80,12 +80,12 @@ impl Registers {
     }
 
     /// A number that no other incarnation has, so that no ballot gets two values.
-    pub(super) async fn proposer_number(&self, kv: &impl KeyValue) -> Result<u64, StorageError> {
+    pub(super) async fn proposer_number(&self, kv: &dyn KeyValue) -> Result<u64, StorageError> {
         self.number.get_or_try_init(|| self.win_number(kv)).await.copied()
     }
 
     /// Each applicant writes before it reads. So of two applicants for a number, at least one sees the other one.
-    async fn win_number(&self, kv: &impl KeyValue) -> Result<u64, StorageError> {
+    async fn win_number(&self, kv: &dyn KeyValue) -> Result<u64, StorageError> {
         let applicant = self.log.to_string();
         for seed in 0..NUMBER_TRIES {
             let number = xxh3_64_with_seed(applicant.as_bytes(), seed) % (1 << PROPOSER_BITS);
@@ -118,7 +118,7 @@ impl Registers {
     /// Reads the claims on a key. All replacements that rest on earlier reads fail from now on.
     pub(super) async fn read(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         key: &Key,
     ) -> Result<StoredClaims<Ballot>, StorageError> {
         self.read_above(kv, key, 0, 0).await
@@ -126,7 +126,7 @@ impl Registers {
 
     async fn read_above(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         key: &Key,
         mut met: u64,
         preemptions: u32,
@@ -155,7 +155,7 @@ impl Registers {
     /// Writes the claims at the ballot of their read. After a preemption, returns a new read, which may show this write.
     pub(super) async fn replace(
         &self,
-        kv: &impl KeyValue,
+        kv: &dyn KeyValue,
         key: &Key,
         claims: &KeyClaims,
         ballot: Ballot,

@@ -33,7 +33,7 @@ struct OldLogs {
 
 impl OldLogs {
     /// Returns `None` if the switch is complete.
-    async fn find(kv: &impl KeyValue) -> Result<Option<Self>, StorageError> {
+    async fn find(kv: &dyn KeyValue) -> Result<Option<Self>, StorageError> {
         let mut found = Self::default();
         for node in string_set(kv.get_newest(names::NODES).await?)? {
             // A sidecar with claims registers before it renews the lease. In this order, that renewal is never taken for an old one.
@@ -51,7 +51,7 @@ impl OldLogs {
     }
 
     /// Whether another sidecar has completed the switch. Fails if a sidecar without claims has shown that it runs.
-    async fn is_switched_since(&self, kv: &impl KeyValue) -> Result<bool, StorageError> {
+    async fn is_switched_since(&self, kv: &dyn KeyValue) -> Result<bool, StorageError> {
         let Some(now) = Self::find(kv).await? else { return Ok(true) };
         let started = now.logs.iter().find(|log| !self.logs.contains(log)).map(|log| &log.node);
         let renewed =
@@ -66,7 +66,7 @@ impl OldLogs {
     }
 }
 
-impl<K: KeyValue> AnnaStore<K> {
+impl AnnaStore {
     /// Switches the isolation levels on, unless the store has them.
     pub(crate) async fn switch_on(&self, isolation: &Isolation) -> Result<(), StorageError> {
         let kv = &*self.kv;

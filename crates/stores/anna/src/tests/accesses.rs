@@ -4,7 +4,7 @@ use super::held::generated;
 use super::*;
 use crate::upgrade::QUIET_RUNS;
 
-type Store = Arc<AnnaStore<Objects>>;
+type Store = Arc<AnnaStore>;
 
 async fn node(kv: &Arc<Objects>, name: &str) -> Store {
     let store = open_as(kv, name, "1").await;

@@ -6,14 +6,14 @@ use super::*;
 const MS: u64 = 1_000_000;
 
 /// Opens a node whose buckets have one entry each, so that other nodes can adopt every entry.
-async fn open_node(kv: &Arc<Objects>, node: &str) -> Arc<AnnaStore<Objects>> {
+async fn open_node(kv: &Arc<Objects>, node: &str) -> Arc<AnnaStore> {
     let store = open_with(kv, AnnaOptions { bucket_entries: 1, ..options(node, "1") }).await;
     store.maintain().await.unwrap();
     store
 }
 
 /// Sweeps until the store has adopted the logs of the other nodes, which do not renew their leases meanwhile.
-async fn adopt(store: &AnnaStore<Objects>) {
+async fn adopt(store: &AnnaStore) {
     let sweep = Sweep { orphans_before: Timestamp(9 * MS), ..sweep(0, 0) };
     for _ in 0..2 {
         follow(store).await;

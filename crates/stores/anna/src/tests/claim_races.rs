@@ -59,7 +59,7 @@ impl KeyValue for Racing {
 }
 
 /// Returns the version that each committed update has read.
-async fn run_updates(store: AnnaStore<Racing>, numbers: &AtomicU64) -> Vec<Option<Version>> {
+async fn run_updates(store: AnnaStore, numbers: &AtomicU64) -> Vec<Option<Version>> {
     let mut latest: Option<CommitBatch> = None;
     let mut replaced = Vec::new();
     while replaced.len() < UPDATES {

@@ -212,7 +212,7 @@ impl KeyValue for Handle {
     }
 }
 
-type Sidecar = Arc<AnnaStore<Handle>>;
+type Sidecar = Arc<AnnaStore>;
 
 /// The result of an operation.
 enum Answer {

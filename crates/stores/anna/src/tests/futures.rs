@@ -4,11 +4,11 @@ use super::*;
 
 const EXPIRES: Timestamp = Timestamp(5_000);
 
-async fn commit_expiring(store: &AnnaStore<Objects>, number: u64, key: &str) {
+async fn commit_expiring(store: &AnnaStore, number: u64, key: &str) {
     commit_expiring_value(store, number, key, "v".into()).await;
 }
 
-async fn commit_expiring_value(store: &AnnaStore<Objects>, number: u64, key: &str, value: Bytes) {
+async fn commit_expiring_value(store: &AnnaStore, number: u64, key: &str, value: Bytes) {
     let mut one = batch(&format!("c{number}"), number + 1, &[(key, value)]);
     let keys = vec![WrittenKey { expires: EXPIRES, ..one.commit.keys[0].clone() }];
     one.commit = Arc::new(Commit::new(one.commit.version.clone(), keys, "127.0.0.1".into()));
@@ -16,7 +16,7 @@ async fn commit_expiring_value(store: &AnnaStore<Objects>, number: u64, key: &st
     store.publish_commit(&one).await.unwrap();
 }
 
-async fn sweep_before(store: &AnnaStore<Objects>, superseded_before: Timestamp) {
+async fn sweep_before(store: &AnnaStore, superseded_before: Timestamp) {
     let sweep = super::garbage::sweep(superseded_before.0, 0);
     while !store.sweep(&sweep).await.unwrap().end {}
 }

@@ -7,7 +7,7 @@ use aft_storage::{Share, Superseded, remains};
 const BUCKET_ENTRIES: usize = 4;
 pub(super) const FAR: u64 = u64::MAX >> 2;
 
-pub(super) async fn open_small(kv: &Arc<Objects>, incarnation: &str) -> Arc<AnnaStore<Objects>> {
+pub(super) async fn open_small(kv: &Arc<Objects>, incarnation: &str) -> Arc<AnnaStore> {
     let small = AnnaOptions { bucket_entries: BUCKET_ENTRIES, ..options("127.0.0.1", incarnation) };
     open_with(kv, small).await
 }
@@ -40,7 +40,7 @@ pub(super) fn sweep(superseded_before: u64, outcomes_before: u64) -> Sweep {
     }
 }
 
-pub(super) async fn sweep_twice(store: &AnnaStore<Objects>, sweep: &Sweep) -> Swept {
+pub(super) async fn sweep_twice(store: &AnnaStore, sweep: &Sweep) -> Swept {
     let mut all = Swept::default();
     for _ in 0..2 {
         loop {
@@ -55,11 +55,7 @@ pub(super) async fn sweep_twice(store: &AnnaStore<Objects>, sweep: &Sweep) -> Sw
 }
 
 /// Writes a few keys repeatedly and collects the superseded versions. Returns the newest commit of each key.
-pub(super) async fn overwrite(
-    store: &AnnaStore<Objects>,
-    keys: usize,
-    commits: usize,
-) -> Vec<CommitBatch> {
+pub(super) async fn overwrite(store: &AnnaStore, keys: usize, commits: usize) -> Vec<CommitBatch> {
     let mut newest: Vec<CommitBatch> = Vec::new();
     for n in 0..commits {
         let key = format!("k{}", n % keys);
@@ -77,7 +73,7 @@ pub(super) async fn overwrite(
     newest
 }
 
-pub(super) async fn assert_readable(store: &AnnaStore<Objects>, batches: &[CommitBatch]) {
+pub(super) async fn assert_readable(store: &AnnaStore, batches: &[CommitBatch]) {
     let log = log(store).await;
     for batch in batches {
         let commit = &batch.commit;
@@ -154,7 +150,7 @@ async fn who_follows_the_log_misses_nothing_while_it_is_compacted() {
 }
 
 /// Writes one key repeatedly and collects the superseded versions. Returns the last commit.
-async fn overwrite_from(store: &AnnaStore<Objects>, from: usize, commits: usize) -> CommitBatch {
+async fn overwrite_from(store: &AnnaStore, from: usize, commits: usize) -> CommitBatch {
     let mut newest: Option<CommitBatch> = None;
     for n in from..from + commits {
         let value = Bytes::from(format!("value {n}"));
@@ -278,7 +274,7 @@ async fn the_log_of_a_node_that_does_not_come_back_is_taken_over_but_for_its_end
     assert_readable(&gone, &newest).await;
 }
 
-pub(super) async fn follow(store: &AnnaStore<Objects>) {
+pub(super) async fn follow(store: &AnnaStore) {
     store.commits_since(&LogPosition::default(), LogScope::Others).await.unwrap();
 }
 

@@ -28,7 +28,7 @@ fn names(kv: &Objects, prefix: &str) -> usize {
 }
 
 /// Commits these numbers, and collects what they supersede.
-async fn overwrite(store: &AnnaStore<Objects>, numbers: std::ops::Range<u64>) {
+async fn overwrite(store: &AnnaStore, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let new = generated(number);
         assert_eq!(store.commit(new.clone()).await, Ok(committed(&new)));

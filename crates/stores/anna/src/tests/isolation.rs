@@ -42,12 +42,12 @@ struct Rig {
 }
 
 impl Rig {
-    async fn try_open(&self, node: &str) -> Result<AnnaStore<Objects>, StorageError> {
+    async fn try_open(&self, node: &str) -> Result<AnnaStore, StorageError> {
         let options = AnnaOptions { isolation: Some(self.clock.clone()), ..options(node, "2") };
         AnnaStore::open(self.kv.clone(), options).await
     }
 
-    async fn open(&self, node: &str) -> AnnaStore<Objects> {
+    async fn open(&self, node: &str) -> AnnaStore {
         self.try_open(node).await.unwrap()
     }
 }
@@ -85,7 +85,7 @@ fn conflict(with: &CommitBatch) -> Result<Outcome, StorageError> {
     Err(StorageError::Conflict(vec![with.commit.clone()]))
 }
 
-async fn commit(store: &AnnaStore<Objects>, batch: CommitBatch) -> CommitBatch {
+async fn commit(store: &AnnaStore, batch: CommitBatch) -> CommitBatch {
     assert_eq!(store.commit(batch.clone()).await, committed(&batch));
     batch
 }

@@ -87,7 +87,7 @@ fn a_commit_of_4_kb_takes_three_trips_from_the_first_one_on() {
     assert_eq!(store.log.chain.view().rings(), 4);
 }
 
-async fn commit_all(store: &AnnaStore<Objects>, numbers: std::ops::Range<u64>) {
+async fn commit_all(store: &AnnaStore, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let outcome = store.commit(call(number)).await;
         assert!(matches!(outcome, Ok(Outcome::Committed(_))), "commit {number}: {outcome:?}");

@@ -4,7 +4,7 @@ use super::held::generated;
 use super::*;
 use crate::log::BUCKETS_OPEN_MAX;
 
-type Store = Arc<AnnaStore<Objects>>;
+type Store = Arc<AnnaStore>;
 
 fn key() -> Key {
     Key::parse("k").unwrap()

@@ -4,13 +4,13 @@ use super::*;
 
 const FORMS: [PublishedForm; 2] = [PublishedForm::Bytes, PublishedForm::KeyValuePair];
 
-async fn open_for(kv: &Arc<Objects>, node: &str, form: PublishedForm) -> Arc<AnnaStore<Objects>> {
+async fn open_for(kv: &Arc<Objects>, node: &str, form: PublishedForm) -> Arc<AnnaStore> {
     let publication = Publication { form, ..Publication::default() };
     open_with(kv, AnnaOptions { publication, ..options(node, "1") }).await
 }
 
 /// The plain value of a key, and whether a sidecar has published the value.
-async fn plain(store: &AnnaStore<Objects>, key: &str) -> (Bytes, bool) {
+async fn plain(store: &AnnaStore, key: &str) -> (Bytes, bool) {
     let found = store.plain_values(&[Key::parse(key).unwrap()]).await.unwrap().remove(0).unwrap();
     (found.value, found.published)
 }
@@ -76,7 +76,7 @@ fn ending(mut batch: CommitBatch, expires: u64) -> CommitBatch {
     batch
 }
 
-async fn maintain(store: &AnnaStore<Objects>, wall_ns: u64) {
+async fn maintain(store: &AnnaStore, wall_ns: u64) {
     for _ in 0..3 {
         store.maintain_plain_keys(wall_ns).await.unwrap();
     }

@@ -3,7 +3,7 @@
 use super::garbage::{assert_readable, open_small, overwrite, sweep, sweep_twice};
 use super::*;
 
-async fn commit_lasting_value(store: &AnnaStore<Objects>) -> CommitBatch {
+async fn commit_lasting_value(store: &AnnaStore) -> CommitBatch {
     let stays = batch("stays", 1, &[("stays", "v".into())]);
     store.commit(stays.clone()).await.unwrap();
     publish(store, &stays).await;

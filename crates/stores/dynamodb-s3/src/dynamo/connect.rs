@@ -14,6 +14,7 @@ use aws_sdk_dynamodb::types::{
     AttributeDefinition, BillingMode, KeySchemaElement, KeyType, ScalarAttributeType,
     TableDescription, TableStatus,
 };
+use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
 use super::interceptor::ResponseInterceptor;
@@ -68,20 +69,22 @@ impl ConnectOptions {
     }
 
     /// Asks DynamoDB whether the table can be used, and changes nothing. Returns what answers.
-    pub async fn probe(&self) -> Result<String, OpenError> {
-        let table = &self.table;
-        let (client, _) = self.client(&Arc::default()).await?;
-        match self.describe(&client, table).await? {
-            Some(found) if is_ours(&found) => {
-                self.check_format(&client).await?;
-                Ok(format!("DynamoDB has the table {table:?}"))
+    pub fn probe(&self) -> BoxFuture<'_, Result<String, OpenError>> {
+        Box::pin(async move {
+            let table = &self.table;
+            let (client, _) = self.client(&Arc::default()).await?;
+            match self.describe(&client, table).await? {
+                Some(found) if is_ours(&found) => {
+                    self.check_format(&client).await?;
+                    Ok(format!("DynamoDB has the table {table:?}"))
+                }
+                Some(_) => Err(self.unsuitable()),
+                None if self.create => {
+                    Ok(format!("DynamoDB answers; the table {table:?} will be created"))
+                }
+                None => Err(self.missing()),
             }
-            Some(_) => Err(self.unsuitable()),
-            None if self.create => {
-                Ok(format!("DynamoDB answers; the table {table:?} will be created"))
-            }
-            None => Err(self.missing()),
-        }
+        })
     }
 
     /// Checks that the keys of a table are those of a table of the original AFT.

@@ -31,6 +31,7 @@ mod service;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 pub use self::connect::{ConnectOptions, Credentials};
 use self::convert::Conversion;
@@ -64,16 +65,16 @@ pub struct DynamoOptions {
 ///
 /// # Errors
 /// Returns an [`OpenError`]. Only [`OpenError::Away`] may disappear without a change by the operator.
-pub async fn open(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
-    open_table(options, true).await
+pub fn open(options: DynamoOptions) -> BoxFuture<'static, Result<ObjectStore, OpenError>> {
+    Box::pin(open_table(options, true))
 }
 
 /// Opens the table for a command that only reads. Stores no format and no fence, and converts nothing.
 ///
 /// # Errors
 /// As for [`open`]. A table of the format 1 is refused.
-pub async fn open_to_read(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
-    open_table(options, false).await
+pub fn open_to_read(options: DynamoOptions) -> BoxFuture<'static, Result<ObjectStore, OpenError>> {
+    Box::pin(open_table(options, false))
 }
 
 async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectStore, OpenError> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use object_store::aws::{AmazonS3, AmazonS3Builder, S3ConditionalPut};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
@@ -113,22 +114,24 @@ impl ConnectOptions {
     }
 
     /// Asks S3 whether the bucket can be listed, and changes nothing. Returns what answers.
-    pub async fn probe(&self) -> Result<String, OpenError> {
-        let client = self.client(&Arc::default())?;
-        let bucket = &self.bucket;
-        match self.look(&client).await {
-            Ok(()) => {
-                let service = Arc::new(self.bucket(client, Arc::default(), Duration::ZERO));
-                let store = ObjectStore::new(service, Arc::new(TokioRuntime), 0, "");
-                let checked = store.check_format(FORMAT, &self.place()).await;
-                checked.map_err(|error| self.not_read(error))?;
-                Ok(format!("S3 has the bucket {bucket:?}"))
+    pub fn probe(&self) -> BoxFuture<'_, Result<String, OpenError>> {
+        Box::pin(async move {
+            let client = self.client(&Arc::default())?;
+            let bucket = &self.bucket;
+            match self.look(&client).await {
+                Ok(()) => {
+                    let service = Arc::new(self.bucket(client, Arc::default(), Duration::ZERO));
+                    let store = ObjectStore::new(service, Arc::new(TokioRuntime), 0, "");
+                    let checked = store.check_format(FORMAT, &self.place()).await;
+                    checked.map_err(|error| self.not_read(error))?;
+                    Ok(format!("S3 has the bucket {bucket:?}"))
+                }
+                Err(OpenError::Missing(_)) if self.create => {
+                    Ok(format!("S3 answers; the bucket {bucket:?} will be created"))
+                }
+                Err(error) => Err(error),
             }
-            Err(OpenError::Missing(_)) if self.create => {
-                Ok(format!("S3 answers; the bucket {bucket:?} will be created"))
-            }
-            Err(error) => Err(error),
-        }
+        })
     }
 
     fn client(&self, clock: &Arc<ServerClock>) -> Result<AmazonS3, OpenError> {

@@ -43,6 +43,7 @@ use aft_storage::GuardSupport;
 use aft_storage::runtime::TokioRuntime;
 pub use aft_store_objects::LISTING_MAX;
 use aft_store_objects::{ObjectStore, PlainSource};
+use futures_util::future::BoxFuture;
 
 /// Number of the format that this store writes and reads.
 const FORMAT: u64 = 1;
@@ -68,16 +69,16 @@ pub struct S3Options {
 ///
 /// # Errors
 /// Returns an [`OpenError`]. Only [`OpenError::Away`] may disappear without a change by the operator.
-pub async fn open(options: S3Options) -> Result<ObjectStore, OpenError> {
-    open_bucket(options, true).await
+pub fn open(options: S3Options) -> BoxFuture<'static, Result<ObjectStore, OpenError>> {
+    Box::pin(open_bucket(options, true))
 }
 
 /// Opens the bucket for a command that only reads. Does not try conditional writes out, and stores no format.
 ///
 /// # Errors
 /// As for [`open`].
-pub async fn open_to_read(options: S3Options) -> Result<ObjectStore, OpenError> {
-    open_bucket(options, false).await
+pub fn open_to_read(options: S3Options) -> BoxFuture<'static, Result<ObjectStore, OpenError>> {
+    Box::pin(open_bucket(options, false))
 }
 
 async fn open_bucket(options: S3Options, may_write: bool) -> Result<ObjectStore, OpenError> {

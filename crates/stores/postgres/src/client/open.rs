@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio_postgres::{Client, Error};
 
 use aft_core::{NewerFormat, refuse_newer};
@@ -143,59 +144,74 @@ impl OpenError {
 }
 
 /// Connects to the primary and checks the tables. Creates them if that is allowed.
-pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let mut opening = Opening::connect(options, false).await?;
-    let amendment = opening.prepare(options.create).await?;
-    Ok(opening.into_server(amendment))
+pub fn open(options: &ConnectOptions) -> BoxFuture<'_, Result<PostgresServer, OpenError>> {
+    Box::pin(async move {
+        let mut opening = Opening::connect(options, false).await?;
+        let amendment = opening.prepare(options.create).await?;
+        Ok(opening.into_server(amendment))
+    })
 }
 
 /// Opens the store for an ephemeral sidecar. If the tables are in order, that takes one round trip, and privileges are not
 /// checked. The sidecar upgrades no tables, because sidecars of the older format may still run.
 /// The sidecar of a command that `only_reads` amends no tables either.
-pub async fn open_ephemeral(
+pub fn open_ephemeral(
     options: &ConnectOptions,
     only_reads: bool,
-) -> Result<PostgresServer, OpenError> {
-    let mut opening = Opening::connect(options, true).await?;
-    let amended = in_time(options, schema::amended(opening.client(), &options.schema)).await?;
-    let amendment = match opening.go_on(amended).await? {
-        Ok(Amended { format: FORMAT, amendment, may_amend, .. })
-            if amendment == Amendment::NEWEST || !may_amend || only_reads =>
-        {
-            amendment
-        }
-        _ if only_reads && !options.create => {
-            opening.check(&opening.look().await?).await?;
-            Amendment::None
-        }
-        _ => opening.prepare(false).await?,
-    };
-    Ok(opening.into_server(amendment))
+) -> BoxFuture<'_, Result<PostgresServer, OpenError>> {
+    Box::pin(async move {
+        let mut opening = Opening::connect(options, true).await?;
+        let amended = in_time(options, schema::amended(opening.client(), &options.schema)).await?;
+        let amendment = match opening.go_on(amended).await? {
+            Ok(Amended { format: FORMAT, amendment, may_amend, .. })
+                if amendment == Amendment::NEWEST || !may_amend || only_reads =>
+            {
+                amendment
+            }
+            _ if only_reads && !options.create => {
+                opening.check(&opening.look().await?).await?;
+                Amendment::None
+            }
+            _ => opening.prepare(false).await?,
+        };
+        Ok(opening.into_server(amendment))
+    })
 }
 
 /// Connects to the primary and checks the tables, for a command that only reads. Creates, upgrades and amends nothing.
-pub async fn open_to_read(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let opening = Opening::connect(options, false).await?;
-    opening.check(&opening.look().await?).await?;
-    Ok(opening.into_server(Amendment::None))
+pub fn open_to_read(options: &ConnectOptions) -> BoxFuture<'_, Result<PostgresServer, OpenError>> {
+    Box::pin(async move {
+        let opening = Opening::connect(options, false).await?;
+        opening.check(&opening.look().await?).await?;
+        Ok(opening.into_server(Amendment::None))
+    })
 }
 
 /// Checks whether the store could be opened, and changes nothing. Returns what answers.
-pub async fn probe(options: &ConnectOptions) -> Result<String, OpenError> {
-    let mut opening = Opening::connect(options, false).await?;
-    let found = opening.look().await?;
-    let version = format!("PostgreSQL {} answers at {}", found.version / 10_000, options.address);
-    if !found.has_tables && options.create {
-        let rehearsal =
-            format!("BEGIN; {} ROLLBACK", schema::sql(&options.schema, found.has_schema));
-        opening.client().batch_execute(&rehearsal).await.map_err(|error| failed(options, error))?;
-        return Ok(format!("{version}; the sidecar will create its tables"));
-    }
-    if opening.format().await? == Some(FORMAT - 1) && options.create {
-        return Ok(format!("{version}; the sidecar will upgrade its tables to format {FORMAT}"));
-    }
-    opening.check(&found).await?;
-    Ok(version)
+pub fn probe(options: &ConnectOptions) -> BoxFuture<'_, Result<String, OpenError>> {
+    Box::pin(async move {
+        let mut opening = Opening::connect(options, false).await?;
+        let found = opening.look().await?;
+        let version =
+            format!("PostgreSQL {} answers at {}", found.version / 10_000, options.address);
+        if !found.has_tables && options.create {
+            let rehearsal =
+                format!("BEGIN; {} ROLLBACK", schema::sql(&options.schema, found.has_schema));
+            opening
+                .client()
+                .batch_execute(&rehearsal)
+                .await
+                .map_err(|error| failed(options, error))?;
+            return Ok(format!("{version}; the sidecar will create its tables"));
+        }
+        if opening.format().await? == Some(FORMAT - 1) && options.create {
+            return Ok(format!(
+                "{version}; the sidecar will upgrade its tables to format {FORMAT}"
+            ));
+        }
+        opening.check(&found).await?;
+        Ok(version)
+    })
 }
 
 /// A store that is being opened, with its first session.

@@ -67,7 +67,7 @@ pub(super) struct Direct {
     runtime: Handle,
     node: String,
     pub(super) client: Client,
-    pub(super) store: AnnaStore<Unlisted>,
+    pub(super) store: AnnaStore,
 }
 
 impl Direct {
