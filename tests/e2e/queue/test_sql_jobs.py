@@ -457,6 +457,7 @@ def test_a_call_that_the_server_evaluates_again_fails(
     caller.execute("""
         CREATE FUNCTION is_new(id text) RETURNS boolean LANGUAGE plpgsql AS
             'BEGIN RETURN aft.once(id); END';
+        CREATE FUNCTION inlined(id text) RETURNS boolean LANGUAGE sql AS 'SELECT aft.once(id)';
         CREATE PROCEDURE count_sale(sale text) LANGUAGE plpgsql AS
             'BEGIN UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once(sale); END';
         PREPARE counting AS UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once($1)""")
@@ -467,6 +468,10 @@ def test_a_call_that_the_server_evaluates_again_fails(
         "WITH gone AS (DELETE FROM totals WHERE id = 1 AND aft.once('a') RETURNING id) TABLE gone",
         "SELECT FROM totals WHERE id = 1 AND aft.once('a') FOR UPDATE",
         "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND is_new('a')",
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND inlined('a')",
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once('a' || id))",
+        "UPDATE totals AS t SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once(t.id::text))",
+        "UPDATE totals SET note = (SELECT aft.emit('t', sum)) WHERE id = 1",
         "CALL count_sale('a')",
         "EXECUTE counting('a')",
         "UPDATE totals SET note = aft.emit('t', sum)",
@@ -486,6 +491,8 @@ def test_the_forms_in_the_hints_count_once(client: aft.Client[bytes], connect: C
         "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once('a'))",
         """WITH fresh AS (SELECT * FROM unnest('{a,b,b}'::text[]) AS sale WHERE aft.once(sale))
             UPDATE totals SET sum = sum + (SELECT count(*) FROM fresh) WHERE id = 1""",
+        """DO $$ DECLARE sale text := 'd'; BEGIN
+            UPDATE totals SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once(sale)); END $$""",
         "UPDATE totals SET sum = sum + 1 WHERE id = 1 RETURNING aft.emit('t', 'p')",
         "UPDATE totals SET sum = sum + 1, note = (SELECT aft.emit('t', 'q')) WHERE id = 1",
         "INSERT INTO totals SELECT 1 WHERE aft.once('c')"
@@ -513,7 +520,13 @@ def test_a_call_in_the_condition_of_a_joined_subquery_gets_a_warning(database: D
     database.execute("CREATE TABLE batch AS SELECT id, 'sale-' || id AS sale FROM totals")
     warnings = warnings_of(database)
     fresh = "(SELECT id FROM batch WHERE aft.once(sale))"
+    database.execute("CREATE VIEW unseen AS SELECT * FROM totals WHERE aft.once('view-' || id)")
+    of_batch = "UPDATE totals SET sum = 1 WHERE (SELECT aft.once(sale) FROM batch WHERE"
     for statement, count in [
+        ("UPDATE unseen SET sum = 1", 1),
+        (f"{of_batch} batch.id = totals.id)", 1),
+        (f"{of_batch} id = sum)", 1),
+        (f"{of_batch} id = 1)", 0),
         (f"UPDATE totals SET sum = 1 WHERE id IN {fresh}", 1),
         (f"UPDATE totals SET sum = 1 FROM {fresh} AS fresh WHERE fresh.id = totals.id", 1),
         (f"DELETE FROM totals USING (SELECT * FROM {fresh} AS a) AS b WHERE b.id = totals.id", 1),

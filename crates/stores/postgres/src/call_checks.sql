@@ -3,8 +3,38 @@
 -- At read committed, a statement that has waited for a row evaluates its conditions and values again. The server does not tell a
 -- function of that. So the statement's text gives a warning, and the server's counters give an error if they show the repetition.
 
+-- Whether a subquery names a row of the statement around it. The server then evaluates it again, as it does a bare call.
+CREATE OR REPLACE FUNCTION aft.check_is_correlated(subquery text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    bare_word CONSTANT text := $r$(?<![.:$])\m[^\W\d]\w*\M(?![.])$r$;
+    qualified_word CONSTANT text := $r$(\w+)[.](\w+)$r$;
+    code CONSTANT text := lower(replace(subquery, '"', ''));
+    words CONSTANT text[] := ARRAY(SELECT parts[1] FROM regexp_matches(code, bare_word, 'g') AS parts);
+    sources CONSTANT text := coalesce(substring(code FROM $r$\mfrom\M.*$r$), '');
+    -- NEW and OLD are variables of a trigger.
+    outer_columns CONSTANT text[] := ARRAY(
+        SELECT parts[2] FROM regexp_matches(code, qualified_word, 'g') AS parts
+        WHERE parts[1] NOT IN ('new', 'old') AND sources !~ ($r$\m$r$ || parts[1] || $r$\M(?![.])$r$)
+    );
+BEGIN
+    IF cardinality(outer_columns) > 0 AND sources = '' THEN
+        RETURN true;
+    ELSIF cardinality(outer_columns) = 0 AND words <@ '{select}' THEN
+        RETURN false;
+    END IF;
+    -- Only the catalog tells a column from a variable. A bare name means the subquery's own table, if that has such a column.
+    RETURN EXISTS (
+        SELECT FROM pg_locks JOIN pg_class ON oid = relation JOIN pg_attribute ON attrelid = relation
+        WHERE pid = pg_backend_pid() AND relkind IN ('r', 'p', 'v') AND lower(attname) = ANY (words || outer_columns)
+            AND relnamespace NOT IN ('pg_catalog'::regnamespace, (SELECT relnamespace FROM pg_class WHERE oid = 'aft.marks'::regclass))
+        GROUP BY attname
+        HAVING lower(attname) = ANY (outer_columns) OR NOT bool_or(lower(relname) = ANY (regexp_split_to_array(sources, $r$\W+$r$)))
+    );
+END
+$$;
+
 -- The query levels of some SQL, with semicolons in between. The character 1 stands for each match of `calls`.
-CREATE OR REPLACE FUNCTION aft.check_levels(code text, calls text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+CREATE OR REPLACE FUNCTION aft.check_levels(code text, calls text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     literal_or_comment CONSTANT text := $r$'[^']*'|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/$r$;
     query_start CONSTANT text := $r$\s*(?:select|with|insert|update|delete)\M$r$;
@@ -12,7 +42,9 @@ DECLARE
     -- The planner can move a subquery's conditions into the statement around it, unless the subquery is one of WITH.
     subquery_with_call_in_condition CONSTANT text :=
         $r$(?:\m(?:in|any|some|exists|from|join|lateral|using)|,)\s*[(]\s*select\M[^()]*\mfrom\M[^()]*\u0001[^()]*[)]$r$;
+    subquery_with_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     levels text := '';
+    correlated text;
     before text;
 BEGIN
     code := regexp_replace(regexp_replace(code, literal_or_comment, ' ', 'g'), calls, chr(1) || '(', 'gi');
@@ -22,9 +54,39 @@ BEGIN
         code := regexp_replace(code, '[(](?!' || query_start || ')([^()]*)[)]', $r$ \1 $r$, 'gi');
         levels := levels || ';' || array_to_string(ARRAY(SELECT parts[1] FROM regexp_matches(code, subquery, 'gi') AS parts), ';');
         code := regexp_replace(code, subquery_with_call_in_condition, $r$\& $r$ || chr(1), 'gi');
+        FOR correlated IN SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts WHERE aft.check_is_correlated(parts[1]) LOOP
+            code := replace(code, correlated, correlated || chr(1));
+        END LOOP;
         code := regexp_replace(code, subquery, ' ', 'gi');
     END LOOP;
     RETURN code || levels;
+END
+$$;
+
+-- The names of the user's SQL functions that call a routine, with | in between. The planner inlines them, so no call stack has them.
+CREATE OR REPLACE FUNCTION aft.check_wrappers(routine text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    first_user_oid CONSTANT oid := 16384;
+BEGIN
+    RETURN (
+        WITH RECURSIVE wrappers (word) AS (
+            SELECT routine COLLATE "C" UNION
+            SELECT proname::text FROM pg_proc, wrappers
+            WHERE oid >= first_user_oid AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'sql') AND proname ~ $r$^\w+\Z$r$
+                AND CASE prosrc WHEN '' THEN pg_get_functiondef(oid) ELSE prosrc END ~* ($r$\m$r$ || word || $r$"?\s*\($r$)
+        )
+        SELECT string_agg(word, '|') FROM wrappers
+    );
+END
+$$;
+
+-- Whether the transaction uses a view that calls one of these functions.
+CREATE OR REPLACE FUNCTION aft.check_views(calls text) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM pg_locks JOIN pg_rewrite ON ev_class = relation
+        WHERE pid = pg_backend_pid() AND relation <> 'pg_locks'::regclass AND pg_get_viewdef(relation) ~* calls
+    );
 END
 $$;
 
@@ -53,9 +115,15 @@ BEGIN
     FROM regexp_matches(stack, $r$SQL statement "(.*?)"\nPL/pgSQL$r$, 'g') AS parts;
     SELECT format($r$\m(?:%s)"?\s*\($r$, concat_ws('|', routine, string_agg(parts[1], '|'))) INTO calls
     FROM regexp_matches(stack, $r$SQL function (?:[^ (]+\.)?"?(\w+)$r$, 'g') AS parts;
-    -- The statement that has fired a trigger ends here.
     IF code !~* calls THEN
-        RETURN 'none';
+        -- The statement that has fired a trigger ends here.
+        IF pg_trigger_depth() > 0 AND stack !~* locking_word THEN
+            RETURN 'none';
+        END IF;
+        calls := format($r$%s|\m(?:%s)"?\s*\($r$, calls, aft.check_wrappers(routine));
+    END IF;
+    IF code !~* calls THEN
+        RETURN CASE WHEN aft.check_views(calls) THEN 'hidden' ELSE 'none' END;
     END IF;
     code := regexp_replace(aft.check_levels(code, calls), late_clause, '', 'gi');
     IF code !~* call_before_lock THEN
@@ -152,4 +220,5 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.check_levels, aft.check_risk, aft.check_relations, aft.check_call, aft.check_text_payload TO PUBLIC;
+GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_levels, aft.check_wrappers, aft.check_views, aft.check_risk, aft.check_relations,
+    aft.check_call, aft.check_text_payload TO PUBLIC;
