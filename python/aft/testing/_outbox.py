@@ -74,6 +74,9 @@ class _Delivery:
     #: Of a message that comes again: takes the place of its due time and number in a shared group.
     place: tuple[int, int] | None = None
 
+    def next_try_ends_ms(self) -> int:
+        return self.paused_until_ms + self.ends_ms - self.began_ms
+
 
 @dataclass
 class _Group:
@@ -115,7 +118,7 @@ class _Group:
             return None
         if copies >= COPIES_MAX and delivery.skips_timeout_pause:
             return delivery.ends_ms
-        return delivery.paused_until_ms + delivery.ends_ms - delivery.began_ms
+        return delivery.next_try_ends_ms()
 
     def wants(self, message: _Message) -> bool:
         return message.id not in self.acknowledged and message.only_for in ("", self.settings.group)
@@ -235,6 +238,7 @@ class Outbox:
             self._deliver(group, consume, result)
         elif consume.is_worker and consume.holding:
             self._time_out(group, consume.consumer)
+            self._fail_untaken_tries(group, consume)
         result.ended[:] = [one for one in consume.holding if not self._holds(group, consume, one)]
         self._remove_handled(consume.topic, reported if result.messages else None)
         return result
@@ -373,12 +377,28 @@ class Outbox:
                 self._fail_blocked_tries(group, message)
 
     def _fail_blocked_tries(self, group: _Group, message: _Message) -> None:
-        delivery = group.deliveries[message.id]
         while (ends_ms := group.blocked_try_ends_ms(message)) and ends_ms <= self._cluster.now_ms():
-            delivery.count += 1
-            delivery.host = ""
-            delivery.history = [past for past in delivery.history if past.error != BLOCKED]
-            self._fail(group, message, None, BLOCKED, ends_ms)
+            self._fail_try(group, message, ends_ms)
+
+    def _fail_untaken_tries(self, group: _Group, consume: v1.Consume) -> None:
+        """Count one try of each hanging message that no thread has taken, because all threads hang."""
+        if group.holders or group.is_paused or not group.settings.deliveries_max:
+            return
+        now_ms = self._cluster.now_ms()
+        for receipt in consume.holding:
+            message = self._unhandled_with(group, _id_in(receipt))
+            if message is not None and receipt in group.overdue:
+                delivery = group.deliveries[message.id]
+                if delivery.ends_ms and delivery.next_try_ends_ms() <= now_ms:
+                    self._fail_try(group, message, now_ms)
+
+    def _fail_try(self, group: _Group, message: _Message, ends_ms: int) -> None:
+        """End a try that has never begun."""
+        delivery = group.deliveries[message.id]
+        delivery.count += 1
+        delivery.host = ""
+        delivery.history = [past for past in delivery.history if past.error != BLOCKED]
+        self._fail(group, message, None, BLOCKED, ends_ms)
 
     def _end_leases(self, group: _Group, now_ms: int) -> None:
         self._time_out(group)

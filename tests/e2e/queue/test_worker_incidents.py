@@ -73,6 +73,17 @@ def test_a_job_that_kills_its_worker_is_the_only_dead_letter(daemon):
         assert client.get("done") == b"3"
 
 
+def test_a_message_that_hangs_in_the_only_thread_becomes_a_dead_letter(stores):
+    may_end = threading.Event()
+    with aft.start(stores.url("redis"), program=BINARY) as client, contextlib.ExitStack() as stack:
+        worker = aft.Worker(client, "shop")
+        worker.on("mail", timeout=0.2, tries=3, pause=0.1)(lambda message: may_end.wait(120))
+        client.run(lambda txn: txn.emit("mail", b"hangs"))
+        stack.enter_context(running(worker))
+        stack.callback(may_end.set)
+        until(lambda: [(group.dead_letters, group.overdue) for group in client.groups()] == [(1, 1)], 60)
+
+
 def test_the_child_of_a_job_ends_at_sigterm():
     assert subprocess.check_output([sys.executable, "-c", FORKER], text=True) == "-15\n"
 

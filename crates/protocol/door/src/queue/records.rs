@@ -50,6 +50,8 @@ pub(super) struct Records {
     pub(super) payloads: BTreeMap<String, Option<Bytes>>,
     /// The messages that are known to be stored, and whose payloads were not read.
     pub(super) stored: BTreeSet<String>,
+    /// All consumers with records of their own, if the decision has asked for them.
+    pub(super) holders: Option<Vec<Consumer>>,
 }
 
 /// The keys that say how far a group has got with a message.
@@ -66,6 +68,8 @@ pub(super) enum Need {
     Payloads(Vec<String>),
     /// Whether the messages are stored.
     Presence(Vec<String>),
+    /// All consumers with records of their own.
+    Holders,
     /// The records may only seem as they are, because the node is behind.
     LogScan,
 }

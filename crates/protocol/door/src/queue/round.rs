@@ -49,6 +49,7 @@ impl Round<'_> {
                 Err(Need::Progress(ids)) => self.reads.progress(ids).await?,
                 Err(Need::Payloads(ids)) => self.reads.payloads(&ids).await?,
                 Err(Need::Presence(ids)) => self.reads.presence(ids).await?,
+                Err(Need::Holders) => self.reads.records.holders = Some(cx.holders().await?),
                 Err(Need::LogScan) => {
                     self.scan_log().await?;
                     self.read_again().await?;

@@ -6,7 +6,7 @@
 //! - It keeps its place in the group's limit.
 //! - The other messages of its key wait.
 //! - Its own message may come again, but at most [`COPIES_MAX`] copies run at once.
-//! - A try that cannot begin because of these copies times out, so the message still becomes a dead letter.
+//! - A try that cannot begin because of these copies, or because all threads hang, times out, so the message still becomes a dead letter.
 //!
 //! A consumer with an overdue job lies in the group's state, which each round reads and guards.
 
@@ -18,7 +18,7 @@ use crate::queue::group::Receipt;
 use crate::queue::records::Need;
 use crate::queue::request::Call;
 use crate::queue::{NS_PER_MS, ids};
-use crate::records::{Consumer, Declaration, Delivery};
+use crate::records::{Consumer, Declaration, Delivery, History};
 use aft_api::v1::PastDelivery;
 
 /// The second copy cures a job that hangs by chance. Further ones would only fill the workers.
@@ -101,6 +101,7 @@ impl Rules<'_> {
         for receipt in holding {
             self.readmit(call, receipt)?;
             self.fail_blocked_tries(&receipt.id)?;
+            self.fail_untaken_try(&receipt.id)?;
         }
         Ok(())
     }
@@ -164,37 +165,79 @@ impl Rules<'_> {
 
     /// Counts the tries that a message's own copies have kept from beginning. Each takes its pause and its time-out, as if it hung.
     fn fail_blocked_tries(&mut self, id: &str) -> Result<(), Need> {
-        let super::Input { records, now_ns, .. } = *self.input;
-        let declaration = &records.declaration;
-        let counts_tries = declaration.deliveries_max > 0 && records.pause.is_none();
-        let Some(timeout_ns) = self.blocked_try_ns(id).filter(|_| counts_tries) else {
-            return Ok(());
-        };
+        let Some(timeout_ns) = self.blocked_try_ns(id) else { return Ok(()) };
         for _ in 0..BLOCKED_TRIES_MAX {
-            let mut history = self.history_of(id)?;
-            let began_ns = history.pause_end_ns();
-            let ended_ns = began_ns.saturating_add(timeout_ns);
-            // A handled message has no history.
-            let has_tries = history.failed_ns > 0 && !declaration.is_exhausted_by(history.count);
-            if !has_tries || ended_ns > now_ns || self.open_payload(id)?.is_none() {
-                break;
-            }
-            history.count += 1;
-            history.failed_ns = ended_ns;
-            history.pause_ms =
-                if timeout_ns == 0 { 0 } else { declaration.pause_ms_after(history.count) };
-            // One entry stands for all such tries, so the history keeps the hosts of the copies.
-            history.past.pop_if(|last| last.error == BLOCKED);
-            history.add(PastDelivery {
-                host: String::new(),
-                began_ms: began_ns / NS_PER_MS,
-                ended_ms: ended_ns / NS_PER_MS,
-                error: BLOCKED.to_owned(),
-            });
-            self.rely_on_lease(id);
-            self.retry_or_give_up(id, history)?;
+            let Some(history) = self.history_of_late_try(id, timeout_ns)? else { break };
+            let ended_ns = history.pause_end_ns().saturating_add(timeout_ns);
+            self.fail_try(id, history, ended_ns)?;
         }
         Ok(())
+    }
+
+    /// Counts the try of a hanging message that no thread has taken, because all threads hang.
+    ///
+    /// Behind a backlog, a try waits as long, but then other jobs run. The rules see only the present jobs, so they count one try, which ends now.
+    fn fail_untaken_try(&mut self, id: &str) -> Result<(), Need> {
+        let copies = self
+            .overdue_jobs()
+            .filter(|(consumer, job)| consumer.is_worker && job.message_id == id);
+        let Some(timeout_ns) = copies.filter_map(|(_, job)| job.timeout_ns()).max() else {
+            return Ok(());
+        };
+        match self.history_of_late_try(id, timeout_ns)? {
+            Some(history) if !self.has_working_consumer()? => {
+                self.fail_try(id, history, self.input.now_ns)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a consumer asks for a message, or has a job that is not overdue.
+    fn has_working_consumer(&self) -> Result<bool, Need> {
+        let super::Input { batch, records, now_ns, grace_end_ns, .. } = *self.input;
+        let works = |consumer: &Consumer| {
+            !consumer.held.is_empty() && consumer.lease_end_with(grace_end_ns) > now_ns
+        };
+        if batch.has_taker() || self.made.state.consumers.iter().any(works) {
+            return Ok(true);
+        }
+        Ok(records.holders.as_ref().ok_or(Need::Holders)?.iter().any(works))
+    }
+
+    /// The history of a message whose next try has been due for a whole time-out, if the group counts that try.
+    fn history_of_late_try(&self, id: &str, timeout_ns: u64) -> Result<Option<History>, Need> {
+        let super::Input { records, now_ns, .. } = *self.input;
+        if records.declaration.deliveries_max == 0 || records.pause.is_some() || self.is_held(id) {
+            return Ok(None);
+        }
+        let history = self.history_of(id)?;
+        // A handled message has no history.
+        let has_tries =
+            history.failed_ns > 0 && !records.declaration.is_exhausted_by(history.count);
+        let is_late = history.pause_end_ns().saturating_add(timeout_ns) <= now_ns;
+        Ok((has_tries && is_late && self.open_payload(id)?.is_some()).then_some(history))
+    }
+
+    /// Ends a try that has never begun.
+    fn fail_try(&mut self, id: &str, mut history: History, ended_ns: u64) -> Result<(), Need> {
+        let began_ns = history.pause_end_ns();
+        history.count += 1;
+        history.failed_ns = ended_ns;
+        // In a drain, neither a try nor its pause takes time.
+        history.pause_ms = match ended_ns == began_ns {
+            true => 0,
+            false => self.input.records.declaration.pause_ms_after(history.count),
+        };
+        // One entry stands for all such tries, so the history keeps the hosts of the copies.
+        history.past.pop_if(|last| last.error == BLOCKED);
+        history.add(PastDelivery {
+            host: String::new(),
+            began_ms: began_ns / NS_PER_MS,
+            ended_ms: ended_ns / NS_PER_MS,
+            error: BLOCKED.to_owned(),
+        });
+        self.rely_on_lease(id);
+        self.retry_or_give_up(id, history)
     }
 
     /// How long a try lasts that the message's own copies keep from beginning. `None` if they leave room for it.
@@ -205,7 +248,7 @@ impl Rules<'_> {
         // The copies of several messages can fill the limit together.
         let limit = self.input.records.declaration.limit as usize;
         let fills_limit = !copies.is_empty() && (1..=self.overdue_jobs().count()).contains(&limit);
-        if !has_all_copies && !fills_limit || self.is_held(id) {
+        if !has_all_copies && !fills_limit {
             return None;
         }
         if has_all_copies && copies.iter().all(|(consumer, _)| consumer.skips_timeout_pause) {

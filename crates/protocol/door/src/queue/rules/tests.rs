@@ -52,7 +52,7 @@ impl Queue {
     fn new(messages: &[&str], limit: u32, deliveries_max: u32) -> Self {
         let declaration =
             Declaration { shared: true, limit, deliveries_max, ..Declaration::default() };
-        let mut records = Records { declaration, ..Records::default() };
+        let mut records = Records { declaration, holders: Some(Vec::new()), ..Records::default() };
         for id in messages {
             records.payloads.insert((*id).to_owned(), Some(Bytes::new()));
             records
@@ -218,13 +218,29 @@ fn renewals_alone_make_a_dead_letter_of_a_message_whose_copies_hang() {
 }
 
 #[test]
-fn one_copy_uses_up_tries_only_if_it_fills_the_limit() {
+fn one_copy_uses_up_all_past_tries_only_if_it_fills_the_limit() {
     for (limit, dead_letters) in [(1, 1), (2, 0), (0, 0)] {
         let mut queue = Queue::new(&[PAID], limit, 3);
         queue.take("first");
         queue.pass(100);
         queue.renew(worker("first"));
         assert_eq!(queue.dead_letters.len(), dead_letters, "limit {limit}");
+    }
+}
+
+#[test]
+fn one_copy_uses_up_tries_if_all_threads_hang_and_not_behind_a_backlog() {
+    for has_backlog in [false, true] {
+        let mut queue = Queue::new(&[PAID, OTHER], 0, 3);
+        queue.take("first");
+        if has_backlog {
+            queue.take_as(Call { job_timeout_ms: 0, ..worker("second") });
+        }
+        for _ in 0..4 {
+            queue.pass(11);
+            queue.renew(worker("first"));
+        }
+        assert_eq!(queue.dead_letters.is_empty(), has_backlog);
     }
 }
 
