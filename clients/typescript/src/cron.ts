@@ -14,6 +14,8 @@ const NICKNAMES: Record<string, string> = {
   "@HOURLY": "0 * * * *",
 };
 const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
+const WEEKDAY_NUMBER = /(?<![/#\d])[1-7]/g;
+const FIELD_SIZES = [60, 60, 24, 31, 12, 7];
 
 /** The fields of an expression with the same times. Warns if other crons read it otherwise. */
 function plainFields(expression: string): string[] {
@@ -23,13 +25,23 @@ function plainFields(expression: string): string[] {
   const doubts = [];
   // Only the day and the weekday take a question mark. So its place shows that the year comes last.
   if (fields[5] === "*" && [fields[2], fields[4]].includes("?") && fields[3] !== "?") {
-    fields = [...fields.slice(0, 4), fields[4]!.replace(/(?<![/#\d])[1-7]/g, (day) => String(Number(day) - 1))];
+    fields = [...fields.slice(0, 4), fields[4]!.replace(WEEKDAY_NUMBER, (day) => String(Number(day) - 1))];
     doubts.push("it has the form of AWS, with the year last and Sunday as 1");
+  }
+  if (fields[3] === "?" && fields[5]?.match(WEEKDAY_NUMBER)) {
+    doubts.push("it has the form of Quartz, but Sunday is 0 here and not 1, so give the weekday by name");
   }
   fields = fields.map((field) => (field === "?" ? "*" : field));
   const weekdays = fields.pop()!;
   fields.push(weekdays.split(",").map(endingOnSaturday).join());
   if (fields.at(-1) !== weekdays) doubts.push("some crons let this step of weekdays reach Sunday");
+  for (const [place, field] of fields.entries()) {
+    const size = FIELD_SIZES.at(place - fields.length)!;
+    // croner refuses a longer step. One of the field's size has the same times.
+    fields[place] = field.replace(/(?<=\/)\d+/g, (step) => (Number(step) > size ? String(size) : step));
+    if (fields[place] !== field)
+      doubts.push(`the step of ${field} is longer than its field, so only its start matches`);
+  }
   if (doubts.length > 0) {
     warn(`the cron expression "${expression}" is doubtful: ${doubts.join("; ")}. It runs as "${fields.join(" ")}"`);
   }

@@ -18,6 +18,8 @@ NICKNAMES = {
 }
 WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"]
 FIELD_SIZES = [60, 60, 24, 31, 12, 7]
+WEEKDAY_NUMBER = re.compile(r"(?<![/#\d])[1-7]")
+RANGE_TO_SUNDAY = re.compile(rf"([1-7]|{'|'.join(WEEKDAYS[1:])})-SUN")
 
 
 def plain_fields(expression: str) -> list[str]:
@@ -29,9 +31,15 @@ def plain_fields(expression: str) -> list[str]:
     doubts = []
     # Only the day and the weekday take a question mark. So its place shows that the year comes last.
     if fields[5:] == ["*"] and "?" in (fields[2], fields[4]) and fields[3] != "?":
-        from_zero = re.sub(r"(?<![/#\d])[1-7]", lambda day: str(int(day[0]) - 1), fields[4])
+        from_zero = WEEKDAY_NUMBER.sub(lambda day: str(int(day[0]) - 1), fields[4])
         fields = [*fields[:4], from_zero]
         doubts.append("it has the form of AWS, with the year last and Sunday as 1")
+    if len(fields) == 6 and fields[3] == "?" and WEEKDAY_NUMBER.search(fields[5]):
+        doubts.append(
+            "it has the form of Quartz, but Sunday is 0 here and not 1, so give the weekday by name"
+        )
+    # cronsim reads SUN as 0, also at the end of a range.
+    fields[-1] = RANGE_TO_SUNDAY.sub(r"\1-7", fields[-1])
     fields = ["*" if field == "?" else field for field in fields]
     weekdays = ",".join(map(_ending_on_saturday, fields[-1].split(",")))
     if weekdays != fields[-1]:

@@ -11,7 +11,10 @@ from aft._worker.schedules import Schedule
 from pages import ROOT
 
 TABLE = json.loads((ROOT / "tests/schedules.json").read_text())
-ROWS = [TABLE["defaults"] | row for row in TABLE["rows"]]
+ROWS = [TABLE["defaults"] | row for row in TABLE["rows"] if "python_refuses" not in row]
+ONLY_TYPESCRIPT = [
+    text for row in TABLE["rows"] if "python_refuses" in row for text in row["expressions"]
+]
 
 
 def seconds(text):
@@ -27,7 +30,7 @@ def test_an_expression_has_its_times_and_its_warning(expression, row, caplog):
     assert row["doubt"] in caplog.text if "doubt" in row else not caplog.text
 
 
-@pytest.mark.parametrize("expression", TABLE["refused"])
+@pytest.mark.parametrize("expression", TABLE["refused"] + ONLY_TYPESCRIPT)
 def test_a_wrong_expression_is_refused(expression):
     with pytest.raises(aft.InvalidRequest, match="is wrong"):
         Schedule("shop", "report", expression, "UTC")
