@@ -142,15 +142,22 @@ export class Crew {
       ? (await this.#gate.enterAlone(slot)) && (await loop.beginAlone())
       : this.#gate.enter(slot);
     if (!mayBegin) return false;
+    const waitedMs = loop.mustRunAlone ? 0 : performance.now() - loop.receivedAt;
     // The handler may change its message.
-    await this.#runJob(slot, { ...message }).catch((error: unknown) => this.#fail(slot.route, message, error));
+    await this.#runJob(slot, { ...message }, waitedMs).catch((error: unknown) =>
+      this.#fail(slot.route, message, error),
+    );
     // The next job may kill the process, and this one would be blamed.
     if (loop.mustRunAlone) await loop.report("handled");
     return true;
   }
 
-  async #runJob(slot: Slot, message: Delivery): Promise<void> {
+  async #runJob(slot: Slot, message: Delivery, waitedMs: number): Promise<void> {
     const { handler, timeoutMs } = slot.route;
+    // The message of an expired job may run elsewhere by now, or be a dead letter.
+    if (waitedMs >= (timeoutMs ?? Infinity)) {
+      throw new DOMException("the job has timed out before it began: its event loop was blocked", "TimeoutError");
+    }
     const late = new AbortController();
     const timeOut = (): void => {
       warn(`${named(message)} has timed out, and still runs`);
@@ -162,7 +169,7 @@ export class Crew {
         this.#wake();
       }, CANCELLATION_MS);
     };
-    let timer = timeoutMs === undefined ? undefined : setTimeout(timeOut, timeoutMs);
+    let timer = timeoutMs === undefined ? undefined : setTimeout(timeOut, Math.ceil(timeoutMs - waitedMs));
     try {
       await handler(message, { signal: late.signal });
     } finally {

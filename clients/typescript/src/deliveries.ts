@@ -20,12 +20,16 @@ const RENEWAL_WITHIN_MS = 1000;
 const PENDING_REPLIES_MAX = 20;
 /** A short time-out makes a worker's renewals no more frequent than this, in milliseconds. */
 const RENEWAL_PAUSE_MIN_MS = 1000;
+/** How often a worker asks again after a late reply. Other jobs may block the event loop during each request. */
+const WORKER_REPEATS_MAX = 5;
 
 const isOldSidecar = (error: unknown): boolean => error instanceof AftError && error.reason === "old_sidecar";
 
 export class Deliveries {
   /** Whether the message of the body may have killed its last worker. */
   mustRunAlone = false;
+  /** When the message of the body has come, by `performance.now`. */
+  receivedAt = 0;
   readonly #activity: Activity;
   readonly #name: string;
   readonly #consumer = randomId();
@@ -131,7 +135,7 @@ export class Deliveries {
     // With 0, the sidecar would wait for a paused message.
     const waitMs = () => (this.worker?.isDraining ? 1 : waitUntil(until));
     const step = () => this.#step(this.#held.length > 0 ? {} : { limit: this.#limit, waitMs: waitMs() });
-    let hasAskedAgain = false;
+    let repeatsLeft = this.worker ? WORKER_REPEATS_MAX : 1;
     for (let replies = 1; ; replies++) {
       const hasAsked = this.#held.length === 0;
       const askedAt = performance.now();
@@ -140,10 +144,12 @@ export class Deliveries {
         throw error;
       });
       this.#note(result);
+      this.receivedAt = performance.now();
       // The process may have been paused beyond the delivery. The sidecar sends the messages again if the loop still holds them.
       const isStale = performance.now() - askedAt > Math.min(this.#leaseMs, this.#jobTimeoutMs ?? Infinity);
-      if (hasAsked && isStale && !hasAskedAgain && this.#held.length > 0) {
-        [this.#held, hasAskedAgain] = [[], true];
+      if (hasAsked && isStale && repeatsLeft > 0 && this.#held.length > 0) {
+        this.#held = [];
+        repeatsLeft--;
         continue;
       }
       if (this.#held.length > 0) return this.#held[0];

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 import threading
+import time
 import weakref
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 
 from aft import _django
+from aft._worker.executor_calls import ExecutorCalls
 
 PAUSE_WAIT_S = 1.0
 """The longest wait for an event loop to stop, in seconds. A job that has timed out may block it."""
+
+SPARE_THREADS = min(32, (os.cpu_count() or 1) + 4)
+"""The size of asyncio's default executor. A worker's loop has one more thread for each job."""
+
+TASK_NAME = "aft-job"
 
 
 class OwnLoop:
@@ -22,18 +31,27 @@ class OwnLoop:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
-    def get(self) -> asyncio.AbstractEventLoop:
+    def get(self, jobs_max: int) -> asyncio.AbstractEventLoop:
         """Give the loop, which runs from now on."""
         with self._lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
+                # The calls of overdue jobs must leave threads for the other jobs.
+                executor = ThreadPoolExecutor(jobs_max + SPARE_THREADS, "aft-executor")
+                self._loop.set_default_executor(executor)
                 weakref.finalize(self, _close, self._loop)
             if self._thread is None:
                 self._thread = threading.Thread(
-                    target=self._loop.run_forever, name="aft-loop", daemon=True
+                    target=self._run, args=(self._loop,), name="aft-loop", daemon=True
                 )
                 self._thread.start()
             return self._loop
+
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        loop.run_forever()
+        # No run resumes a loop that was blocked at its pause. Its jobs would stay overdue for ever.
+        if loop is not self._loop:
+            loop.run_until_complete(_end_of_jobs())
 
     def pause(self) -> None:
         """End the loop's thread."""
@@ -51,41 +69,83 @@ def _close(loop: asyncio.AbstractEventLoop) -> None:
         loop.close()
 
 
-def failure_of(
-    job: Awaitable[object], loop: asyncio.AbstractEventLoop, timeout_s: float | None
-) -> BaseException | None:
-    """Wait in this thread until a job on the loop has ended. Gives its exception."""
-    return asyncio.run_coroutine_threadsafe(_within(job, timeout_s), loop).result()
+async def _end_of_jobs() -> None:
+    await asyncio.gather(*(task for task in asyncio.all_tasks() if task.get_name() == TASK_NAME))
 
 
-async def _within(job: Awaitable[object], timeout_s: float | None) -> BaseException | None:
-    task = asyncio.ensure_future(_caught(job))
-    if (await asyncio.wait([task], timeout=timeout_s))[0]:
-        return task.result()
-    task.cancel()
-    await asyncio.wait([task])
-    late = TimeoutError(f"the job has timed out after {timeout_s:g} s")
-    # The traceback of the cancellation shows where the job has hung.
-    late.__cause__ = None if task.cancelled() else task.result()
-    return late
+class Job:
+    """The awaitable of a handler. Its time-out counts from ``began_s``, by ``time.monotonic``."""
+
+    def __init__(self, work: Awaitable[object], began_s: float, timeout_s: float | None) -> None:
+        self._work = work
+        self._began_s = began_s
+        self._timeout_s = timeout_s
+        self._calls = ExecutorCalls()
+        self._has_begun = False
+
+    def failure_on(self, loop: asyncio.AbstractEventLoop) -> BaseException | None:
+        """Wait in this thread until the job has ended. Gives its exception."""
+        failure = asyncio.run_coroutine_threadsafe(self._within_timeout(), loop).result()
+        # A job that ends in time may leave work in the background on purpose.
+        if failure is not None and self._left_s() == 0:
+            self._calls.wait()
+        return failure
+
+    def _left_s(self) -> float | None:
+        if self._timeout_s is None:
+            return None
+        return max(self._began_s + self._timeout_s - time.monotonic(), 0)
+
+    async def _within_timeout(self) -> BaseException | None:
+        if (own_task := asyncio.current_task()) is not None:
+            own_task.set_name(TASK_NAME)
+        task = asyncio.ensure_future(self._caught())
+        # A loop's timer may fire a little early.
+        while not task.done() and self._left_s() != 0:
+            await asyncio.wait([task], timeout=self._left_s())
+        if task.done() and (self._has_begun or self._left_s() != 0):
+            return task.result()
+        task.cancel()
+        await asyncio.wait([task])
+        if not self._has_begun:
+            self._discard()
+            return TimeoutError("the job has timed out before it began: its event loop was blocked")
+        late = TimeoutError(f"the job has timed out after {self._timeout_s:g} s")
+        # The traceback of the cancellation shows where the job has hung.
+        late.__cause__ = None if task.cancelled() else task.result()
+        return late
+
+    async def _caught(self) -> BaseException | None:
+        try:
+            await (_with_django(self._run) if _django.is_used() else self._run())
+        except BaseException as error:
+            # A `SystemExit` that left its task would end the loop, and with it all other jobs.
+            return error
+        return None
+
+    async def _run(self) -> None:
+        # The message of an expired job may run elsewhere by now, or be a dead letter.
+        if self._left_s() == 0:
+            return
+        self._has_begun = True
+        if self._timeout_s is not None:
+            self._calls.follow_this_task()
+        await self._work
+
+    def _discard(self) -> None:
+        if isinstance(self._work, Coroutine):
+            self._work.close()
+        elif asyncio.isfuture(self._work):
+            self._work.cancel()
 
 
-async def _caught(job: Awaitable[object]) -> BaseException | None:
-    try:
-        await (_with_django(job) if _django.is_used() else job)
-    except BaseException as error:
-        # A `SystemExit` that left its task would end the loop, and with it all other jobs.
-        return error
-    return None
-
-
-async def _with_django(job: Awaitable[object]) -> None:
+async def _with_django(job: Callable[[], Awaitable[object]]) -> None:
     """Check the connections of the one thread in which Django runs the queries of all coroutines."""
     in_that_thread = sys.modules["asgiref.sync"].sync_to_async
     check = asyncio.ensure_future(in_that_thread(_django.close_dead_connections)())
     try:
         # The job's queries line up behind the check. A job without queries need not wait for it.
         await asyncio.sleep(0)
-        await job
+        await job()
     finally:
         check.cancel()

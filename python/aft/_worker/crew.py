@@ -244,10 +244,9 @@ class Crew:
     def _failure_of(self, slot: _Slot, message: Message) -> BaseException | None:
         """Run a job. Gives its exception."""
         timeout_s = slot.route.timeout_s
+        began_s = time.monotonic()
         if timeout_s is not None:
-            slot.job = _TimedJob(
-                message, time.monotonic() + timeout_s, self._settings.clock() + timeout_s
-            )
+            slot.job = _TimedJob(message, began_s + timeout_s, self._settings.clock() + timeout_s)
         try:
             _django.close_dead_connections()
             result = slot.route.handler(message)
@@ -255,7 +254,7 @@ class Crew:
                 return None
             if slot.job is not None:
                 slot.job.ends_s += CANCELLATION_S
-            return coroutines.failure_of(result, self._event_loop(), timeout_s)
+            return coroutines.Job(result, began_s, timeout_s).failure_on(self._event_loop())
         except BaseException as error:
             # Also `SystemExit`: one message must not end all workers, one after the other.
             return error

@@ -7,6 +7,7 @@ import contextlib
 import inspect
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from aft._flows.consumers import JOB_TIMEOUT_BOUNDS_S, LEASE_BOUNDS_S
@@ -179,7 +180,8 @@ class Worker:
         if not self._is_busy.acquire(blocking=False):
             raise InvalidRequest("the worker runs already")
         try:
-            event_loop = self._own_loop.get if loop is None else lambda: loop
+            jobs_max = sum(route.threads for route in self._routes.values())
+            event_loop = (lambda: self._own_loop.get(jobs_max)) if loop is None else lambda: loop
             self._crew = Crew(self._client, list(self._routes.values()), self._lease_s, event_loop)
             yield self._crew
         finally:
@@ -196,7 +198,10 @@ def _check_handler(handler: object) -> None:
 
 
 async def _in_thread(crew: Crew, work: Callable[[], None]) -> None:
-    running = asyncio.get_running_loop().run_in_executor(None, work)
+    # The threads of the loop's default executor are for the jobs.
+    executor = ThreadPoolExecutor(1, "aft-run")
+    running = asyncio.get_running_loop().run_in_executor(executor, work)
+    executor.shutdown(wait=False)
     try:
         await asyncio.shield(running)
     except asyncio.CancelledError:

@@ -1,0 +1,94 @@
+"""Follows the calls that a coroutine gives to executors. Its cancellation does not stop them.
+
+asyncio has no hook for these calls, and does not show a loop's default executor. So the loop's
+``run_in_executor`` gets a wrapper, which leaves each call in the executor that it was meant for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import weakref
+from collections.abc import Callable
+from concurrent.futures import CancelledError, Executor, Future
+from contextvars import ContextVar
+from typing import Any
+
+from aft import _telemetry
+
+_of_job: ContextVar[ExecutorCalls | None] = ContextVar("aft_executor_calls", default=None)
+_wrapped_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+
+
+class ExecutorCalls:
+    """The unfinished calls of one job."""
+
+    def __init__(self) -> None:
+        self._unfinished: set[Future[Any]] = set()
+
+    def follow_this_task(self) -> None:
+        """Note the calls of the running task, and of the tasks that it creates."""
+        _wrap(asyncio.get_running_loop())
+        _of_job.set(self)
+
+    def add(self, call: Future[Any]) -> None:
+        """Note a call until it ends."""
+        self._unfinished.add(call)
+        call.add_done_callback(self._unfinished.discard)
+
+    def wait(self) -> None:
+        """Block until each call has ended or is cancelled. The loop need not run meanwhile."""
+        for call in self._unfinished.copy():
+            with contextlib.suppress(CancelledError):
+                call.exception()
+
+
+class _FollowedExecutor(Executor):
+    """Passes functions on unchanged, because a process pool must pickle them."""
+
+    def __init__(self, executor: Executor, calls: ExecutorCalls) -> None:
+        self._executor = executor
+        self._calls = calls
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        call = self._executor.submit(function, *args, **kwargs)
+        self._calls.add(call)
+        return call
+
+
+def _wrap(loop: asyncio.AbstractEventLoop) -> None:
+    if loop in _wrapped_loops:
+        return
+    _wrapped_loops.add(loop)
+    if hasattr(loop, "__dict__"):
+        vars(loop)["run_in_executor"] = functools.partial(_run_in_executor, loop.run_in_executor)
+    else:
+        _telemetry.logger().warning("on this event loop, a job's executor calls cannot keep it overdue")
+
+
+def _run_in_executor(
+    original: Callable[..., asyncio.Future[Any]],
+    executor: Executor | None,
+    func: Callable[..., Any],
+    *args: Any,
+) -> asyncio.Future[Any]:
+    if (calls := _of_job.get()) is None:
+        return original(executor, func, *args)
+    if executor is not None:
+        return original(_FollowedExecutor(executor, calls), func, *args)
+    call: Future[None] = Future()
+    awaited = original(None, _run_as, call, func, *args)
+    calls.add(call)
+    # This cancels only a call that has not begun.
+    awaited.add_done_callback(lambda _: call.cancel())
+    return awaited
+
+
+def _run_as(call: Future[None], function: Callable[..., object], *args: object) -> object:
+    if not call.set_running_or_notify_cancel():
+        return None
+    try:
+        return function(*args)
+    finally:
+        call.set_result(None)
