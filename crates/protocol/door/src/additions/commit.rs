@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::precedence::Precedence;
 use super::{Addition, OUT_OF_RANGE};
 use crate::attempt::{Attempt, Verdict};
 use crate::plan::Commit;
@@ -15,6 +16,9 @@ use aft_node::{Isolation, NewValue, ReadValue, ReadsToCheck, Refusal, SumBase, V
 const PAUSE_ROUNDS_MAX: u32 = 8;
 const ROUND_TIME_MIN: Duration = Duration::from_micros(200);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// A commit asks for precedence when it has lost so many rounds, for so long. Among equal rivals, pauses are cheaper.
+const STARVES_AFTER_CONFLICTS: u32 = 2;
+const STARVES_AFTER: Duration = Duration::from_millis(250);
 
 type Sum = (Key, NewValue, SumBase);
 
@@ -64,7 +68,13 @@ async fn commit_with_sums(
     }
     let subjects = blind.iter().map(|(key, _)| Subject::Key(key.clone())).collect();
     let turn = task.take_turn(subjects, last_round_at(task)).await;
-    let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind).await;
+    let yields_until = task.asked_at + task.shared.node.outcome_timeout / 3;
+    let mut precedence = Precedence::new(&keys_of(&blind), yields_until);
+    let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind, &mut precedence).await;
+    // A late release could make the answer miss its deadline, and the request expires anyway.
+    if task.now().elapsed < last_round_at(task) {
+        precedence.release(task).await;
+    }
     task.state().leave(turn);
     verdict
 }
@@ -113,14 +123,18 @@ async fn commit_in_rounds(
     commit: &Commit,
     isolation: Isolation,
     additions: &[(Key, Addition)],
+    precedence: &mut Precedence,
 ) -> Result<Verdict, Failure> {
+    let starves_at = task.now().elapsed + STARVES_AFTER;
     let mut conflicts = 0;
     loop {
-        let began = task.now().elapsed;
-        let reader = task.with_new_deadline();
-        if let Err(failure) = set_sums(&reader, &attempt.stored, additions, conflicts == 0).await {
+        if let Err(failure) =
+            set_sums(task, &attempt.stored, additions, precedence, conflicts == 0).await
+        {
             return give_up(task, attempt, failure).await;
         }
+        // The wait for another commit is no part of a round's time.
+        let began = precedence.read_at;
         match task.commit(attempt, commit, isolation).await {
             Err(failure) if failure.reason == Refusal::OutdatedSum.label() => {}
             verdict => return verdict,
@@ -132,31 +146,41 @@ async fn commit_in_rounds(
             // The node answers with the conflict. The id stays open, so tokens stay good.
             return task.abort(attempt).await;
         }
-        // The first conflict may only say that this node had not heard of a commit.
-        let longest = (now - began).max(ROUND_TIME_MIN) * conflicts.min(PAUSE_ROUNDS_MAX);
-        let pause = longest.min(PAUSE_MAX).mul_f64(task.state().random.f64());
-        task.wait(now + pause, |_| false).await;
         conflicts += 1;
+        if conflicts >= STARVES_AFTER_CONFLICTS && now >= starves_at {
+            // The others wait from now on, so a long pause would waste their time.
+            precedence.request(task, now - began).await;
+            conflicts = STARVES_AFTER_CONFLICTS;
+        }
+        pause(task, now - began, conflicts).await;
     }
+}
+
+async fn pause(task: &Task, round_time: Duration, conflicts: u32) {
+    // The first conflict may only say that this node had not heard of a commit.
+    let longest = round_time.max(ROUND_TIME_MIN) * (conflicts - 1).min(PAUSE_ROUNDS_MAX);
+    let pause = longest.min(PAUSE_MAX).mul_f64(task.state().random.f64());
+    task.wait(task.now().elapsed + pause, |_| false).await;
 }
 
 async fn set_sums(
     task: &Task,
     txn: &AttemptId,
     additions: &[(Key, Addition)],
+    precedence: &mut Precedence,
     is_first_round: bool,
 ) -> Result<(), Failure> {
-    let sums = match newest_sums(task, additions).await {
+    let sums = match newest_sums(task, additions, precedence).await {
         // No guard checks a refusal, so it must rest on the store's newest values.
         Err(failure) if task.may_lag() && rests_on_value(&failure) => {
-            task.refresh().await?;
-            newest_sums(task, additions).await?
+            task.with_new_deadline().refresh().await?;
+            newest_sums(task, additions, precedence).await?
         }
         sums => sums?,
     };
     if is_first_round {
         let writes = sums.iter().map(|(key, value, _)| (key.clone(), value.clone()));
-        task.put(Some(txn), writes.collect()).await?;
+        task.with_new_deadline().put(Some(txn), writes.collect()).await?;
     }
     let txn = txn.clone();
     let adder = task.request_id();
@@ -169,8 +193,12 @@ fn rests_on_value(failure: &Failure) -> bool {
 }
 
 /// Reads outside of the transaction: its earlier reads could otherwise force an old version in each round.
-async fn newest_sums(task: &Task, additions: &[(Key, Addition)]) -> Result<Vec<Sum>, Failure> {
-    let reads = task.get(None, keys_of(additions)).await?;
+async fn newest_sums(
+    task: &Task,
+    additions: &[(Key, Addition)],
+    precedence: &mut Precedence,
+) -> Result<Vec<Sum>, Failure> {
+    let reads = precedence.read(task, keys_of(additions)).await?;
     let sum = |((key, addition), read): (&(Key, Addition), ReadValue)| {
         let value = addition.bounded_sum(key, &read)?;
         let version = match read.source {

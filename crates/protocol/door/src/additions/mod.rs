@@ -1,10 +1,11 @@
 //! Additions: amounts that are added at the commit, to the newest value. ALGORITHM.md has the argument in "Additions".
 //!
 //! - `pending` keeps the additions of running attempts, and shows their sums to the attempts' own reads.
-//! - `commit` turns them into writes.
+//! - `commit` turns them into writes, and `precedence` keeps a slow commit from starving.
 
 mod commit;
 mod pending;
+mod precedence;
 
 use bytes::Bytes;
 use dashu_int::IBig;
