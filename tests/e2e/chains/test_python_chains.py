@@ -1,6 +1,10 @@
 """Python's named steps and plans on several sidecars, beside busy writers and at scale."""
 
+import contextlib
 import json
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import aft
 import pytest
@@ -8,6 +12,7 @@ from aft import dag
 from aft.dag.http import Workers
 
 import releases
+from children import relay
 from daemon import BINARY
 from dag_functions import add
 from dag_workers import SECRET, Worker
@@ -55,6 +60,55 @@ def test_chains_of_a_popular_item_run_once_until_it_is_sold_out(child):
         with pytest.raises(aft.OutOfRange, match="stock"):
             client.finish(tokens[7], lambda txn: txn.add("revenue", 30))
     assert dict(one.items()) == {"revenue": b"210", "stock": b"0"}
+
+
+def test_a_distant_addition_commits_beside_a_quick_one(redis, child):
+    near, count = child(), 1
+    with (
+        relay(redis.url, before_reply=lambda _: time.sleep(0.1)) as distant,
+        aft.start(distant, program=BINARY) as far,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        run = thread.submit(far.run, lambda txn: txn.add("total"), retries=0)
+        while not run.done():
+            near.run(lambda txn: txn.add("total"))
+            count += 1
+        assert (run.result().attempts, int(near.get("total"))) == (1, count)
+
+
+def test_joins_of_the_same_branches_store_them_once(redis, child):
+    client, joiner = child(), child()
+
+    def step(tokens, name):
+        with client.step(tokens, name=name) as txn:
+            txn.put(name, bytes(200))
+        return txn.token
+
+    def bytes_of_map_reduce(width):
+        redis.cli("CONFIG", "RESETSTAT")
+        with client.step(id=f"job-{width}", name="split") as first:
+            pass
+        mapped = [step(first.token, f"map/{number}") for number in range(width)]
+        reduced = [step(mapped, f"reduce/{number}") for number in range(width)]
+        values = joiner.finish(reduced, lambda txn: sum(len(value) for _, value in txn.items()))
+        assert values.value == 400 * width
+        return int(re.search(r"total_net_input_bytes:(\d+)", redis.cli("INFO", "stats"))[1])
+
+    assert 15 * bytes_of_map_reduce(10) >= bytes_of_map_reduce(100)
+
+
+def test_open_branches_share_the_memory_of_their_earlier_steps(start):
+    limits = ["--value-bytes-max", "1MiB", "--txn-bytes-max", "8MiB", "--buffer-bytes-max", "8MiB"]
+    with aft.Client(start(*limits).ipc) as client, contextlib.ExitStack() as branches:
+        with client.step(id="import", name="split") as txn:
+            pass
+        for version in range(50):
+            with client.step(txn.token, name="revise") as txn:
+                txn.put_many({f"row/{row}": b"%d" % version for row in range(100)})
+        for number in range(100):
+            assert (
+                branches.enter_context(client.step(txn.token, name=f"part/{number}"))["row/0"] == b"49"
+            )
 
 
 def test_the_tokens_of_a_hundred_lines_fit_into_a_state_of_step_functions(child):

@@ -22,6 +22,8 @@ const SMALL_BYTES_MAX: usize = 128;
 /// So many bundles of one height go into a higher one. So the names in a token, and the reads that open it, grow with the
 /// logarithm of the runs.
 const BUNDLES_OF_A_HEIGHT: usize = 4;
+/// A join whose earlier runs would fill so many tokens looks for a stage of its siblings. That costs a round trip.
+const TOKENS_OF_WIDE_JOIN: usize = 4;
 /// Each field for runs has a key of one byte, as this one has.
 const FIELD: u32 = 1;
 
@@ -70,6 +72,12 @@ impl Layout {
         if fits(self) || self.name_commits_if(fits) {
             return Ok(true);
         }
+        if self.format > Format::Flat
+            && self.share_earlier_runs(task, &has_room).await?
+            && fits(self)
+        {
+            return Ok(true);
+        }
         let mut stage = Stage::new(task)?;
         let means: [fn(&mut Self, &mut Stage); 5] = [
             Self::stage_own_values,
@@ -85,6 +93,27 @@ impl Layout {
             }
         }
         Ok(false)
+    }
+
+    /// Stages the earlier runs of a wide join once for all joins of these branches. Returns whether the join is wide.
+    async fn share_earlier_runs(
+        &mut self,
+        task: &Task,
+        has_room: &impl Fn(usize) -> bool,
+    ) -> Result<bool, Failure> {
+        let own = self.entries.pop();
+        let is_wide = !has_room(self.bytes() / TOKENS_OF_WIDE_JOIN);
+        if is_wide {
+            // A few bundles stay in the token, or each join of a loop would add a level.
+            let keeps_bundles = has_room(encoded_len_repeated(FIELD, &self.bundles));
+            let mut earlier = if keeps_bundles { self.take_runs() } else { self.take_all() };
+            let mut stage = Stage::shared(task, &earlier.encode_to_vec());
+            earlier.contents.iter_mut().for_each(|contents| stage_values(contents, &mut stage));
+            self.add_bundle(&mut stage, &earlier);
+            stage.store(task).await?;
+        }
+        self.entries.extend(own);
+        Ok(is_wide)
     }
 
     /// Takes all runs out, in the fields of a token.

@@ -1,8 +1,8 @@
 //! Gathers the runs of some tokens. It fetches what branches share once, and asks its budget before each fetch.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use prost::Message;
@@ -23,6 +23,24 @@ const UNTOLD_FACTOR: usize = 12;
 
 /// The memory of all lineages that the door has open.
 pub(super) type Pool = Arc<AtomicUsize>;
+
+/// The open lineages that have staged runs, by the hash of their tokens. Branches that run at once need only one copy.
+#[derive(Default)]
+pub(super) struct SharedLineages(BTreeMap<u128, Weak<Lineage>>);
+
+impl SharedLineages {
+    fn get(&self, hash: u128) -> Option<Arc<Lineage>> {
+        self.0.get(&hash)?.upgrade()
+    }
+
+    /// Returns the copy of a sibling that was faster, or else this one.
+    fn share(&mut self, hash: u128, lineage: Lineage) -> Arc<Lineage> {
+        let lineage = self.get(hash).unwrap_or_else(|| Arc::new(lineage));
+        self.0.retain(|_, open| open.strong_count() > 0);
+        self.0.insert(hash, Arc::downgrade(&lineage));
+        lineage
+    }
+}
 
 /// The memory of one lineage.
 #[derive(Default)]
@@ -145,6 +163,27 @@ impl<'a> Loader<'a> {
         lineage.format = self.format;
         lineage.budget = self.budget;
         Ok(lineage)
+    }
+
+    /// The same for a loader that has only the runs of some tokens. It takes the lineage of a running function with these tokens.
+    pub(super) async fn finish_shared(
+        self,
+        hash_of_tokens: impl FnOnce() -> u128,
+    ) -> Result<Arc<Lineage>, Failure> {
+        if self.wanted.is_empty() {
+            return self.finish().await.map(Arc::new);
+        }
+        let task = self.task;
+        let hash = hash_of_tokens();
+        if let Some(lineage) = task.state().chains.shared_lineages.get(hash) {
+            return Ok(lineage);
+        }
+        let lineage = self.finish().await?;
+        Ok(task.state().chains.shared_lineages.share(hash, lineage))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.runs.is_empty() && self.wanted.is_empty()
     }
 
     async fn fetch_wanted(&mut self) -> Result<(), Failure> {

@@ -63,6 +63,7 @@ pub(crate) struct Chains {
     secrets: secrets::Secrets,
     stages: staging::Stages,
     open_lineages: loading::Pool,
+    shared_lineages: loading::SharedLineages,
     pub(crate) own_commits: own_commits::OwnCommits,
     pub(crate) older_clients: older_clients::OlderClients,
     /// For each reason of a warning, when the log may get the next one.
@@ -74,6 +75,7 @@ impl Chains {
     pub(crate) fn note_failover(&mut self, now: Duration) {
         self.secrets.note_failover(now);
         self.stages.forget_parts();
+        self.shared_lineages = loading::SharedLineages::default();
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::contents::keys;
 use super::envelope::Envelope;
@@ -98,6 +99,7 @@ impl Tokens {
         task: &Task,
         mut loader: Loader<'_>,
     ) -> Result<Opened, Failure> {
+        let has_only_tokens = loader.is_empty();
         let mut opened: Option<Opened> = None;
         for (envelope, sealed) in &self.0 {
             let (format, sealed) = decrypt(task, envelope, sealed).await?;
@@ -114,7 +116,18 @@ impl Tokens {
             let Sealed { contents, staged_contents, bundles, .. } = sealed;
             loader.add_token(format, Bundle { contents, staged_contents, bundles })?;
         }
-        opened.ok_or_else(mismatch)?.with_lineage(loader.finish().await?)
+        let lineage = match has_only_tokens {
+            true => loader.finish_shared(|| self.hash()).await?,
+            false => Arc::new(loader.finish().await?),
+        };
+        opened.ok_or_else(mismatch)?.with_lineage(lineage)
+    }
+
+    /// No client can choose this hash, once the seals of the tokens are checked.
+    fn hash(&self) -> u128 {
+        let mut hash = Xxh3::new();
+        self.0.iter().for_each(|(_, sealed)| hash.update(sealed));
+        hash.digest128()
     }
 }
 
@@ -189,7 +202,7 @@ impl Opened {
         self.is_from_here |= *envelope.node == *task.shared.node.address;
     }
 
-    fn with_lineage(mut self, lineage: Lineage) -> Result<Self, Failure> {
+    fn with_lineage(mut self, lineage: Arc<Lineage>) -> Result<Self, Failure> {
         for commit in lineage.contents().flat_map(|contents| &contents.session) {
             let token = commit.token().ok_or_else(foreign)?;
             if !self.session.contains(&token) {
@@ -202,7 +215,7 @@ impl Opened {
         self.demands
             .guarded
             .extend(keys(lineage.contents().flat_map(|contents| &contents.guarded))?);
-        Ok(Self { lineage: Arc::new(lineage), ..self })
+        Ok(Self { lineage, ..self })
     }
 }
 

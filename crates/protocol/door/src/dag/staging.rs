@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::secrets::random;
 use crate::failure::mismatch;
@@ -106,6 +106,8 @@ struct Part {
 /// The bytes that one function stages.
 pub(super) struct Stage {
     name: Bytes,
+    /// Whether other functions may stage the same bytes under this name.
+    is_shared: bool,
     value_bytes_max: usize,
     parts: Vec<Part>,
 }
@@ -113,7 +115,29 @@ pub(super) struct Stage {
 impl Stage {
     pub(super) fn new(task: &Task) -> Result<Self, Failure> {
         let name = Bytes::copy_from_slice(&random::<16>(task)?);
-        Ok(Self { name, value_bytes_max: task.shared.node.value_bytes_max, parts: Vec::new() })
+        Ok(Self {
+            name,
+            is_shared: false,
+            value_bytes_max: task.shared.node.value_bytes_max,
+            parts: Vec::new(),
+        })
+    }
+
+    /// A stage whose parts follow from these records alone. They contain the random numbers of runs, so nobody can guess the name.
+    pub(super) fn shared(task: &Task, records: &[u8]) -> Self {
+        // Another limit or release may cut other parts.
+        let value_bytes_max = task.shared.node.value_bytes_max;
+        let mut hash = Xxh3::with_seed(value_bytes_max as u64);
+        hash.update(env!("CARGO_PKG_VERSION").as_bytes());
+        hash.update(records);
+        let name = Bytes::copy_from_slice(&hash.digest128().to_be_bytes());
+        Self { name, is_shared: true, value_bytes_max, parts: Vec::new() }
+    }
+
+    /// All parts are of one commit, so the last one stands for them.
+    async fn is_stored(&self, task: &Task) -> Result<bool, Failure> {
+        let last = key_of(&self.name, self.parts.len().saturating_sub(1) as u32)?;
+        Ok(task.get_one(None, last).await.is_ok_and(|read| read.value.is_some()))
     }
 
     pub(super) fn add_value(&mut self, value: Bytes) -> Staged {
@@ -158,6 +182,9 @@ impl Stage {
 
     /// Commits the parts. They outlast each token that can name them, by any clock that may commit.
     pub(super) async fn store(self, task: &Task) -> Result<(), Failure> {
+        if self.is_shared && self.is_stored(task).await? {
+            return Ok(());
+        }
         if task.caller.is_read_only() {
             charge_reader(
                 task,
@@ -174,8 +201,11 @@ impl Stage {
             }
             writes.push((key_of(&self.name, number)?, NewValue { value, lifetime }));
         }
-        let keys: Vec<_> = writes.iter().map(|(key, _)| key.clone()).collect();
-        task.consult(move |_, node| keys.into_iter().for_each(|key| node.note_new_key(key))).await;
+        if !self.is_shared {
+            let keys: Vec<_> = writes.iter().map(|(key, _)| key.clone()).collect();
+            task.consult(move |_, node| keys.into_iter().for_each(|key| node.note_new_key(key)))
+                .await;
+        }
         task.put(None, writes).await.map(drop).map_err(without_unknown_outcome)
     }
 }
