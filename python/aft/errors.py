@@ -223,7 +223,7 @@ class OutOfRange(AftError):
     """The sum of an addition would leave its bounds, so nothing has committed. `key` names the key."""
 
     code = "PRECONDITION_FAILED"
-    hint = "nothing took effect: a retry helps only after the key has changed"
+    hint = "nothing took effect: after the key has changed, run all functions again"
 
 
 class OutcomeUnknown(AftError):

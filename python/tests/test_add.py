@@ -27,6 +27,27 @@ def test_an_addition_meets_the_newest_value_and_its_bounds(world):
 
 
 @ON_ONE_WAY
+def test_sold_out_names_the_step_with_the_bound_and_ends_when_the_order_is_placed(world):
+    client = world.client
+
+    def reserve():
+        with client.step(id="order", name="reserve") as txn:
+            txn.add("stock", -5, at_least=0)
+        with client.step(txn.token, name="restock") as txn:
+            txn.add("stock", 1)
+        return txn.token
+
+    refused = reserve()
+    with pytest.raises(aft.OutOfRange) as raised:
+        client.finish(refused, lambda txn: "first")
+    assert raised.value.step == "reserve"
+    client.put("stock", b"9")
+    client.finish(reserve(), lambda txn: "second")
+    late = client.finish(refused, lambda txn: "third")
+    assert (late.value, late.replayed, client.get("stock")) == ("second", True, b"5")
+
+
+@ON_ONE_WAY
 def test_reads_and_writes_keep_their_order_with_additions(world):
     client = world.client
     client.put_many({"read": b"5", "deleted": b"5"})

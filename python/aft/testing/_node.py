@@ -202,6 +202,8 @@ class _Served:
         with self._part("continue", ""):
             first = tokens.first_view(cluster, resume.tokens)
             self._attempt, self.reply.id = first.first, first.id
+            if later_id := tries.placed_later(cluster, first.id):
+                self._attempt, self.reply.id = name_of_id(later_id), later_id
             if self._outcome is Outcome.ABORTED:
                 raise tries.why_aborted(cluster, self._name)
             has_committed = self._outcome is Outcome.COMMITTED or self._is_remembered(first)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 
 from aft._flows.session import CUMULATIVE
@@ -84,6 +85,15 @@ def why_aborted(cluster: Cluster, name: str) -> Refusal:
     return refusal
 
 
+def placed_later(cluster: Cluster, id: str) -> str | None:
+    """Give the successor under which work has committed, after a sum of this try was out of range."""
+    if why_aborted(cluster, name_of_id(id)).failure.reason != "out_of_range":
+        return None
+    while (outcome := cluster.outcomes.get(name_of_id(id))) is Outcome.ABORTED:
+        id = successor(id)
+    return id if outcome is Outcome.COMMITTED else None
+
+
 def _change_way(
     cluster: Cluster,
     view: View,
@@ -148,10 +158,15 @@ def _binding_reader(cluster: Cluster, view: View, runs: list[Run], key: str) -> 
 def blame_adder(view: View, refusal: Refusal) -> Refusal:
     """Name the step whose addition has left its bounds."""
     earlier = reversed(in_order([*view.run.parents, *view.joined_runs]))
-    adder = next((run for run in earlier if run.effect_on(refusal.failure.key).addition), view.run)
+    adder = next((run for run in earlier if _bounds(run, refusal.failure.key)), view.run)
     if adder.function.name:
         refusal.failure.detail += f" (in the additions of {adder})"
     return refusal.caused_by(adder.function)
+
+
+def _bounds(run: Run, key: str) -> bool:
+    addition = run.effect_on(key).addition
+    return addition is not None and (addition.at_least, addition.at_most) != (-math.inf, math.inf)
 
 
 def _outdated_updates(view: View, runs: list[Run]) -> Iterator[tuple[str, Run]]:

@@ -54,7 +54,7 @@ impl Function {
     }
 
     fn blame_adder(&self, lineage: &Lineage, failure: &mut Failure) {
-        let adder = lineage.runs.iter().rfind(|run| run.adds_to(&failure.key));
+        let adder = lineage.runs.iter().rfind(|run| run.bounds(&failure.key));
         let role = adder.map_or(self.role.as_deref(), |run| run.contents.function.as_ref());
         if failure.culprit.is_none() && Kind::of(role) > Kind::Unnamed {
             failure.detail += &format!(" (in the additions of {})", label(role));
@@ -162,8 +162,9 @@ fn names_of_lone_updaters(lineage: &Lineage) -> Vec<&str> {
 }
 
 impl Run {
-    fn adds_to(&self, key: &str) -> bool {
-        self.contents.additions.iter().any(|addition| addition.key == key)
+    fn bounds(&self, key: &str) -> bool {
+        let mut additions = self.contents.additions.iter().filter(|addition| addition.key == key);
+        additions.any(|addition| !addition.at_least.is_empty() || !addition.at_most.is_empty())
     }
 }
 

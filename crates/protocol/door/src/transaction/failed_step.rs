@@ -7,10 +7,10 @@ use crate::additions::OUT_OF_RANGE;
 use crate::attempt::{Found, Verdict};
 use crate::dag::{self, Header};
 use crate::failure::{invalid, is_fault_of_program};
-use crate::plan::Target;
+use crate::plan::{Target, name_of};
 use crate::{locks, once, queue};
-use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State};
+use aft_api::{ErrorCode, ids};
 use aft_node::{Refusal, SessionToken, ValueSource};
 
 /// The reasons of aborts that each further run with the same tokens would meet, too.
@@ -33,6 +33,15 @@ impl Request<'_> {
                     return self.replay(&header.first.name, token).await;
                 }
                 Err(told) => failure = told,
+            }
+            // No client retries "sold out", so it must not be the answer for an order that a later try has placed.
+            if failure.reason == OUT_OF_RANGE
+                && let Ok((id, Found::Committed(token))) =
+                    self.task.outcome(&ids::successor(&header.id), true).await
+            {
+                let name = name_of(&id)?;
+                self.reply.id = id;
+                return self.replay(&name, token).await;
             }
         }
         if let Some(function) = &self.function {
