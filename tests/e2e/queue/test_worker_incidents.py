@@ -84,6 +84,32 @@ def test_a_message_that_hangs_in_the_only_thread_becomes_a_dead_letter(stores):
         until(lambda: [(group.dead_letters, group.overdue) for group in client.groups()] == [(1, 1)], 60)
 
 
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_handled_dead_letter_is_gone_at_once(stores, kind):
+    with aft.start(stores.url(kind), program=BINARY) as client:
+        worker = aft.Worker(client, "shop")
+        worker.on("pay", tries=1)(lambda message: 1 / 0)
+        worker.on("pay.dead")(lambda message: None)
+        for _ in range(3):
+            client.run(lambda txn: txn.emit("pay", b""))
+            worker.drain()
+            assert not any(group.dead_letters for group in client.groups())
+            assert client.redrive("pay", "shop") == 0
+
+
+def test_a_purge_without_a_group_drops_the_dead_letters_of_all(daemon):
+    with aft.Client(daemon.ipc) as client:
+        workers = [aft.Worker(client, group) for group in ("shop", "bank")]
+        for worker in workers:
+            worker.on("pay", tries=1)(lambda message: 1 / 0)
+            worker.drain()
+        client.run(lambda txn: txn.emit("pay", b""))
+        for worker in workers:
+            worker.drain()
+        assert client.purge("pay", dead_letters=True) == 2
+        assert not any(group.dead_letters for group in client.groups())
+
+
 def test_the_child_of_a_job_ends_at_sigterm():
     assert subprocess.check_output([sys.executable, "-c", FORKER], text=True) == "-15\n"
 

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::MESSAGES_MAX;
 use super::access::{Context, Listed, Result, list, read, record_in, value_of};
 use super::change::{Change, Tries};
 use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, Tags};
+use super::{MESSAGES_MAX, removal};
 use crate::failure::invalid;
 use crate::records::{Declaration, History};
 use crate::task::Task;
@@ -40,7 +40,7 @@ impl DeadLetter {
 }
 
 /// Whether a message of the group's dead-letter topic has failed in this group.
-pub(super) fn has_failed_in(group: &Group, id: &str) -> bool {
+fn has_failed_in(group: &Group, id: &str) -> bool {
     if let Some(digest) = ids::failed_in(id) {
         return digest == group.digest;
     }
@@ -114,7 +114,9 @@ impl<'a> DeadLetters<'a> {
     ) -> Result<Listed> {
         let prefix = messages_of(&self.topic, "");
         let (ids, next) = list(self.cx.task, &prefix, (after, up_to), limit).await?;
-        Ok((ids.into_iter().filter(|id| has_failed_in(self.cx.group, id)).collect(), next))
+        let own = ids.into_iter().filter(|id| has_failed_in(self.cx.group, id)).collect();
+        // The handler of a letter may have refunded its order, so the job must not run again.
+        Ok((removal::without_handled(self.cx.task, &self.topic, own).await?, next))
     }
 
     /// The letters with these ids. Their keys have other ids, so this searches the topic for as long as a request may take.

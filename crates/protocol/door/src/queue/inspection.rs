@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::access::{Context, Listed, Result, keys, list, next_page, read, record_in};
-use super::dead_letters::{DeadLetters, has_failed_in};
+use super::dead_letters::DeadLetters;
 use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, position};
 use super::purge_pause::is_for_purge;
@@ -233,10 +233,22 @@ impl<'a> View<'a> {
         let delayed = messages_of(&group.topic, DELAYED);
         status.is_partial |= count(task, &delayed, due, |_| status.delayed += 1).await?;
         if !settings.dead_letter_topic.is_empty() {
-            let add = |id: &str| status.dead_letters += u64::from(has_failed_in(group, id));
-            status.is_partial |= count(task, &dead_letters, String::new(), add).await?;
+            self.count_dead_letters(&settings.dead_letter_topic, &mut status).await?;
         }
         Ok(status)
+    }
+
+    async fn count_dead_letters(&self, topic: &str, status: &mut GroupStatus) -> Result<()> {
+        let letters = DeadLetters { cx: self.cx, topic: topic.to_owned() };
+        let mut allows_page = page_budget(self.cx.task);
+        let mut next = Some(String::new());
+        while let Some(after) = next.as_ref().filter(|_| allows_page()) {
+            let (ids, rest) = letters.page(after, None, MESSAGES_MAX).await?;
+            status.dead_letters += ids.len() as u64;
+            next = rest;
+        }
+        status.is_partial |= next.is_some();
+        Ok(())
     }
 
     async fn count_backlog(&self, mut walk: Walk, status: &mut GroupStatus) -> Result<()> {

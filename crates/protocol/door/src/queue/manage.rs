@@ -156,12 +156,7 @@ impl Dropping<'_> {
             false => ids::is_among(id, named),
         };
         if folder == DEAD {
-            let letters = DeadLetters::writable(Context { task, group: self.group }).await?;
-            let Some(letters) = letters else { return Ok(None) };
-            let (mut ids, next) = letters.page(after, None, PAGE).await?;
-            ids.retain(is_meant);
-            self.dropped += delete(task, &letters.topic, ids).await?;
-            return Ok(next);
+            return self.drop_letters(task, after, is_meant).await;
         }
         let (topic, suffix) = (&self.group.topic, if folder == LATER { DELAYED } else { "" });
         let prefix = messages_of(topic, suffix);
@@ -182,6 +177,27 @@ impl Dropping<'_> {
             if self.groups.is_empty() { delete(task, topic, ids).await? } else { dropped.len() };
         // Messages that keep coming must not keep a purge going.
         Ok(next.filter(|next| folder == LATER || ids::due_ns(next) < end_ns))
+    }
+
+    /// Drops a page of each group's dead letters. The next page begins at the earliest end of these.
+    async fn drop_letters(
+        &mut self,
+        task: &mut Task,
+        after: &str,
+        is_meant: impl Fn(&String) -> bool,
+    ) -> Result<Option<String>> {
+        let mut ends = Vec::new();
+        for group in &self.groups {
+            task.restart_deadline();
+            let Some(letters) = DeadLetters::writable(Context { task, group }).await? else {
+                continue;
+            };
+            let (mut ids, next) = letters.page(after, None, PAGE).await?;
+            ids.retain(&is_meant);
+            self.dropped += delete(task, &letters.topic, ids).await?;
+            ends.extend(next);
+        }
+        Ok(ends.into_iter().min())
     }
 
     /// Drops messages of one group. Returns those that the group had not handled.

@@ -337,6 +337,25 @@ impl Topic<'_> {
     }
 }
 
+/// Leaves out the messages that all groups of a topic have handled, and that only wait for their removal.
+pub(super) async fn without_handled(
+    task: &Task,
+    topic: &str,
+    mut ids: Vec<String>,
+) -> Result<Vec<String>> {
+    if ids.is_empty() {
+        return Ok(ids);
+    }
+    let mut handled: Option<Vec<String>> = None;
+    for group in &groups(task, topic).await? {
+        let so_far = handled.unwrap_or_else(|| ids.clone());
+        handled = Some(Context { task, group }.acknowledged(so_far).await?.0);
+    }
+    let handled = BTreeSet::from_iter(handled.unwrap_or_default());
+    ids.retain(|id| !handled.contains(id));
+    Ok(ids)
+}
+
 /// All groups of a topic.
 pub(super) async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<Group>> {
     let mut groups = BTreeSet::new();

@@ -284,7 +284,7 @@ impl Request {
         counted(0, &[&manage.message_ids])?;
         let (action, ids) = (manage.action(), &manage.message_ids);
         let group = match action {
-            Action::Purge if manage.group.is_empty() && !manage.dead_letters => {
+            Action::Purge if manage.group.is_empty() => {
                 Group::new(&caller.writable_topic(&manage.topic)?, "")
             }
             _ => caller.writable_group(&manage.topic, &manage.group)?,
