@@ -523,6 +523,8 @@ def test_a_call_in_the_condition_of_a_joined_subquery_gets_a_warning(database: D
     database.execute("CREATE VIEW unseen AS SELECT * FROM totals WHERE aft.once('view-' || id)")
     of_batch = "UPDATE totals SET sum = 1 WHERE (SELECT aft.once(sale) FROM batch WHERE"
     for statement, count in [
+        ("UPDATE totals SET sum = 1 FROM (SELECT 1 WHERE aft.once('a')) AS fresh", 1),
+        ("UPDATE totals SET sum = 1 WHERE true IN (SELECT aft.once('b'))", 1),
         ("UPDATE unseen SET sum = 1", 1),
         (f"{of_batch} batch.id = totals.id)", 1),
         (f"{of_batch} id = sum)", 1),

@@ -41,7 +41,8 @@ DECLARE
     subquery CONSTANT text := '[(](' || query_start || '[^()]*)[)]';
     -- The planner can move a subquery's conditions into the statement around it, unless the subquery is one of WITH.
     subquery_with_call_in_condition CONSTANT text :=
-        $r$(?:\m(?:in|any|some|exists|from|join|lateral|using)|,)\s*[(]\s*select\M[^()]*\mfrom\M[^()]*\u0001[^()]*[)]$r$;
+        $r$(?:\m(?:exists|from|join|lateral|using)|,)\s*[(]\s*select\M[^()]*\m(?:from|where)\M[^()]*\u0001[^()]*[)]$r$
+        || $r$|\m(?:in|any|some|all)\s*[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     subquery_with_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     levels text := '';
     correlated text;
