@@ -1,5 +1,6 @@
 //! `aft anna-fill`: fills a storage node of Anna that has returned without its data.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -45,6 +46,8 @@ const MANUAL: &str = "Examples:
   aft anna-fill --storage anna --anna-routing 10.0.0.7 --ip 10.0.0.21 --keys uploaded.txt
   aft anna-fill --check --config sidecar.toml     # how far the replicas are behind";
 
+const SHOWN_KEYS_MAX: usize = 10;
+
 /// The options of a sidecar that matter to the command.
 const RELATED: [&str; 5] = ["storage", "anna-routing", "ip", "log", "log-format"];
 
@@ -59,15 +62,23 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
         Ok(started) => started,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
-    let keys = match args.keys.as_deref().map(read_keys).transpose() {
-        Ok(keys) => keys.or(args.no_other_keys.then(Vec::new)),
+    let lines = match args.keys.as_deref().map(read_keys).transpose() {
+        Ok(lines) => lines.or(args.no_other_keys.then(Vec::new)),
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
+    let keys: Option<Vec<_>> = lines
+        .as_ref()
+        .map(|lines| lines.iter().flat_map(|line| spellings(line)).map(str::to_owned).collect());
     let runtime = match tokio::runtime::Builder::new_current_thread().build() {
         Ok(runtime) => runtime,
         Err(error) => return super::fail(&error, 1),
     };
-    let print = |pass: &FillReport| output::print_line(summary(pass, args.check));
+    let print = |pass: &FillReport| {
+        output::print_line(summary(pass, args.check));
+        if pass.lacking == 0 {
+            warn_of_missing(lines.as_deref().unwrap_or_default(), &pass.missing);
+        }
+    };
     match runtime.block_on(fill_anna(
         &config.store_config(),
         keys.as_deref(),
@@ -97,7 +108,30 @@ fn read_keys(file: &Path) -> std::io::Result<Vec<String>> {
     Ok(text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect())
 }
 
-fn summary(FillReport { read, lacking }: &FillReport, is_check: bool) -> String {
+/// The keys that a line can mean. Editors and spreadsheets add spaces, quotes and a byte order mark, but a key may have them, too.
+fn spellings(line: &str) -> BTreeSet<&str> {
+    let unmarked = line.trim_start_matches('\u{feff}');
+    let trimmed = unmarked.trim();
+    [line, unmarked, trimmed, trimmed.trim_matches('"')]
+        .into_iter()
+        .filter(|key| !key.is_empty())
+        .collect()
+}
+
+/// A list may name deleted keys, so a missing one is no error.
+fn warn_of_missing(lines: &[String], missing: &[String]) {
+    let missing: BTreeSet<_> = missing.iter().map(String::as_str).collect();
+    let unknown: Vec<_> = lines.iter().filter(|line| spellings(line).is_subset(&missing)).collect();
+    if !unknown.is_empty() {
+        output::print_line(format!(
+            "warning: no replica has {} of the keys in --keys, such as {:?}. A misspelled key is not filled: correct it before a restart.",
+            unknown.len(),
+            &unknown[..unknown.len().min(SHOWN_KEYS_MAX)]
+        ));
+    }
+}
+
+fn summary(FillReport { read, lacking, .. }: &FillReport, is_check: bool) -> String {
     let written = if *lacking > 0 && !is_check { "; these were written again" } else { "" };
     format!("read {read} names, and a replica lacked {lacking} of them{written}")
 }

@@ -47,7 +47,7 @@ def test_a_rolling_restart_with_fills_loses_nothing(
 ) -> None:
     values = {f"key {number}": b"%d" % number for number in range(100)} | {"large": bytes(100_000)}
     foreign = {"funcs/pay": b"code", "uploaded": b"object"}
-    (tmp_path / "keys").write_text("uploaded\n")
+    (tmp_path / "keys").write_bytes(b"\xef\xbb\xbfuploaded \r\nmisspelled\r\n")
     with Reader(replicas.one.routing) as store:
         for key, value in foreign.items():
             store.put_object(key, value)
@@ -70,6 +70,7 @@ def test_a_rolling_restart_with_fills_loses_nothing(
         assert "a replica lacks names" in checked.stderr
         filled = fill(replicas.routing, "--keys", str(tmp_path / "keys"))
         assert (filled.returncode, MAY_RESTART in filled.stdout) == (0, True), filled.stderr
+        assert 'no replica has 1 of the keys in --keys, such as ["misspelled"]' in filled.stdout
         assert fill(replicas.routing, "--check", "--no-other-keys").returncode == 0
 
     with ReaderAt(replicas.one) as store:

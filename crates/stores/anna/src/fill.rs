@@ -36,6 +36,7 @@ struct Walk<'a> {
 }
 
 /// Reads all objects of the sidecars, the plain keys that they have used, Cloudburst's registrations, and the names in `others`.
+/// Returns those of `others` that no replica has.
 ///
 /// # Errors
 /// If Anna does not answer, if a newer version of aft wrote the store, or if an object that leads to others is damaged.
@@ -43,7 +44,7 @@ pub fn read_all_names<'a>(
     kv: &'a dyn KeyValue,
     wall_ns: u64,
     others: &'a [String],
-) -> BoxFuture<'a, Result<(), StorageError>> {
+) -> BoxFuture<'a, Result<Vec<String>, StorageError>> {
     Box::pin(async move {
         let has_claims = format::has_claims(kv).await?;
         let mut walk = Walk { kv, has_claims, keys: BTreeSet::new(), read_up_to: BTreeMap::new() };
@@ -54,7 +55,7 @@ pub fn read_all_names<'a>(
             walk.tombstones(&log).await?;
         }
         walk.foreign_values().await?;
-        walk.names(others.iter().cloned()).await
+        walk.missing_among(others).await
     })
 }
 
@@ -62,6 +63,14 @@ impl Walk<'_> {
     async fn names(&self, names: impl IntoIterator<Item = String>) -> Result<(), StorageError> {
         let reads = names.into_iter().map(async |name| self.kv.get_newest(&name).await.map(drop));
         together(READS_AT_ONCE, reads).await.map(drop)
+    }
+
+    async fn missing_among(&self, names: &[String]) -> Result<Vec<String>, StorageError> {
+        let reads = names
+            .iter()
+            .cloned()
+            .map(async |name| Ok(self.kv.get_newest(&name).await?.is_none().then_some(name)));
+        Ok(together(READS_AT_ONCE, reads).await?.into_iter().flatten().collect())
     }
 
     async fn shared_objects(&self, wall_ns: u64) -> Result<(), StorageError> {

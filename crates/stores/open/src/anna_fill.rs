@@ -13,12 +13,14 @@ use super::{StorageKind, StoreConfig, StoreError};
 const PASSES_MAX: usize = 5;
 
 /// The counts of one pass through the store.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct FillReport {
     /// Number of reads of a name.
     pub read: u64,
     /// How often a replica lacked a name that another one had.
     pub lacking: u64,
+    /// The keys of the operator that no replica has.
+    pub missing: Vec<String>,
 }
 
 /// Writes all names that aft knows, and `keys`, to the replicas that lack them. With `is_check`, only counts these names.
@@ -85,11 +87,12 @@ async fn refuse_unknown_keys(client: &Client) -> Result<(), StoreError> {
 async fn pass(client: &Client, keys: &[String]) -> Result<FillReport, StorageError> {
     let before = client.counters();
     let connection = Connection::repairing(client.clone());
-    read_all_names(&connection, clock::wall_ns(), keys).await?;
+    let missing = read_all_names(&connection, clock::wall_ns(), keys).await?;
     let after = client.counters();
     Ok(FillReport {
         read: after.thorough_reads - before.thorough_reads,
         lacking: after.names_lacking - before.names_lacking,
+        missing,
     })
 }
 
