@@ -85,13 +85,13 @@ def why_aborted(cluster: Cluster, name: str) -> Refusal:
     return refusal
 
 
-def placed_later(cluster: Cluster, id: str) -> str | None:
+def placed_later(cluster: Cluster, tried_id: str) -> str | None:
     """Give the successor under which work has committed, after a sum of this try was out of range."""
-    if why_aborted(cluster, name_of_id(id)).failure.reason != "out_of_range":
+    if why_aborted(cluster, name_of_id(tried_id)).failure.reason != "out_of_range":
         return None
-    while (outcome := cluster.outcomes.get(name_of_id(id))) is Outcome.ABORTED:
-        id = successor(id)
-    return id if outcome is Outcome.COMMITTED else None
+    while (outcome := cluster.outcomes.get(name_of_id(tried_id))) is Outcome.ABORTED:
+        tried_id = successor(tried_id)
+    return tried_id if outcome is Outcome.COMMITTED else None
 
 
 def _change_way(
