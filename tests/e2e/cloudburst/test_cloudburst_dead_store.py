@@ -49,7 +49,8 @@ def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path)
         full, empty = servers = [Server(ip=ip, offset="0", more=more) for ip in ips]
         for server in servers:
             cleanup.callback(server.kill)
-        until(lambda: full.count("joins"))
+        # A server sends its keys to the other one when it learns of that one.
+        until(lambda: full.count("joins") and empty.count("joins"))
         with ReaderAt(full) as store:
             for key in keys:
                 store.put_object(key, dump(key).SerializeToString())
