@@ -1,9 +1,11 @@
 """The end of a call: its commit, and what the caller gets."""
 
+import contextlib
 import logging
-from typing import List, Optional
+from typing import Iterator, Optional
 
 from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
+from ._futures import may_be_plain
 from ._history import CONFLICT
 from ._link import ABANDONED, GRANTED, YIELD, Intent, Link
 from ._plan import Plan
@@ -37,35 +39,42 @@ class Answers:
     def commit_future(self, transaction: Transaction, key: str, result: bytes, is_new: bool) -> None:
         """Commit a call with the value of its future. ``is_new``: no other call can have this key."""
         has_other_writes = transaction.has_written
-        if is_new and not (has_other_writes or transaction.plan.transaction_id):
+        needs_commit = has_other_writes or transaction.plan.transaction_id
+        if is_new and may_be_plain(key) and not needs_commit:
+            transaction.merge_members()
             self._put_alone(transaction.plan, key, result)
             transaction.end("commit")
             return
-        written = self._guarded_keys(transaction)
+        # The call may have read a key that its caller has chosen for the result.
+        is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
         transaction.put(key, result)
-        name = self._announce(transaction, written)
+        name = self._announce(transaction, is_guarded)
         token = b""
         try:
             # The caller finds a future in the store, maybe before this executor knows the outcome.
             self._wait_for_permission(transaction, name)
+            transaction.merge_members()
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
-            token = transaction.commit(stored, key, has_other_writes)
+            token = transaction.commit(stored, key, has_other_writes, is_guarded)
         finally:
             self._link.tell_outcome(name, token)
 
-    def _guarded_keys(self, transaction: Transaction) -> List[int]:
-        """List the digests of the keys on which a commit can make other calls lose."""
-        is_guarded = transaction.has_written and self._sidecar.has_isolation()
-        return list(transaction.history().written) if is_guarded else []
-
     def _announce(
-        self, transaction: Transaction, written: List[int], response: Optional[str] = None
+        self, transaction: Transaction, takes_turns: bool, response: Optional[str] = None
     ) -> bytes:
         plan = transaction.plan
+        written = list(transaction.history().written) if takes_turns else []
         commit_id = transaction.prepare()
         return self._link.announce(
-            Intent(plan.try_name, commit_id, written, plan.first_lost_at, response)
+            Intent(
+                plan.try_name,
+                commit_id,
+                written,
+                plan.first_lost_at,
+                response,
+                transaction.holds_members,
+            )
         )
 
     def _wait_for_permission(self, transaction: Transaction, name: bytes) -> None:
@@ -75,7 +84,7 @@ class Answers:
         if ABANDONED in decisions:
             raise Abandoned
         if YIELD in decisions:
-            raise TemporaryError("an older call updates one of the same keys", CONFLICT)
+            raise TemporaryError("another call updates one of the same keys", CONFLICT)
         is_id_known = GRANTED in decisions or plan.transaction_id
         if plan.scheduler and not is_id_known:
             transaction.forward_successor()
@@ -96,14 +105,17 @@ class Answers:
         is_stored = bool(transaction.plan.transaction_id)
         is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
         asks_first = transaction.plan.asks_first
-        written = self._guarded_keys(transaction) if asks_first else []
-        name = self._announce(transaction, written, encode(result) if is_announced else None)
+        is_guarded = transaction.has_written and self._sidecar.has_isolation()
+        name = self._announce(
+            transaction, is_guarded and asks_first, encode(result) if is_announced else None
+        )
         token = b""
         try:
             # Otherwise the announcement travels while the sidecar commits, which saves a trip.
             if asks_first:
                 self._wait_for_permission(transaction, name)
-            token = transaction.commit(result, "", transaction.has_written)
+            transaction.merge_members()
+            token = transaction.commit(result, "", transaction.has_written, is_guarded)
         except OutcomeUnknown:
             if not is_stored:
                 transaction.plan = transaction.plan._replace(unsent_result=encode(result))
@@ -143,6 +155,23 @@ class Answers:
     def tell_end(self, plan: Plan) -> None:
         """Let the scheduler forget a call that has its answer, and start those that wait for it."""
         self._link.tell_end(plan.try_name)
+
+    def step_aside(self, transaction: Transaction) -> None:
+        """Before a wait for a reference: withhold nothing that its producer may need."""
+        transaction.merge_members()
+        if transaction.plan.hot_keys:
+            self._link.tell_aside(transaction.plan.try_name)
+
+    @contextlib.contextmanager
+    def watched(self, plan: Plan) -> Iterator[None]:
+        """After a death, let the schedulers know whether this try runs at the next one."""
+        if plan.deaths:
+            self._link.tell_running(plan.try_name)
+        try:
+            yield
+        finally:
+            if plan.deaths:
+                self._link.tell_running("")
 
     def tell_replay(self, token: bytes) -> None:
         """Let later calls read the commit of an earlier try."""

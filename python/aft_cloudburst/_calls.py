@@ -155,7 +155,7 @@ class DagCall:
         failure = Handover(
             RETRY,
             text=f"{min(lost)}: its executor has died",
-            history=History(causes={EXECUTOR_DIED: min(lost)}),
+            history=History(causes={EXECUTOR_DIED: min(lost)} if placed.is_suspect else {}),
         )
         return [self._trigger(placed, *link, failure) for link in links if link[1] not in lost]
 

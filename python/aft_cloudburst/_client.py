@@ -12,7 +12,7 @@ import sys
 from typing import Any
 
 from ._repairs import repair_serializer
-from ._replicas import change_client
+from ._replicas import change_client, list_for_fill
 from ._responses import with_own_response
 from ._retries import poll
 
@@ -54,6 +54,8 @@ def _change(module: Any) -> None:
 
     @functools.wraps(original)
     def put_object(connection: Any, key: str, value: Any) -> Any:
+        if isinstance(value, set):
+            _list_once(connection, key)
         # Anna merges sets, so none of their writes is lost.
         if isinstance(value, set) or not _commit(module, connection, key, value):
             return original(connection, key, value)
@@ -62,6 +64,13 @@ def _change(module: Any) -> None:
     module.CloudburstConnection.put_object = put_object
     module.CloudburstConnection.call_dag = with_own_response(module)
     change_client(module)
+
+
+def _list_once(connection: Any, key: str) -> None:
+    listed = vars(connection).setdefault("_aft_listed_sets", set())
+    if key not in listed:
+        list_for_fill(connection.kvs_client.put, key)
+        listed.add(key)
 
 
 def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:

@@ -4,6 +4,7 @@ import logging
 import time
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
+from ._answers import Answers
 from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
@@ -99,12 +100,14 @@ class DagCalls:
         copies: Copies,
         functions: Functions,
         sink: Sink,
+        answers: Answers,
         waiting: Waiting,
     ) -> None:
         self._cloudburst = cloudburst
         self._sidecar, self._copies = sidecar, copies
         self._functions = functions
         self._sink = sink
+        self._answers = answers
         self._waiting = waiting
         #: The functions that wait for references. Cloudburst keeps their schedules.
         self._aside: Dict[Tuple[str, ...], _Part] = {}
@@ -168,10 +171,11 @@ class DagCalls:
     def _serve(self, part: _Part, work: _Work, results: Dict[_Part, Any]) -> None:
         """Run a function, unless ``results`` has its result, and hand the result on."""
         try:
-            if part.failure is None and part not in results:
-                results.update(self._run(part, work.function, work.library, work.batching))
-            if part in results:
-                self._leave(part, results[part], work.runtimes)
+            with self._answers.watched(part.step.plan):
+                if part.failure is None and part not in results:
+                    results.update(self._run(part, work.function, work.library, work.batching))
+                if part in results:
+                    self._leave(part, results[part], work.runtimes)
         except FUNCTION_ERRORS as error:
             part.fail(error)
 
@@ -232,6 +236,7 @@ class DagCalls:
         if keeps_reads and part.wait is not None and not part.wait.is_expired:
             raise Hidden(missing[0])
         part.transaction.catch_up()
+        self._answers.step_aside(part.transaction)
         endpoint = self._cloudburst.utils.get_dag_trigger_address(schedule.locations[part.name])
         wait = Wait(missing, endpoint, [trigger.SerializeToString() for trigger in part.reminders])
         self._waiting.add(wait, part.wait)
@@ -259,7 +264,8 @@ class DagCalls:
 
     def _run_batch(self, parts: List[_Part], function: Any, library: Any) -> Dict[_Part, Any]:
         """Run a function once for several calls, if that is possible."""
-        parts = [part for part in parts if part.failure is None]
+        # A death during a batch would not show which call is the cause.
+        parts = [part for part in parts if part.failure is None and not part.step.plan.deaths]
         if len(parts) < 2:
             return {}
         transactions = [part.transaction for part in parts]

@@ -15,11 +15,13 @@ import zmq
 from . import _link as link
 from ._deaths import Deaths
 from ._duplicates import Duplicates
+from ._history import digest_of
 from ._hot_keys import HotKeys
 from ._liveness import Liveness
 from ._main_loop import MainLoop
 from ._plan import Plan
 from ._presence import Presence
+from ._recent_writes import RecentWrites
 from ._relay import Relay
 from ._session import UNTOLD, Session
 from ._tries import Tries, Try
@@ -73,6 +75,9 @@ class Dispatcher:
         self._check_at = 0.0
         self._tries = Tries()
         self._hot_keys = HotKeys(deadline_s)
+        self._recent_writes = RecentWrites()
+        #: The try that runs on each executor, if its call has met a death before.
+        self._watched: Dict[str, str] = {}
         self._duplicates = Duplicates(self._liveness, deadline_s)
         #: Orders commits and calls.
         self._numbers = itertools.count()
@@ -105,7 +110,7 @@ class Dispatcher:
             if may_wait or placed.is_abandoned:
                 self._line_up(placed)
                 return
-            placed.is_started = True
+            placed.start()
             message = placed.call.start_message(placed, self._tokens())
         try:
             # The thread of Cloudburst's own sockets is awake, since it has sent the schedules.
@@ -159,7 +164,11 @@ class Dispatcher:
         with self._lock:
             job = self._relay.add(key, value, is_awaited=True)
             self._wake_up()
-        return job.wait()
+        timestamp = job.wait()
+        if self.has_isolation:
+            with self._lock:
+                self._recent_writes.note([digest_of(key)])
+        return timestamp
 
     def _wake_up(self) -> None:
         try:
@@ -216,7 +225,11 @@ class Dispatcher:
 
     def _rescue_calls(self, died: Set[str]) -> None:
         """End the tries of executors that have died or restarted."""
+        were_running = {self._watched.pop(location, "") for location in died}
         for placed in self._tries.on(died):
+            # Before a call's first death, nothing tells whether it runs or stands in a queue.
+            may_have_run = not placed.plan.deaths or placed.plan.try_name in were_running
+            placed.is_suspect = placed.is_started and may_have_run
             for endpoint, trigger in placed.call.bypass(placed, died):
                 self._send(endpoint, trigger)
             # A living sink decides about a running try itself.
@@ -239,14 +252,15 @@ class Dispatcher:
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         decision = b""
         with self._lock:
-            needs_answer = kind == link.COMMITTING
+            needs_answer = kind in (link.COMMITTING, link.RUNS)
             if kind == link.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
-                decision = self._decide(link.Intent.decode(more[0])) if more else b""
+                decision = self._decide(name, link.Intent.decode(more[0])) if more else b""
             elif kind == link.COMMITTED:
                 was_announced = self._committing.pop(name, None) or self._untold.pop(name, None)
                 needs_answer = not was_announced
                 self._session.add(*more)
+                self._recent_writes.end(name, has_committed=any(more))
             elif kind == link.PRESENT:
                 self._note_report(name.decode(), sender)
                 self.presence.note(name.decode(), sender)
@@ -259,6 +273,12 @@ class Dispatcher:
                 self.presence.note(name.decode(), None)
             elif kind == link.ENDED:
                 self._end_try(name.decode())
+            elif kind == link.ASIDE:
+                self._hot_keys.release(name.decode())
+            elif kind == link.BLOCKED:
+                self._hot_keys.release_on(name.decode())
+            elif kind == link.RUNS:
+                self._watched[more[0].decode()] = more[1].decode()
             elif kind == link.TAKEN:
                 self._relay.taken(name, sender)
             elif kind == link.PUT:
@@ -272,13 +292,17 @@ class Dispatcher:
         if self._deaths.note(location, sender):
             self._rescue_calls({location})
 
-    def _decide(self, intent: link.Intent) -> bytes:
+    def _decide(self, name: bytes, intent: link.Intent) -> bytes:
         """Answer a sink that is about to end its call."""
         if self._tries.is_abandoned(intent.try_name):
             return link.ABANDONED
         if self._hot_keys.must_yield(intent.written, intent.first_lost_at):
             return link.YIELD
         placed = self._tries.running.get(intent.try_name)
+        # Only the scheduler of a try knows its start.
+        started_at = placed.started_at if placed else float("inf")
+        if intent.written and not self._recent_writes.admit(name, intent, started_at):
+            return link.YIELD
         if placed is None:
             return b""
         placed.commit_id = intent.commit_id
@@ -309,7 +333,7 @@ class Dispatcher:
 
     def _push(self, placed: Try) -> None:
         if not placed.is_abandoned:
-            placed.is_started = True
+            placed.start()
             self._send(placed.endpoint, placed.call.start_message(placed, self._tokens()))
 
     def _send(self, endpoint: str, message: bytes) -> None:

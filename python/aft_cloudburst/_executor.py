@@ -35,6 +35,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
             link.tell_away()
 
     sidecar.on_away, store.on_commit = on_away, link.tell_commit
+    store.on_wait = link.tell_blocked
     store.follow_forks()
     if hasattr(server, "CloudburstUserLibrary"):
         store.follow_messages(server.CloudburstUserLibrary)
@@ -47,7 +48,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         cloudburst, store, copies, functions, answers, waiting, conf["ip"]
     ).execute
     sink = Sink(cloudburst, store, answers)
-    dags, pushers = DagCalls(cloudburst, sidecar, copies, functions, sink, waiting), Pushers()
+    dags, pushers = DagCalls(cloudburst, sidecar, copies, functions, sink, answers, waiting), Pushers()
     server.exec_dag_function = dags.execute
     cloudburst.executor_utils.generate_error_response = lambda schedule, *_: dags.decline(
         schedule, pushers, schedulers

@@ -1,7 +1,7 @@
 """What the functions of one try have done. It reaches the last sink also after a failure."""
 
 import zlib
-from typing import FrozenSet, Mapping, NamedTuple, Sequence
+from typing import FrozenSet, Mapping, NamedTuple, Sequence, Tuple
 
 #: The sidecar's reasons of failures that change how the next try runs.
 CONFLICT = "conflict"
@@ -10,10 +10,13 @@ FOREIGN_CHANGED = "foreign_changed"
 FRACTURED = "fractured"
 #: The adapter's own reason: an earlier try may commit under another id, so the next one must use it.
 OTHER_ID = "other_id"
-#: The scheduler's reason: the executor of a function has died.
+#: The scheduler's reason: an executor has died, and this try may be the cause.
 EXECUTOR_DIED = "executor_died"
 #: Among digests, this stands for further keys, such as those that the child of a fork has put.
 UNKNOWN_KEYS = -1
+
+#: The key of a set, and the digest of one member.
+MemberDigest = Tuple[str, int]
 
 
 class History(NamedTuple):
@@ -29,6 +32,9 @@ class History(NamedTuple):
     plain_values: Mapping[str, bytes] = {}
     #: For each reason of a failure: its key, its function, or the id of `OTHER_ID`.
     causes: Mapping[str, str] = {}
+    #: At update-atomic: the members of sets that wait for the commit, and those that the store has.
+    held_members: Sequence[Tuple[str, bytes]] = ()
+    merged_members: Sequence[MemberDigest] = ()
 
 
 def merged(branches: Sequence[History]) -> History:
@@ -39,6 +45,8 @@ def merged(branches: Sequence[History]) -> History:
         has_waited=any(branch.has_waited for branch in branches),
         plain_values={key: entry for branch in branches for key, entry in branch.plain_values.items()},
         causes={reason: key for branch in branches for reason, key in branch.causes.items()},
+        held_members=tuple({member for branch in branches for member in branch.held_members}),
+        merged_members=tuple({member for branch in branches for member in branch.merged_members}),
     )
 
 

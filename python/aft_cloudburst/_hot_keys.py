@@ -30,12 +30,18 @@ class HotKeys:
         self._has_changed = True
 
     def release(self, try_name: str) -> None:
-        """Free the keys of a try that has ended."""
+        """Free the keys of a try that has ended, or that waits for another call."""
         if try_name in self._turns:
             holder, _ = self._turns.pop(try_name)
             for digest in holder.plan.hot_keys:
                 del self._holders[digest]
             self._has_changed = True
+
+    def release_on(self, location: str) -> None:
+        """Free the keys of all tries that need an executor. Its function may wait for their writer."""
+        for try_name, (holder, _) in list(self._turns.items()):
+            if location in holder.locations.values():
+                self.release(try_name)
 
     def must_yield(self, written: Iterable[int], first_lost_at: float) -> bool:
         """Whether a commit would make an older loser lose again. The time is 0 before a first loss."""

@@ -19,12 +19,18 @@ PORT = 5012
 COMMITTING = b"committing"
 #: To a scheduler, with a name and a session token, which is empty after a failure.
 COMMITTED = b"committed"
-#: To an executor, with the name of one of the two messages above, and a decision or an empty frame.
+#: To an executor, with the name of a message that it waits for, and a decision or an empty frame.
 NOTED = b"noted"
 #: The decisions: the scheduler knows the id of the commit; an older call goes first; the try is over.
 GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 #: To a scheduler, with the name of a try: the caller has its answer.
 ENDED = b"ended"
+#: To a scheduler, with the name of a try: it waits for a reference.
+ASIDE = b"aside"
+#: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
+BLOCKED = b"blocked"
+#: To a scheduler, with a name, ``ip:thread``, and the try that runs there now or an empty frame.
+RUNS = b"runs"
 #: To a scheduler, with ``ip:thread`` and marks: the executor has a sidecar, or has none.
 PRESENT, AWAY = b"present", b"away"
 #: The marks: this is the watcher's regular report; the store has update-atomic.
@@ -53,6 +59,8 @@ class Intent(NamedTuple):
     first_lost_at: float = 0.0
     #: A direct response that the store will not have.
     response: Optional[str] = None
+    #: Whether the sink merges sets between the permission and the commit.
+    holds_members: bool = False
 
     def encode(self) -> bytes:
         return json.dumps(self).encode()
@@ -163,6 +171,21 @@ class Link:
     def tell_end(self, try_name: str) -> None:
         """Tell the schedulers that a try has answered its caller."""
         self._tell(ENDED, try_name.encode())
+
+    def tell_aside(self, try_name: str) -> None:
+        """Tell the schedulers that a try waits for a reference."""
+        self._tell(ASIDE, try_name.encode())
+
+    def tell_blocked(self) -> None:
+        """Tell the schedulers that the running function waits for another one."""
+        self._tell(BLOCKED, self._location)
+
+    def tell_running(self, try_name: str) -> None:
+        """Return when the schedulers know which try runs here. A crash would drop an unsent message."""
+        with self._lock:
+            name = self._next_name()
+            self._ask(RUNS, name, self._location, try_name.encode())
+            self.wait_until_noted(name)
 
     def tell_away(self) -> None:
         """Tell the schedulers that this executor has no sidecar."""

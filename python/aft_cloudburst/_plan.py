@@ -18,6 +18,7 @@ from ._history import (
     OTHER_ID,
     PARALLEL_WRITES,
     History,
+    MemberDigest,
 )
 from ._retries import pause_s
 
@@ -81,7 +82,7 @@ class Plan(NamedTuple):
     asks_first: bool = False
     #: The future that an abandoned try may have written without a commit.
     doubted_future: str = ""
-    #: How many tries have lost an executor while they ran.
+    #: How many tries may have ended an executor. After the first one, executors report each run.
     deaths: int = 0
     #: How many of the failures were conflicts, when the first one was, and the digests of their keys.
     losses: int = 0
@@ -93,6 +94,8 @@ class Plan(NamedTuple):
     row: Sequence[Tuple[str, Sequence[str]]] = ()
     #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.
     unstable_keys: Sequence[str] = ()
+    #: At update-atomic: the members that failed tries have merged into sets.
+    left_members: Sequence[MemberDigest] = ()
 
     def named(self, schedule_id: str) -> "Plan":
         """Name a first try after its schedule, so that all calls of a DAG can share one encoded plan."""
@@ -134,7 +137,9 @@ class Plan(NamedTuple):
     def after_failure(self, history: History, deadline_s: float) -> Optional["Plan"]:
         """Like `next_try`, with a cure for each cause. Raises ``Refused`` if there is no cure."""
         causes = history.causes
-        plan = self
+        # JSON has made lists of the pairs.
+        left_before = {(key, digest) for key, digest in self.left_members}
+        plan = self._replace(left_members=sorted(left_before.union(history.merged_members)))
         if EXECUTOR_DIED in causes:
             plan = plan._replace(deaths=plan.deaths + 1)
         if OTHER_ID in causes:

@@ -23,8 +23,8 @@ _REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
 #: How long a silent replica comes last, and how long an unanswered report is not asked for.
 _AVOIDED_S = 30.0
 _FUNCTIONS = "funcs/index-allfuncs"
-#: The set in which `aft anna-fill` finds the keys of the DAGs. Cloudburst lists only its functions.
-_DAGS = "aft-cloudburst/dags"
+#: The set in which `aft anna-fill` finds the keys that no sidecar has seen: DAGs, and uploaded sets.
+_FILL_LIST = "aft-cloudburst/dags"
 #: Cloudburst's error for a request that it cannot serve now.
 _NO_RESOURCES = 5
 _log = logging.getLogger("aft_cloudburst")
@@ -153,7 +153,7 @@ class _SchedulersReplicas(Replicas):
     def put(self, keys: Any, values: Any) -> Any:
         # Cloudburst stores only functions and DAGs. The name comes first, so no DAG is unlisted.
         if not keys.startswith("funcs/"):
-            self.put_unlisted(_DAGS, import_module("anna.lattices").SetLattice({keys.encode()}))
+            list_for_fill(self.put_unlisted, keys)
         return self.put_unlisted(keys, values)
 
     def put_unlisted(self, key: str, value: Any) -> Any:
@@ -179,6 +179,11 @@ class _SchedulersReplicas(Replicas):
             _log.warning("the scheduler keeps its last value of %s: %s", key, error)
             return False
         return True
+
+
+def list_for_fill(put: Callable[[str, Any], Any], key: str) -> None:
+    """Let `aft anna-fill` find a key that is written to Anna directly."""
+    put(_FILL_LIST, import_module("anna.lattices").SetLattice({key.encode()}))
 
 
 def change_client(module: Any) -> None:

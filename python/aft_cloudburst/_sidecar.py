@@ -38,6 +38,8 @@ _BY_CODE = {
 }
 #: Anna may have lost the secret of a token. The next try makes a new one.
 _BY_REASON = {"lifetime": Refused, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
+#: Only these words tell the store's lasting refusals of a commit from those that pass.
+_HOPELESS, _OF_FUTURE = "a retry cannot succeed: ", " is the key of a future"
 
 
 class Sidecar:
@@ -154,12 +156,24 @@ def token_in(response: Any) -> str:
     return token
 
 
+def _lasting_refusal(detail: str) -> Refused:
+    key, is_future, _ = detail.partition(_HOPELESS)[2].partition(_OF_FUTURE)
+    if not is_future:
+        return Refused(detail)
+    return Refused(
+        f"the call reads and writes {key!r}, the key of a future, which --anna-isolation cannot guard; "
+        "put the new value under another key, or give the call that makes the future an output_key"
+    )
+
+
 def _error_of(failure: Any) -> Exception:
     if failure.code == "ID_REUSED":
         return Refused(
             "a call with other arguments has taken effect under this client_id; "
             "give each call an id of its own, or start the schedulers with --client-id client"
         )
+    if failure.reason == "not_stored" and _HOPELESS in failure.detail:
+        return _lasting_refusal(failure.detail)
     kind = _BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused)
     details = (failure.reason, failure.key) if kind is TemporaryError else ()
     error: Exception = kind(failure.detail, *details)

@@ -10,7 +10,7 @@ from ._answers import Answers
 from ._copies import Copies
 from ._errors import Abandoned, AlreadyCommitted, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._futures import may_be_plain
+from ._futures import is_generated
 from ._plan import Handover, Note, Plan
 from ._store import Store
 from ._transaction import Transaction
@@ -58,9 +58,11 @@ class SingleCalls:
                 transaction.catch_up()
             try:
                 try:
-                    self._try(call, transaction, library, pinned)
+                    with self._answers.watched(transaction.plan):
+                        self._try(call, transaction, library, pinned)
                 except MissingReferences as missing:
                     transaction.end("abort")
+                    self._answers.step_aside(transaction)
                     self._wait(socket, call, Note(transaction.plan, after), missing, waited)
             except AlreadyCommitted as replay:
                 _log.warning("an earlier try of the function %s has taken effect", call.name)
@@ -93,7 +95,8 @@ class SingleCalls:
         arguments = self._functions.load(call.arguments.values)
         result = self._functions.run(call.name, function, transaction, arguments, library)
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
-        self._answers.commit_future(transaction, key, dumped, may_be_plain(key))
+        transaction.check_left_members()
+        self._answers.commit_future(transaction, key, dumped, is_generated(key))
         self._answers.tell_end(transaction.plan)
 
     def _wait(

@@ -9,7 +9,6 @@ from typing import Any, NamedTuple, Sequence
 from . import _messages as wire
 from ._answers import Answers
 from ._errors import Abandoned, Refused, TemporaryError
-from ._futures import may_be_plain
 from ._history import History
 from ._plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
 from ._session import decode
@@ -66,14 +65,16 @@ class Sink:
             transaction.end("abort")
 
     def _commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
+        transaction.check_left_members()
         if step.has_future:
             key = step.output_key
-            is_new = key == step.call_id and may_be_plain(key)
+            is_new = key == step.call_id
             self._answers.commit_future(transaction, key, result, is_new)
         elif transaction.has_written or step.plan.transaction_id:
             self._answers.commit_for_message(transaction, result)
             self._send(step, result)
         else:
+            transaction.merge_members()
             # The reads were atomic when they were made, so the caller need not wait.
             self._send(step, result)
             transaction.end("commit")

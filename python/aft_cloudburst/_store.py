@@ -10,9 +10,10 @@ from importlib import import_module
 from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, TypeVar
 
 from . import _messages as wire
-from ._errors import Refused, TemporaryError
+from ._errors import MissingReferences, Refused, TemporaryError
 from ._futures import is_generated
-from ._polling import Polling
+from ._members import is_set, merge_lattice
+from ._polling import Polling, Repeats
 from ._retries import retry
 from ._sidecar import Sidecar, has_value
 from ._transaction import Transaction
@@ -21,6 +22,8 @@ T = TypeVar("T")
 
 #: The scheduler reads such keys every few seconds, and can do without them.
 _ANNAS_OWN = "ANNA_METADATA"
+#: Among the keys for which a function may wait, this stands for its messages. No key is empty.
+_INBOX = ""
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -39,6 +42,7 @@ class _Run:
         #: The calls that the function serves. A batch has several.
         self.transactions = transactions
         self.polling = polling
+        self.repeats = Repeats()
         #: The first error after which the call must not commit.
         self.failure: Optional[Exception] = None
 
@@ -60,6 +64,8 @@ class Store:
         self._outside = outside
         #: Called with the session token of each put that a function makes outside of its transaction.
         self.on_commit: Callable[[bytes], None] = lambda _: None
+        #: At update-atomic: called from time to time while a function waits for another one.
+        self.on_wait: Callable[[], None] = lambda: None
         self._run: Optional[_Run] = None
         #: The ``txn_id`` of the last get that failed outside of a function.
         self._unread: Optional[str] = None
@@ -70,6 +76,13 @@ class Store:
         run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
         try:
             yield
+        except MissingReferences:
+            raise
+        except (Exception, SystemExit):
+            # Members stay after an error, unless the function runs again.
+            if len(transactions) == 1 and not isinstance(run.failure, TemporaryError):
+                transactions[0].merge_members()
+            raise
         finally:
             self._run = None
             if run.failure is not None:
@@ -92,6 +105,8 @@ class Store:
             run.polling.note(missing, present)
             inside = [key for key in missing if not self._is_outside(run, key)]
             self._in_run(TemporaryError, lambda run: run.polling.check(inside))
+            if run.transactions[0].plan.asks_first:
+                self._note_questions([key for key in wanted if self._can_change(run, key, found[key])])
             return {key: found[key] for key in wanted}
         try:
             deadline_s = 0 if all(key.startswith(_ANNAS_OWN) for key in wanted) else self.deadline_s
@@ -150,9 +165,20 @@ class Store:
         def send(library: Any, *given: Any, **named: Any) -> Any:
             for transaction in self.running():
                 transaction.has_side_effects = True
+                if transaction.holds_members:
+                    self._in_run(Exception, _merge_members)
             return original(library, *given, **named)
 
+        def recv(library: Any) -> Any:
+            messages = original_recv(library)
+            if not messages and any(transaction.plan.asks_first for transaction in self.running()):
+                self._note_questions([_INBOX])
+            return messages
+
         library_class.send = send
+        if hasattr(library_class, "recv"):
+            original_recv = library_class.recv
+            library_class.recv = recv
 
     def follow_forks(self) -> None:
         """Let the children of functions use their library. Python 3.6 has no hook for a fork."""
@@ -168,6 +194,7 @@ class Store:
                 run.transactions[0].in_child()
                 # The sockets to the schedulers belong to the parent.
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
+                self.on_wait = lambda: None
             return pid
 
         os.fork = fork
@@ -184,6 +211,17 @@ class Store:
             if isinstance(error, (fatal, NeedsOwnRun)):
                 run.failure = error
             raise
+
+    def _can_change(self, run: _Run, key: str, lattice: Any) -> bool:
+        """Whether a later get of the same try can give another answer."""
+        return not _is_last_writer_wins(lattice) or self._is_outside(run, key)
+
+    def _note_questions(self, subjects: Sequence[str]) -> None:
+        """Let a function that waits withhold nothing that the awaited function may need."""
+        run = self._run
+        if run and run.repeats.seems_to_wait(subjects, run.transactions[0].plan.losses):
+            self._in_run(Exception, _merge_members)
+            self.on_wait()
 
     def _exists(self, key: str) -> bool:
         return has_value(self.sidecar.get([key])[0])
@@ -212,10 +250,17 @@ class Store:
     def _write(self, run: _Run, keys: List[str], lattices: List[Any]) -> None:
         transaction = _only(run)
         for key, lattice in _pairs(keys, lattices):
-            if not _is_last_writer_wins(lattice):
+            is_outside = self._is_outside(run, key)
+            if is_outside:
+                # Whoever sees this put may expect the earlier ones.
+                transaction.merge_members()
+            is_inside_set = is_set(lattice) and not is_outside
+            if is_inside_set and self.sidecar.has_isolation():
+                transaction.put_members(key, lattice.reveal())
+            elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
-                _merge(self.sidecar, key, lattice)
-            elif self._is_outside(run, key):
+                merge_lattice(self.sidecar, key, lattice)
+            elif is_outside:
                 transaction.has_side_effects = True
                 token = self._put_alone(key, lattice)
                 transaction.must_read(token)
@@ -228,7 +273,7 @@ class Store:
     def _put_alone(self, key: str, lattice: Any) -> bytes:
         """Write a key at once, and return the session token."""
         if not _is_last_writer_wins(lattice):
-            retry(lambda: _merge(self.sidecar, key, lattice), self.deadline_s)
+            retry(lambda: merge_lattice(self.sidecar, key, lattice), self.deadline_s)
             return b""
         token: bytes = retry(lambda: self.sidecar.put(key, lattice.reveal()), self.deadline_s).token
         return token
@@ -257,6 +302,11 @@ def _only(run: _Run) -> Transaction:
     return run.transactions[0]
 
 
+def _merge_members(run: _Run) -> None:
+    for transaction in run.transactions:
+        transaction.merge_members()
+
+
 def _as_list(one_or_many: Any) -> List[Any]:
     return one_or_many if isinstance(one_or_many, list) else [one_or_many]
 
@@ -269,8 +319,3 @@ def _pairs(keys: List[str], lattices: List[Any]) -> Iterator[Tuple[str, Any]]:
 
 def _is_last_writer_wins(lattice: Any) -> bool:
     return isinstance(lattice, sys.modules["anna.lattices"].LWWPairLattice)
-
-
-def _merge(sidecar: Sidecar, key: str, lattice: Any) -> None:
-    message, lattice_type = lattice.serialize()
-    sidecar.merge(key, lattice_type, message.SerializeToString())

@@ -21,6 +21,7 @@ from ._errors import (
 )
 from ._futures import add_change
 from ._history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
+from ._members import Members
 from ._plain_values import PlainValues
 from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
@@ -90,6 +91,7 @@ class Transaction:
         self.has_side_effects = before.history.has_side_effects
         self._has_waited = before.history.has_waited
         self._plain = self._inherited_values()
+        self._members = Members(sidecar, before.history)
         #: The id of the commit, from `prepare` on.
         self._commit_id = ""
         self._lock = threading.RLock()
@@ -99,10 +101,12 @@ class Transaction:
         before = self._before.history
         return History(
             written=before.written | self._written,
-            has_side_effects=self.has_side_effects,
+            has_side_effects=self.has_side_effects or bool(self._members.merged),
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
+            held_members=[(key, member) for key, held in self._members.held.items() for member in held],
+            merged_members=tuple(self._members.merged),
         )
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
@@ -157,6 +161,8 @@ class Transaction:
         """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
         with self._lock:
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
+            if self._members.held:
+                found.update(self._read_held_sets([key for key in keys if key not in found]))
             if self._plain is not None:
                 found.update(self._plain.read(self._unwritten(keys)))
                 # Other executors may lack the value that this one knows.
@@ -172,6 +178,9 @@ class Transaction:
     def put(self, key: str, value: bytes) -> None:
         """Write a key."""
         with self._lock:
+            # From now on, gets of the key must give this value.
+            if key in self._members.held:
+                self._members.merge()
             if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
                 self.flush()
             self._waiting[key] = value
@@ -181,6 +190,28 @@ class Transaction:
             is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
             if is_full or self._is_forked:
                 self.flush()
+
+    def put_members(self, key: str, members: Set[bytes]) -> None:
+        """At update-atomic: add to a set."""
+        with self._lock:
+            self._members.held.setdefault(key, set()).update(members)
+            if self._is_forked:
+                self._members.merge()
+
+    @property
+    def holds_members(self) -> bool:
+        """Whether `merge_members` has something to do."""
+        return bool(self._members.held)
+
+    def merge_members(self) -> None:
+        """Show the held members to all, because the call ends, or another function may wait for them."""
+        with self._lock:
+            self._members.merge()
+
+    def check_left_members(self) -> None:
+        """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
+        if self.plan.left_members:
+            self._members.require(self.plan.left_members)
 
     def flush(self) -> None:
         """Hand the waiting writes to the sidecar."""
@@ -215,7 +246,9 @@ class Transaction:
         forward = Transaction(self._sidecar, Plan(transaction_id=self.plan.successor_id), Handover())
         try:
             forward.prepare()
-            forward.commit(_FORWARD + self._commit_id.encode(), "", has_other_writes=False)
+            forward.commit(
+                _FORWARD + self._commit_id.encode(), "", has_other_writes=False, is_guarded=False
+            )
         except AlreadyCommitted:
             raise Abandoned from None
 
@@ -224,6 +257,7 @@ class Transaction:
         with self._lock:
             self.open()
             self.flush()
+            self._members.merge()
             self._is_forked = self.has_written = True
             self._versions = None
             self._written.add(UNKNOWN_KEYS)
@@ -238,10 +272,16 @@ class Transaction:
             is_ending = self._is_over or self._commit_id
             if (self._attempt or self._tokens) and not is_ending:
                 self._ask(self._request())
+            elif not (is_ending or self.has_written):
+                # A long function may report its progress in a set. So far, nothing can make it lose.
+                self._members.merge()
 
     def hand_over(self) -> Handover:
         """End this part, and say how the next function goes on."""
         with self._lock:
+            # A parallel function may wait for the members, and no write of this branch can lose.
+            if self.plan.has_branches and not self.has_written:
+                self._members.merge()
             # Branches can be joined only if they go on from one token.
             needs_token = self.plan.has_branches or self.plan.transaction_id
             if self._attempt or self._waiting or (needs_token and not self._tokens):
@@ -249,11 +289,11 @@ class Transaction:
             self._is_over = True
             return self._handover()
 
-    def commit(self, result: bytes, future_key: str, has_other_writes: bool) -> bytes:
+    def commit(self, result: bytes, future_key: str, has_other_writes: bool, is_guarded: bool) -> bytes:
         """Commit after `prepare`, and return the session token. Only an id stores ``result``."""
         with self._lock:
             request = self._commit_request(result)
-            if has_other_writes and self._sidecar.has_isolation():
+            if is_guarded:
                 request.isolation = wire.ISOLATION_UPDATE_ATOMIC
             self._is_over = True
             if not self._attempt:
@@ -324,6 +364,11 @@ class Transaction:
         if self._plain is not None:
             self._plain.keep(entries)
         return dict(zip(keys, entries))
+
+    def _read_held_sets(self, keys: Sequence[str]) -> Dict[str, Any]:
+        held = [key for key in keys if key in self._members.held]
+        entries = self._sidecar.get(held) if held else []
+        return {key: self._members.added_to(key, entry) for key, entry in zip(held, entries)}
 
     def _with_waiting(self, request: Any) -> Any:
         if self._waiting:

@@ -28,11 +28,19 @@ class Try:
         self.endpoint = ""
         self.message = b""
         self.is_started = False
+        self.started_at = float("inf")
+        #: Whether the try may be the cause of the last death among its executors.
+        self.is_suspect = False
         self.is_abandoned = False
         #: The id of the commit that the sink has announced. Empty if the sink has announced an error.
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
+
+    def start(self) -> None:
+        """Take note that the try has got its session tokens."""
+        self.is_started = True
+        self.started_at = time.monotonic()
 
     def plan_of_successor(self) -> Optional[Plan]:
         """Plan a try that cannot take effect beside this one. ``None`` if there is no such plan."""
@@ -53,7 +61,7 @@ class Try:
             transaction_id=commit_id or plan.successor_id,
             is_in_doubt=plan.is_in_doubt or bool(commit_id),
             unsent_result=plan.unsent_result or self.response,
-            deaths=plan.deaths + 1,
+            deaths=plan.deaths + int(self.is_suspect),
             doubted_future=self.call.own_future,
         )
 

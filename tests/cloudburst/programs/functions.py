@@ -19,6 +19,14 @@ def obey(library, orders, *inputs):
     for verb, *words in orders["steps"]:
         if verb == "return":
             return words[0]
+        if verb == "return next":
+            return read[words[0]] + 1
+        if verb == "end at" and library.get(words[0]) == words[1]:
+            return "ended"
+        if verb == "if set":
+            if not read[words[0]]:
+                continue
+            verb, *words = words[1:]
         if verb == "compare input":
             is_same = bool(_last_inputs) and _last_inputs[0] is inputs[0]
             _last_inputs[:] = inputs
@@ -45,6 +53,9 @@ def _take_step(library, read, verb, words):
     elif verb == "poll":
         while read.get(words[0]) is None:
             read[words[0]] = library.get(words[0])
+    elif verb == "poll member":
+        while words[1] not in (library.get(words[0]) or ()):
+            time.sleep(0.01)
     elif verb == "count":
         library.put(words[0], (library.get(words[0]) or 0) + 1)
     elif verb == "send":

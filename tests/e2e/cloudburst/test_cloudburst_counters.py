@@ -1,8 +1,21 @@
 """With `--anna-isolation`, an unchanged function that gets a key and puts it back counts exactly."""
 
+import subprocess
+
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Installation, checkout, dump, gate, running, runs
+from cloudburst_cluster import (
+    FILES,
+    PATIENCE_S,
+    Installation,
+    checkout,
+    dump,
+    error_of,
+    gate,
+    load,
+    running,
+    runs,
+)
 from daemon import until
 
 
@@ -50,6 +63,101 @@ def test_a_slow_call_does_not_starve_beside_quick_ones(cloudburst, prefix, tmp_p
         calls += 1
         assert runs(tmp_path / "runs") <= 4
     assert cloudburst.result(prefix) == calls
+
+
+def members(cloudburst, key):
+    return set(map(load, cloudburst.store.elements(key)))
+
+
+def overtaken(cloudburst, place, slow_steps, quick_steps, **fields):
+    """Run a call while another one stands at its gate. Gives the slow future and the quick DAG."""
+    slow, quick = on_each_executor(cloudburst).values()
+    future = cloudburst.submit(slow.call({"a": slow_steps}, **fields))
+    until(lambda: runs(place / "arrived"), PATIENCE_S)
+    cloudburst.run(quick.call({"a": quick_steps}))
+    (place / "open").touch()
+    return future, quick
+
+
+def test_an_output_key_counts_exactly(cloudburst, prefix, tmp_path):
+    cloudburst.store.put_object(prefix, dump(0).SerializeToString())
+    steps = [["get", prefix], *gate(tmp_path), ["return next", prefix]]
+    overtaken(cloudburst, tmp_path, steps, [["put", prefix, 10]], output_key=prefix)
+    until(lambda: cloudburst.result(prefix) != 10, PATIENCE_S)
+    assert cloudburst.result(prefix) == 11
+
+
+@pytest.mark.parametrize("links", ["a", "ab", "ac bc"])
+def test_only_the_calls_that_got_a_seat_are_members(cloudburst, prefix, links):
+    dags = [cloudburst.dag(links) for _ in range(2)]
+    futures = []
+    for guest in range(6):
+        steps = [["end at", prefix, 2], ["count", prefix], ["put", prefix + "set", {guest}]]
+        futures.append(cloudburst.submit(dags[guest % 2].call({"a": [*steps, ["compute", 0.05]]})))
+    results = list(map(cloudburst.result, futures))
+    booked = {guest for guest, result in enumerate(results) if "'ended'" not in repr(result)}
+    assert (len(booked), members(cloudburst, prefix + "set")) == (2, booked), results
+
+
+def test_a_call_reads_its_members_and_they_stay_after_an_error(cloudburst, prefix):
+    key = prefix + "set"
+    error_of(cloudburst.result(cloudburst.single([["count", prefix], ["put", key, {1}], ["exit"]])))
+    call = cloudburst.dag("ab").call({"a": [["get", prefix], ["put", key, {2}]], "b": [["get", key]]})
+    assert set(cloudburst.run_directly(call)["read"][key]) == members(cloudburst, key) == {1, 2}
+
+
+def test_a_long_function_shows_its_progress_in_a_set(cloudburst, prefix, tmp_path):
+    future = cloudburst.single([["put", prefix, {1}], *gate(tmp_path)])
+    until(lambda: not cloudburst.store.get(prefix).error, PATIENCE_S)
+    (tmp_path / "open").touch()
+    assert isinstance(cloudburst.result(future), dict)
+
+
+def test_running_functions_find_each_other_through_a_set(cloudburst, prefix):
+    futures = []
+    for own, dag in enumerate(on_each_executor(cloudburst).values()):
+        steps = [["count", f"{prefix}{own}"], ["put", prefix, {own}], ["poll member", prefix, 1 - own]]
+        futures.append(cloudburst.submit(dag.call({"a": steps})))
+    assert [cloudburst.result(future)["name"] for future in futures] == ["a", "a"]
+
+
+@pytest.mark.parametrize("seats", [1, 2])
+def test_a_member_that_only_a_lost_try_has_put_fails_the_call(cloudburst, prefix, tmp_path, seats):
+    steps = [["end at", prefix, seats], ["count", prefix], ["put", prefix + "set", {1}], ["send"]]
+    future, _ = overtaken(cloudburst, tmp_path, [*steps, *gate(tmp_path)], [["count", prefix]])
+    result = cloudburst.result(future)
+    assert (prefix + "set" in str(result)) == (seats == 1), result
+    assert cloudburst.result(prefix) == seats
+
+
+def test_an_update_of_a_future_fails_at_its_first_try(cloudburst, tmp_path):
+    key = cloudburst.single([["return", 1]])
+    cloudburst.result(key)
+    future = cloudburst.single([["note", str(tmp_path / "runs")], ["count", key]])
+    until(lambda: cloudburst.store.lww(future) or runs(tmp_path / "runs") > 1, PATIENCE_S)
+    assert runs(tmp_path / "runs") == 1
+    error = error_of(cloudburst.result(future))
+    assert key in error
+    assert "output_key" in error
+
+
+def test_put_object_lists_a_set_for_a_fill(cloudburst, prefix):
+    program = str(FILES / "programs/put_set.py")
+    command = [*cloudburst.installation.command("client", program), cloudburst.ip, prefix]
+    subprocess.run(command, env=cloudburst.environment, timeout=PATIENCE_S, check=True)
+    assert members(cloudburst, prefix) == {1}
+    assert prefix.encode() in cloudburst.store.elements("aft-cloudburst/dags")
+
+
+def test_a_loser_that_polls_lets_its_producer_commit(cloudburst, prefix, tmp_path):
+    item = prefix + "item"
+    steps = [["get", prefix], *gate(tmp_path), ["if set", prefix, "poll", item], ["count", prefix]]
+    future, producer = overtaken(cloudburst, tmp_path, steps, [["count", prefix]])
+    until(lambda: runs(tmp_path / "arrived") > 1, PATIENCE_S)
+    cloudburst.submit(producer.call({"a": [["put", item, 1], ["count", prefix]]}))
+    # The turn of a loser ends by itself at the deadline.
+    until(lambda: cloudburst.store.lww(future), PATIENCE_S / 6)
+    assert cloudburst.result(prefix) == 3
 
 
 def test_a_direct_call_of_a_dead_executor_runs_again(cloudburst, prefix, tmp_path):

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 import pytest
 
@@ -104,6 +105,23 @@ def test_a_call_that_ends_its_executors_gives_up(tmp_path, links):
             until(lambda deaths=deaths: runs(tmp_path / "arrived") > deaths, PATIENCE_S)
             cloudburst.kill_executor(int((tmp_path / "arrived").read_text().split()[-1]))
         assert "has died" in error_of(cloudburst.result(future))
+
+
+@pytest.mark.parametrize("links", ["a", "ab"])
+def test_a_call_in_the_queue_of_dying_executors_does_not_give_up(tmp_path, links):
+    with running(Installation(), "--deadline", str(PATIENCE_S), executors=len(links)) as cloudburst:
+        dag = cloudburst.dag(links)
+        # Only one of these calls runs at each death.
+        futures = [cloudburst.submit(dag.call({"a": gate(tmp_path)})) for _ in range(4)]
+        for deaths in range(3):
+            until(lambda deaths=deaths: runs(tmp_path / "arrived") > deaths, PATIENCE_S)
+            # The longest pause before a try. Afterwards all calls are in the queue.
+            time.sleep(3 if deaths else 0)
+            with cloudburst.without_executor(int((tmp_path / "arrived").read_text().split()[-1])):
+                pass
+        (tmp_path / "open").touch()
+        errors = [result for result in map(cloudburst.result, futures) if not isinstance(result, dict)]
+        assert len(errors) <= 1, errors
 
 
 def test_a_restarted_scheduler_takes_its_dags_again(cloudburst, prefix, tmp_path):

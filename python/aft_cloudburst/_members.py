@@ -1,0 +1,73 @@
+"""The members that a try puts into sets.
+
+Anna merges sets outside of transactions, and never removes a member. So a try that may lose a conflict
+holds its members back until the schedulers let it commit. It merges them before that commit, so that a
+commit never lacks them.
+"""
+
+import sys
+import zlib
+from typing import Any, Dict, Iterable, Set
+
+from . import _messages as wire
+from ._errors import Refused
+from ._history import History, MemberDigest
+from ._sidecar import Sidecar, has_value
+
+
+class Members:
+    """The lock of the transaction guards this object."""
+
+    def __init__(self, sidecar: Sidecar, before: History) -> None:
+        self._sidecar = sidecar
+        self.held: Dict[str, Set[bytes]] = {}
+        for key, member in before.held_members:
+            self.held.setdefault(key, set()).add(member)
+        self.merged = set(before.merged_members)
+
+    def merge(self) -> None:
+        """Give all held members to the store."""
+        for key, members in list(self.held.items()):
+            # A merge without an answer may take effect, too.
+            self.merged.update(_digests(key, members))
+            merge_lattice(self._sidecar, key, _set_of(members))
+            del self.held[key]
+
+    def added_to(self, key: str, stored: Any) -> Any:
+        """Add the held members to the ``Entry`` that the store has for a key."""
+        message, lattice_type = _set_of(self.held[key]).serialize()
+        if has_value(stored) and stored.lattice != lattice_type:
+            return stored
+        # Protobuf reads two messages in a row as one with the members of both.
+        value = stored.value + message.SerializeToString()
+        return wire.Entry(key=key, lattice=lattice_type, value=value)
+
+    def require(self, of_lost_tries: Iterable[MemberDigest]) -> None:
+        """Raise ``Refused`` unless this try has put all the members that lost tries have left."""
+        own = self.merged.union(*(_digests(key, members) for key, members in self.held.items()))
+        for key, digest in of_lost_tries:
+            if (key, digest) not in own:
+                raise Refused(
+                    f"a failed try has sent a member to the set {key!r}, which the next "
+                    "try has not put. The member stays, and the transaction has no effect; "
+                    "keep such members in a list or a frozenset, which belongs to the transaction"
+                )
+
+
+def is_set(lattice: Any) -> bool:
+    """Whether this is the lattice that Cloudburst makes of a ``set``."""
+    return isinstance(lattice, sys.modules["anna.lattices"].SetLattice)
+
+
+def merge_lattice(sidecar: Sidecar, key: str, lattice: Any) -> None:
+    """Let the store merge a lattice at once."""
+    message, lattice_type = lattice.serialize()
+    sidecar.merge(key, lattice_type, message.SerializeToString())
+
+
+def _set_of(members: Set[bytes]) -> Any:
+    return sys.modules["anna.lattices"].SetLattice(members)
+
+
+def _digests(key: str, members: Iterable[bytes]) -> Set[MemberDigest]:
+    return {(key, zlib.crc32(member)) for member in members}
