@@ -69,7 +69,7 @@ async fn commit_with_sums(
     let subjects = blind.iter().map(|(key, _)| Subject::Key(key.clone())).collect();
     let turn = task.take_turn(subjects, last_round_at(task)).await;
     let yields_until = task.asked_at + task.shared.node.outcome_timeout / 3;
-    let mut precedence = Precedence::new(&keys_of(&blind), yields_until);
+    let mut precedence = Precedence::new(yields_until);
     let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind, &mut precedence).await;
     // A late release could make the answer miss its deadline, and the request expires anyway.
     if task.now().elapsed < last_round_at(task) {

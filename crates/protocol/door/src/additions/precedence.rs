@@ -13,7 +13,7 @@ use crate::task::Task;
 use aft_api::reserved::TOKENS;
 use aft_api::v1::Failure;
 use aft_core::Key;
-use aft_node::{Lifetime, NewValue, ReadValue};
+use aft_node::{Lifetime, NewValue, ReadValue, ValueSource};
 
 /// Keys share this number of slots for requests, so that the store gets no further name for each key.
 const SLOTS: u64 = 1_024;
@@ -23,58 +23,75 @@ const ROUNDS_OF_REQUEST: u32 = 3;
 const POLL_EACH: Duration = Duration::from_millis(10);
 
 /// The precedence of one commit.
+#[derive(Default)]
 pub(super) struct Precedence {
-    slots: Vec<Key>,
     /// The request of a dead sidecar must leave this commit time for its rounds.
     yields_until: Duration,
+    /// When the last read began, and the version that it has found of each key.
+    pub(super) read_at: Duration,
+    last_sources: Vec<ValueSource>,
+    /// The slots for this commit's request. Those of quiet keys stay free for the other keys that share them.
+    wanted_slots: BTreeSet<Key>,
     /// The value of this commit's request. Older requests have smaller values.
     own_request: Option<Bytes>,
-    /// Whether the last read has found that request in all slots.
+    /// Whether the last read has found that request in all wanted slots.
     holds_slots: bool,
-    /// When the last read began.
-    pub(super) read_at: Duration,
+}
+
+fn slot_of(key: &Key) -> Option<Key> {
+    Key::parse(&format!("{TOKENS}precedence/{}", xxh3_64(key.as_str().as_bytes()) % SLOTS)).ok()
 }
 
 impl Precedence {
-    pub(super) fn new(keys: &[Key], yields_until: Duration) -> Self {
-        let numbers: BTreeSet<_> =
-            keys.iter().map(|key| xxh3_64(key.as_str().as_bytes()) % SLOTS).collect();
-        let slots = numbers
-            .iter()
-            .filter_map(|number| Key::parse(&format!("{TOKENS}precedence/{number}")).ok())
-            .collect();
-        Self { slots, yields_until, own_request: None, holds_slots: false, read_at: Duration::ZERO }
+    pub(super) fn new(yields_until: Duration) -> Self {
+        Self { yields_until, ..Self::default() }
     }
 
-    /// Reads the newest values of the keys, when no other commit has precedence.
+    /// Reads the newest values of the commit's keys, when no other commit has precedence.
     pub(super) async fn read(
         &mut self,
         task: &Task,
         keys: Vec<Key>,
     ) -> Result<Vec<ReadValue>, Failure> {
+        let slots: BTreeSet<_> = keys.iter().filter_map(slot_of).collect();
         loop {
             let reader = task.with_new_deadline();
             self.read_at = reader.asked_at;
-            let mut reads = match reader.get(None, [&keys[..], &self.slots].concat()).await {
-                // The store has lost a request.
-                Err(failure) if failure.key.starts_with(TOKENS) => {
-                    return reader.get(None, keys).await;
-                }
-                reads => reads?,
-            };
-            let slots = reads.split_off(keys.len());
-            self.holds_slots = self.own_request.is_some()
-                && slots.iter().all(|slot| slot.value == self.own_request);
-            let must_yield = slots
-                .iter()
-                .filter_map(|slot| slot.value.as_ref())
-                .any(|request| self.yields_to(request));
+            let mut reads =
+                match reader.get(None, keys.iter().chain(&slots).cloned().collect()).await {
+                    // The store has lost a request.
+                    Err(failure) if failure.key.starts_with(TOKENS) => {
+                        return reader.get(None, keys).await;
+                    }
+                    reads => reads?,
+                };
+            let requests: Vec<_> = reads.drain(keys.len()..).map(|read| read.value).collect();
             let now = task.now().elapsed;
-            if !must_yield || now >= self.yields_until {
-                return Ok(reads);
+            if now < self.yields_until
+                && requests.iter().flatten().any(|request| self.yields_to(request))
+            {
+                task.wait(now + POLL_EACH, |_| false).await;
+                continue;
             }
-            task.wait(now + POLL_EACH, |_| false).await;
+            self.want_slots_of_busy_keys(&keys, &reads);
+            let mut wanted =
+                slots.iter().zip(&requests).filter(|(slot, _)| self.wanted_slots.contains(*slot));
+            self.holds_slots =
+                wanted.all(|(_, request)| request.is_some() && *request == self.own_request);
+            return Ok(reads);
         }
+    }
+
+    fn want_slots_of_busy_keys(&mut self, keys: &[Key], reads: &[ReadValue]) {
+        let before = self.wanted_slots.len();
+        let compared = keys.iter().zip(reads).zip(&self.last_sources);
+        let changed = compared.filter(|((_, read), last)| read.source != **last);
+        self.wanted_slots.extend(changed.filter_map(|((key, _), _)| slot_of(key)));
+        // Rivals that change other keys in each round would always be one step ahead.
+        if self.own_request.is_some() && self.wanted_slots.len() > before {
+            self.wanted_slots.extend(keys.iter().filter_map(slot_of));
+        }
+        self.last_sources = reads.iter().map(|read| read.source.clone()).collect();
     }
 
     /// Of two losers, the older one goes first. So no two wait for each other.
@@ -104,7 +121,7 @@ impl Precedence {
     }
 
     async fn write(&self, task: &Task, value: NewValue) {
-        let writes = self.slots.iter().map(|slot| (slot.clone(), value.clone())).collect();
+        let writes = self.wanted_slots.iter().map(|slot| (slot.clone(), value.clone())).collect();
         if let Err(failure) = task.with_new_deadline().put(None, writes).await {
             let why = failure.detail;
             tracing::warn!(
