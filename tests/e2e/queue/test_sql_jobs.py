@@ -529,6 +529,14 @@ def test_a_call_in_the_condition_of_a_joined_subquery_gets_a_warning(database: D
         (f"{of_batch} batch.id = totals.id)", 1),
         (f"{of_batch} id = sum)", 1),
         (f"{of_batch} id = 1)", 0),
+        ("UPDATE totals SET sum = 1 WHERE (SELECT aft.once((SELECT totals.id::text)))", 1),
+        ("DELETE FROM totals WHERE NOT (SELECT aft.once('t' || totals.id) FROM totals t LIMIT 1)", 1),
+        ("WITH fresh AS (SELECT * FROM unseen) UPDATE totals SET sum = (SELECT count(*) FROM fresh)", 0),
+        (
+            """DO $$ DECLARE item record; BEGIN FOR item IN SELECT 'r' AS id LOOP
+            UPDATE totals SET sum = 1 WHERE (SELECT aft.once(item.id)); END LOOP; END $$""",
+            0,
+        ),
         (f"UPDATE totals SET sum = 1 WHERE id IN {fresh}", 1),
         (f"UPDATE totals SET sum = 1 FROM {fresh} AS fresh WHERE fresh.id = totals.id", 1),
         (f"DELETE FROM totals USING (SELECT * FROM {fresh} AS a) AS b WHERE b.id = totals.id", 1),

@@ -4,31 +4,33 @@
 -- function of that. So the statement's text gives a warning, and the server's counters give an error if they show the repetition.
 
 -- Whether a subquery names a row of the statement around it. The server then evaluates it again, as it does a bare call.
-CREATE OR REPLACE FUNCTION aft.check_is_correlated(subquery text) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION aft.check_is_correlated(subquery text, statement text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    bare_word CONSTANT text := $r$(?<![.:$])\m[^\W\d]\w*\M(?![.])$r$;
-    qualified_word CONSTANT text := $r$(\w+)[.](\w+)$r$;
+    bare_word CONSTANT text := $r$(?<![.:$])\m[^\W\d]\w*\M(?![.]|\s*(?:=>|:=))$r$;
+    qualifier CONSTANT text := $r$(\w+)[.]\w+\M(?![.])$r$;
+    -- What follows the name of a table without an alias, or the alias.
+    after_source CONSTANT text := $r$\M\s*(?:[,);]|\Z|(?:where|set|using|on|join|left|right|full|inner|cross|natural|group|order|limit|for)\M)$r$;
     code CONSTANT text := lower(replace(subquery, '"', ''));
+    around CONSTANT text := lower(replace(replace(statement, subquery, ' '), '"', ''));
     words CONSTANT text[] := ARRAY(SELECT parts[1] FROM regexp_matches(code, bare_word, 'g') AS parts);
     sources CONSTANT text := coalesce(substring(code FROM $r$\mfrom\M.*$r$), '');
-    -- NEW and OLD are variables of a trigger.
-    outer_columns CONSTANT text[] := ARRAY(
-        SELECT parts[2] FROM regexp_matches(code, qualified_word, 'g') AS parts
-        WHERE parts[1] NOT IN ('new', 'old') AND sources !~ ($r$\m$r$ || parts[1] || $r$\M(?![.])$r$)
-    );
+    own_names CONSTANT text[] := regexp_split_to_array(sources, $r$\W+$r$);
 BEGIN
-    IF cardinality(outer_columns) > 0 AND sources = '' THEN
+    -- Any other qualifier is a variable, such as NEW.
+    IF EXISTS (
+        SELECT FROM regexp_matches(code, qualifier, 'g') AS parts
+        WHERE sources !~ ($r$\m$r$ || parts[1] || after_source) AND around ~ ($r$\m$r$ || parts[1] || $r$\M(?![.]|\s+(?:in|record)\M)$r$)
+    ) THEN
         RETURN true;
-    ELSIF cardinality(outer_columns) = 0 AND words <@ '{select}' THEN
+    ELSIF words <@ '{select}' THEN
         RETURN false;
     END IF;
     -- Only the catalog tells a column from a variable. A bare name means the subquery's own table, if that has such a column.
     RETURN EXISTS (
         SELECT FROM pg_locks JOIN pg_class ON oid = relation JOIN pg_attribute ON attrelid = relation
-        WHERE pid = pg_backend_pid() AND relkind IN ('r', 'p', 'v') AND lower(attname) = ANY (words || outer_columns)
-            AND relnamespace NOT IN ('pg_catalog'::regnamespace, (SELECT relnamespace FROM pg_class WHERE oid = 'aft.marks'::regclass))
-        GROUP BY attname
-        HAVING lower(attname) = ANY (outer_columns) OR NOT bool_or(lower(relname) = ANY (regexp_split_to_array(sources, $r$\W+$r$)))
+        WHERE pid = pg_backend_pid() AND lower(relname) = ANY (own_names || regexp_split_to_array(around, $r$\W+$r$))
+            AND (lower(attname) = ANY (words) OR lower(relname) = ANY (words))
+        GROUP BY attname HAVING NOT bool_or(lower(relname) = ANY (own_names))
     );
 END
 $$;
@@ -45,6 +47,8 @@ DECLARE
         || $r$|\m(?:in|any|some|all)\s*[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     subquery_with_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     levels text := '';
+    -- A subquery in the arguments of a call, or behind them, can name the locked row, too.
+    subquery_behind_call CONSTANT text := $r$([(]\s*select\M[^()]*\u0001[(]?[^()]*)[(]\s*select\M([^()]*)[)]$r$;
     correlated text;
     before text;
 BEGIN
@@ -53,9 +57,10 @@ BEGIN
     WHILE code IS DISTINCT FROM before LOOP
         before := code;
         code := regexp_replace(code, '[(](?!' || query_start || ')([^()]*)[)]', $r$ \1 $r$, 'gi');
+        code := regexp_replace(code, subquery_behind_call, $r$\1 \2 $r$, 'gi');
         levels := levels || ';' || array_to_string(ARRAY(SELECT parts[1] FROM regexp_matches(code, subquery, 'gi') AS parts), ';');
         code := regexp_replace(code, subquery_with_call_in_condition, $r$\& $r$ || chr(1), 'gi');
-        FOR correlated IN SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts WHERE aft.check_is_correlated(parts[1]) LOOP
+        FOR correlated IN SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts WHERE aft.check_is_correlated(parts[1], code) LOOP
             code := replace(code, correlated, correlated || chr(1));
         END LOOP;
         code := regexp_replace(code, subquery, ' ', 'gi');
@@ -65,15 +70,21 @@ END
 $$;
 
 -- The names of the user's SQL functions that call a routine, with | in between. The planner inlines them, so no call stack has them.
-CREATE OR REPLACE FUNCTION aft.check_wrappers(routine text) RETURNS text LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION aft.check_wrappers(routine text, code text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     first_user_oid CONSTANT oid := 16384;
+    called CONSTANT name[] := ARRAY(SELECT unnest(ARRAY[parts[1], lower(parts[1])]) FROM regexp_matches(code, $r$(\w+)"?\s*\($r$, 'g') AS parts);
+    language_sql CONSTANT oid := (SELECT oid FROM pg_language WHERE lanname = 'sql');
 BEGIN
+    -- Most statements call no SQL function, and an index shows that.
+    IF NOT EXISTS (SELECT FROM pg_proc WHERE proname = ANY (called) AND oid >= first_user_oid AND prolang = language_sql) THEN
+        RETURN routine;
+    END IF;
     RETURN (
         WITH RECURSIVE wrappers (word) AS (
             SELECT routine COLLATE "C" UNION
             SELECT proname::text FROM pg_proc, wrappers
-            WHERE oid >= first_user_oid AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'sql') AND proname ~ $r$^\w+\Z$r$
+            WHERE oid >= first_user_oid AND prolang = language_sql AND proname ~ $r$^\w+\Z$r$
                 AND CASE prosrc WHEN '' THEN pg_get_functiondef(oid) ELSE prosrc END ~* ($r$\m$r$ || word || $r$"?\s*\($r$)
         )
         SELECT string_agg(word, '|') FROM wrappers
@@ -81,12 +92,13 @@ BEGIN
 END
 $$;
 
--- Whether the transaction uses a view that calls one of these functions.
-CREATE OR REPLACE FUNCTION aft.check_views(calls text) RETURNS boolean LANGUAGE plpgsql AS $$
+-- The names of the views in this transaction that make one of these calls, with | in between.
+CREATE OR REPLACE FUNCTION aft.check_views(calls text) RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (
-        SELECT FROM pg_locks JOIN pg_rewrite ON ev_class = relation
-        WHERE pid = pg_backend_pid() AND relation <> 'pg_locks'::regclass AND pg_get_viewdef(relation) ~* calls
+    RETURN (
+        SELECT string_agg(relname, '|') FROM pg_locks JOIN pg_class ON oid = relation
+        WHERE pid = pg_backend_pid() AND relname ~ $r$^\w+\Z$r$
+            AND CASE WHEN relkind = 'v' AND relation <> 'pg_locks'::regclass THEN pg_get_viewdef(relation) ~* calls END
     );
 END
 $$;
@@ -99,7 +111,7 @@ DECLARE
     locking_word CONSTANT text := $r$\m(?:update|delete|merge|share)\M$r$;
     -- These clauses run when the row is locked.
     late_clause CONSTANT text := $r$\m(?:returning|do\s+update)\M[^;]*$r$;
-    call_in_change CONSTANT text := $r$\m(?:update\M[^;]*\mset|delete\s+from|merge\s+into)\M[^;]*\u0001$r$;
+    call_in_change CONSTANT text := $r$\m(?:update\M[^;]*\mset|delete\s+from|merge\s+into)\M[^;]*\u0001|\mupdate\M[^;]*\u0001[^;]*\mset\M$r$;
     call_before_lock CONSTANT text := $r$\u0001[^;]*\mfor\s+(?:(?:no\s+)?key\s+)?(?:update|share)\M$r$;
     second_table CONSTANT text := $r$\mjoin\M|\mfrom\M(?:(?!\m(?:where|order)\M)[^;])*,$r$;
     code text := left(coalesce(current_query(), ''), characters_max);
@@ -116,15 +128,14 @@ BEGIN
     FROM regexp_matches(stack, $r$SQL statement "(.*?)"\nPL/pgSQL$r$, 'g') AS parts;
     SELECT format($r$\m(?:%s)"?\s*\($r$, concat_ws('|', routine, string_agg(parts[1], '|'))) INTO calls
     FROM regexp_matches(stack, $r$SQL function (?:[^ (]+\.)?"?(\w+)$r$, 'g') AS parts;
-    IF code !~* calls THEN
-        -- The statement that has fired a trigger ends here.
-        IF pg_trigger_depth() > 0 AND stack !~* locking_word THEN
-            RETURN 'none';
-        END IF;
-        calls := format($r$%s|\m(?:%s)"?\s*\($r$, calls, aft.check_wrappers(routine));
+    -- The statement that has fired a trigger ends here.
+    IF code !~* calls AND pg_trigger_depth() > 0 AND stack !~* locking_word THEN
+        RETURN 'none';
     END IF;
+    calls := format($r$%s|\m(?:%s)"?\s*\($r$, calls, aft.check_wrappers(routine, code));
     IF code !~* calls THEN
-        RETURN CASE WHEN aft.check_views(calls) THEN 'hidden' ELSE 'none' END;
+        -- The name of such a view counts as a call.
+        code := coalesce(regexp_replace(code, $r$\m(?:$r$ || aft.check_views(calls) || $r$)\M(?!"?[.])$r$, routine || '()', 'gi'), '');
     END IF;
     code := regexp_replace(aft.check_levels(code, calls), late_clause, '', 'gi');
     IF code !~* call_before_lock THEN
