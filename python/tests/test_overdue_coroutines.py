@@ -120,3 +120,17 @@ def test_no_expired_job_begins_on_a_blocked_loop(
         may_end.set()
         until(lambda: not any(group.held for group in client.groups()))
     assert mails == []
+
+
+def test_a_background_task_keeps_no_job_overdue(may_end) -> None:
+    client, tasks = FakeAft().client(), []
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay", timeout=0.5, tries=1)
+    async def pay(message):
+        tasks.append(asyncio.create_task(asyncio.to_thread(may_end.wait)))
+        await asyncio.Event().wait()
+
+    emit(client, "pay", b"1", b"2")
+    with running(worker):
+        until(lambda: status(client).dead_letters == 2)

@@ -255,3 +255,19 @@ def test_mistakes_are_refused_by_name() -> None:
     worker.on("pay")(print)
     with pytest.raises(aft.InvalidRequest, match="already"):
         worker.on("pay")(print)
+
+
+@ON_ONE_WAY
+def test_a_letter_that_its_handler_has_acknowledged_is_not_redriven(world: World) -> None:
+    client, redriven = world.client, []
+    worker = aft.Worker(client, "shop")
+    worker.on("pay", tries=1)(lambda message: 1 / len(redriven))
+
+    @worker.on("pay.dead")
+    def refund(message):
+        client.run(lambda txn: txn.ack(message))
+        redriven.append(client.redrive("pay", "shop"))
+
+    emit(client, "pay", b"1")
+    worker.drain()
+    assert redriven == [0]

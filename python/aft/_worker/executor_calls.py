@@ -25,35 +25,38 @@ class ExecutorCalls:
     """The unfinished calls of one job."""
 
     def __init__(self) -> None:
-        self._unfinished: set[Future[Any]] = set()
+        #: Each call, with the future that asyncio awaits for it.
+        self._unfinished: dict[Future[Any], asyncio.Future[Any]] = {}
 
     def follow_this_task(self) -> None:
         """Note the calls of the running task, and of the tasks that it creates."""
         _wrap(asyncio.get_running_loop())
         _of_job.set(self)
 
-    def add(self, call: Future[Any]) -> None:
+    def add(self, call: Future[Any], awaited: asyncio.Future[Any]) -> None:
         """Note a call until it ends."""
-        self._unfinished.add(call)
-        call.add_done_callback(self._unfinished.discard)
+        self._unfinished[call] = awaited
+        call.add_done_callback(self._unfinished.pop)
 
     def wait(self) -> None:
-        """Block until each call has ended or is cancelled. The loop need not run meanwhile."""
-        for call in self._unfinished.copy():
-            with contextlib.suppress(CancelledError):
-                call.exception()
+        """Block until the calls of the cancelled job have ended. The loop need not run meanwhile."""
+        for call, awaited in self._unfinished.copy().items():
+            # A task that the time-out has not reached is no part of the job, and may run for ever.
+            if awaited.cancelled():
+                with contextlib.suppress(CancelledError):
+                    call.exception()
 
 
 class _FollowedExecutor(Executor):
     """Passes functions on unchanged, because a process pool must pickle them."""
 
-    def __init__(self, executor: Executor, calls: ExecutorCalls) -> None:
+    def __init__(self, executor: Executor) -> None:
         self._executor = executor
-        self._calls = calls
+        self.calls: list[Future[Any]] = []
 
     def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         call = self._executor.submit(function, *args, **kwargs)
-        self._calls.add(call)
+        self.calls.append(call)
         return call
 
 
@@ -76,10 +79,13 @@ def _run_in_executor(
     if (calls := _of_job.get()) is None:
         return original(executor, func, *args)
     if executor is not None:
-        return original(_FollowedExecutor(executor, calls), func, *args)
+        followed = _FollowedExecutor(executor)
+        awaited = original(followed, func, *args)
+        calls.add(followed.calls[0], awaited)
+        return awaited
     call: Future[None] = Future()
     awaited = original(None, _run_as, call, func, *args)
-    calls.add(call)
+    calls.add(call, awaited)
     # This cancels only a call that has not begun.
     awaited.add_done_callback(lambda _: call.cancel())
     return awaited

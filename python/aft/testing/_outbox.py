@@ -522,7 +522,10 @@ class Outbox:
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group
         stored = self._stored(group.settings.dead_letter_topic)
-        return [message for message in stored.values() if message.failed_in == names]
+        letters = [message for message in stored.values() if message.failed_in == names]
+        if handlers := self._living(group.settings.dead_letter_topic):
+            return [letter for letter in letters if any(handler.wants(letter) for handler in handlers)]
+        return letters
 
     def groups(self, asked: v1.Groups) -> v1.StepResult:
         """List groups with their counts."""
