@@ -216,3 +216,9 @@ fn a_message_whose_acknowledgement_a_failover_has_lost_keeps_the_order() {
     let options = Options { nodes: 1, ..on(StoreKind::Redis, Feature::Queue) };
     assert_eq!(aft_sim::run(92_002_720, &options).violations, []);
 }
+
+#[test]
+fn a_purge_on_a_slow_store_is_answered_in_time() {
+    let options = Options { nodes: 1, ..on(StoreKind::Postgres, Feature::Queue) };
+    assert_eq!(aft_sim::run(702_496, &options).violations, []);
+}

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -45,6 +46,7 @@ pub(super) async fn serve(task: &mut Task, group: &Group, manage: &Manage) -> Re
                 dropped: 0,
                 paused: BTreeSet::new(),
                 has_rest: false,
+                last_restart_at: task.asked_at + task.shared.node.request_timeout,
             };
             let result = dropping.run(task).await;
             // The pauses of a purge last until its last request.
@@ -85,6 +87,7 @@ struct Dropping<'a> {
     paused: BTreeSet<Group>,
     /// A round has left some messages of the present page to the next one.
     has_rest: bool,
+    last_restart_at: Duration,
 }
 
 impl Dropping<'_> {
@@ -114,7 +117,7 @@ impl Dropping<'_> {
         for folder in folders.iter().filter(|folder| **folder >= from) {
             let mut next = Some(if *folder == from { start.to_owned() } else { String::new() });
             while let Some(after) = next {
-                task.restart_deadline();
+                self.restart_deadline(task);
                 next = self.drop_page(task, folder, &after, ids::due_ns(&end)).await?;
                 if std::mem::take(&mut self.has_rest) {
                     next = Some(after);
@@ -125,6 +128,11 @@ impl Dropping<'_> {
             }
         }
         Ok(self.result(String::new()))
+    }
+
+    /// Gives the next step a deadline of its own. On a slow store these must not add up, or the reply would come too late.
+    fn restart_deadline(&self, task: &mut Task) {
+        task.asked_at = task.now().elapsed.min(self.last_restart_at);
     }
 
     fn result(&self, next: String) -> StepResult {
@@ -188,7 +196,7 @@ impl Dropping<'_> {
     ) -> Result<Option<String>> {
         let mut ends = Vec::new();
         for group in &self.groups {
-            task.restart_deadline();
+            self.restart_deadline(task);
             let Some(letters) = DeadLetters::writable(Context { task, group }).await? else {
                 continue;
             };
@@ -210,13 +218,13 @@ impl Dropping<'_> {
         if ids.is_empty() {
             return Ok(ids);
         }
-        task.restart_deadline();
+        self.restart_deadline(task);
         if has_rivals(task) && self.paused.insert(group.clone()) {
             purge_pause::begin(Context { task, group }).await?;
             // The round must know all deliveries from before the pause.
             task.refresh().await?;
         }
-        task.restart_deadline();
+        self.restart_deadline(task);
         let reports = Arc::new(Reports { dropped: ids, ..Reports::default() });
         let result =
             dispatcher::ask(Context { task, group }, &Call { reports, ..Call::default() }).await?;
@@ -230,7 +238,7 @@ impl Dropping<'_> {
 
     async fn end_pauses(&mut self, task: &mut Task) {
         for group in &std::mem::take(&mut self.paused) {
-            task.restart_deadline();
+            self.restart_deadline(task);
             purge_pause::end(Context { task, group }).await;
         }
     }
