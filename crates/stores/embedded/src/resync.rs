@@ -46,8 +46,7 @@ pub(super) fn all(files: &dyn Files, db: &Path, synced: &Synced) -> Result<(), O
     visit(files, db, &mut |found| match synced.get(&found.path) {
         Some(before) if *before == shape(found) => Ok(()),
         _ => file(files, &found.path),
-    })?;
-    sync_folders(files, db)
+    })
 }
 
 /// Syncs a folder and all folders below it. The engine does not sync each folder in which it creates files, and POSIX does not

@@ -246,6 +246,8 @@ impl Writer {
         if self.suspect {
             resync::all(files, &db, &self.synced)?;
         }
+        // The last process may have ended before it synced the name of a data file. The engine will trust that file, and delete its journal.
+        resync::sync_folders(files, &db)?;
         manifest::check(files, &db)?;
         journal::check(files, &db, machine.store_id(), acknowledged)?;
         // Must run before the engine changes any file.

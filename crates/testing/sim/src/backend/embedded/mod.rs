@@ -148,3 +148,29 @@ impl Machine for SimMachine {
         Ok(Box::new(tables))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use aft_storage::runtime::TokioRuntime;
+    use fastrand::Rng;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_names_that_a_start_has_seen_survive_a_power_failure() {
+        let Embedded { drive, tables, .. } = Embedded::new(&Options::default(), 0);
+        drive.end_faults();
+        let name = "db/keyspaces/of-a-killed-process";
+        drive.change(|disk| disk.create(name)).expect("the disk works");
+        let runtime = Arc::new(TokioRuntime);
+        let workers = Arc::new(SimWorkers::new(runtime.clone(), drive.clone()));
+        let machine = Arc::new(SimMachine { drive: drive.clone(), tables });
+        let options = EmbeddedOptions::default();
+        let _store =
+            EmbeddedStore::open_on(machine, runtime, workers, &options).expect("the store opens");
+        for seed in 0..20 {
+            let left = drive.look(|disk| Ok(disk.after_power_failure(&mut Rng::with_seed(seed))));
+            assert!(left.expect("the disk works").find(name).is_some(), "seed {seed}");
+        }
+    }
+}
