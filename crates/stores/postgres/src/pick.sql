@@ -288,12 +288,19 @@ BEGIN
         END LOOP;
         DECLARE
             free record := aft.ready_take(its, marks, count_max, reserved_until_ms);
-            old record := aft.ready_take_handled(free.marks, now_ms);
+            old record;
         BEGIN
             ids := free.ids;
             has_more := free.has_more;
-            handled := old.ids;
-            marks := aft.ready_renew(old.marks);
+            marks := free.marks;
+            handled := '{}';
+            -- Few picks find such entries, and the call costs more than this test.
+            IF marks.turns[aft.ready_slot('handled')] < int8send(now_ms + 1) THEN
+                old := aft.ready_take_handled(marks, now_ms);
+                handled := old.ids;
+                marks := old.marks;
+            END IF;
+            marks := aft.ready_renew(marks);
         END;
     END IF;
     IF marks IS DISTINCT FROM stored THEN
