@@ -134,3 +134,5 @@ def test_a_background_task_keeps_no_job_overdue(may_end) -> None:
     emit(client, "pay", b"1", b"2")
     with running(worker):
         until(lambda: status(client).dead_letters == 2)
+        may_end.set()
+        until(lambda: all(task.done() for task in tasks))

@@ -57,7 +57,8 @@ class Stores:
         stored.unpack(file, self.place / "anna")
         server = Server(self.place / "anna")
         self.cleanup.callback(server.kill)
-        return storage(server, "--anna-lands-within", "1")
+        isolation = ["--anna-isolation"] if file.name.startswith("anna-3") else []
+        return storage(server, "--anna-lands-within", "1", *isolation)
 
     def dynamodb(self, file):
         return self.amazon(DynamoDb, file).options_without_create
