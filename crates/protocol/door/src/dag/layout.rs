@@ -23,7 +23,7 @@ const SMALL_BYTES_MAX: usize = 128;
 /// logarithm of the runs.
 const BUNDLES_OF_A_HEIGHT: usize = 4;
 /// A join whose earlier runs would fill so many tokens looks for a stage of its siblings. That costs a round trip.
-const TOKENS_OF_WIDE_JOIN: usize = 4;
+const TOKENS_OF_WIDE_JOIN: usize = 2;
 /// Each field for runs has a key of one byte, as this one has.
 const FIELD: u32 = 1;
 
