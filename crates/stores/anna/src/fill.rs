@@ -68,8 +68,7 @@ impl Walk<'_> {
     async fn missing_among(&self, names: &[String]) -> Result<Vec<String>, StorageError> {
         let reads = names
             .iter()
-            .cloned()
-            .map(async |name| Ok(self.kv.get_newest(&name).await?.is_none().then_some(name)));
+            .map(async |name| Ok(self.kv.get_newest(name).await?.is_none().then(|| name.clone())));
         Ok(together(READS_AT_ONCE, reads).await?.into_iter().flatten().collect())
     }
 
