@@ -65,6 +65,7 @@ class Answers:
     ) -> bytes:
         plan = transaction.plan
         written = list(transaction.history().written) if takes_turns else []
+        at_stake = list(transaction.history().updated) if transaction.holds_members else []
         commit_id = transaction.prepare()
         return self._link.announce(
             Intent(
@@ -73,7 +74,7 @@ class Answers:
                 written,
                 plan.first_lost_at,
                 response,
-                transaction.holds_members,
+                at_stake,
             )
         )
 

@@ -35,6 +35,13 @@ class History(NamedTuple):
     #: At update-atomic: the members of sets that wait for the commit, and those that the store has.
     held_members: Sequence[Tuple[str, bytes]] = ()
     merged_members: Sequence[MemberDigest] = ()
+    #: At update-atomic: the digests of the keys that the try has read.
+    read: FrozenSet[int] = frozenset()
+
+    @property
+    def updated(self) -> FrozenSet[int]:
+        """The digests of the keys on which the try can lose a conflict."""
+        return self.written if UNKNOWN_KEYS in self.read else self.written & self.read
 
 
 def merged(branches: Sequence[History]) -> History:
@@ -47,6 +54,7 @@ def merged(branches: Sequence[History]) -> History:
         causes={reason: key for branch in branches for reason, key in branch.causes.items()},
         held_members=tuple({member for branch in branches for member in branch.held_members}),
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
+        read=frozenset(digest for branch in branches for digest in branch.read),
     )
 
 

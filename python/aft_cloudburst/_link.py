@@ -59,8 +59,8 @@ class Intent(NamedTuple):
     first_lost_at: float = 0.0
     #: A direct response that the store will not have.
     response: Optional[str] = None
-    #: Whether the sink merges sets between the permission and the commit.
-    holds_members: bool = False
+    #: If the sink merges sets before the commit: the digests on which that commit must not lose.
+    at_stake: Sequence[int] = ()
 
     def encode(self) -> bytes:
         return json.dumps(self).encode()

@@ -1,7 +1,7 @@
 """Foresees the conflicts of a try that merges sets before its commit, and so must not lose.
 
-Such a try may commit only if no other call has written one of its keys since it started. Until its
-outcome, no other call may commit these keys.
+Such a try may commit only if no other call has written a key that it updates since it started.
+Until its outcome, no other call may commit these keys.
 """
 
 import time
@@ -18,7 +18,7 @@ _DIGESTS_MAX = 100_000
 
 class _Commit(NamedTuple):
     written: FrozenSet[int]
-    holds_members: bool
+    at_stake: FrozenSet[int]
     until: float
 
 
@@ -37,15 +37,15 @@ class RecentWrites:
         for other_name, other in list(self._under_way.items()):
             if other.until <= now:
                 self.end(other_name, has_committed=True)
-            elif (intent.holds_members or other.holds_members) and other.written.intersection(
+            elif other.written.intersection(intent.at_stake) or other.at_stake.intersection(
                 intent.written
             ):
                 return False
-        times = (self._written_at.get(digest, 0.0) for digest in intent.written)
-        if intent.holds_members and any(written_at > started_at for written_at in times):
+        times = (self._written_at.get(digest, 0.0) for digest in intent.at_stake)
+        if any(written_at > started_at for written_at in times):
             return False
         self._under_way[name] = _Commit(
-            frozenset(intent.written), intent.holds_members, now + _UNDER_WAY_S
+            frozenset(intent.written), frozenset(intent.at_stake), now + _UNDER_WAY_S
         )
         return True
 

@@ -88,6 +88,7 @@ class Transaction:
         self._waiting_bytes = 0
         self._is_forked = False
         self._written: Set[int] = set()
+        self._read_digests: Set[int] = set()
         self.has_side_effects = before.history.has_side_effects
         self._has_waited = before.history.has_waited
         self._plain = self._inherited_values()
@@ -99,14 +100,16 @@ class Transaction:
     def history(self, error: Optional[BaseException] = None) -> History:
         """Say what the try has done so far, and why it has failed."""
         before = self._before.history
+        shown = {_held_set_digest(key) for key, _ in self._members.merged}
         return History(
-            written=before.written | self._written,
+            written=(before.written | self._written) - shown,
             has_side_effects=self.has_side_effects or bool(self._members.merged),
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
             held_members=[(key, member) for key, held in self._members.held.items() for member in held],
             merged_members=tuple(self._members.merged),
+            read=before.read | self._read_digests,
         )
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
@@ -161,6 +164,8 @@ class Transaction:
         """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
         with self._lock:
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
+            if self.plan.asks_first:
+                self._note_reads([key for key in keys if key not in found])
             if self._members.held:
                 found.update(self._read_held_sets([key for key in keys if key not in found]))
             if self._plain is not None:
@@ -261,6 +266,7 @@ class Transaction:
             self._is_forked = self.has_written = True
             self._versions = None
             self._written.add(UNKNOWN_KEYS)
+            self._read_digests.add(UNKNOWN_KEYS)
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
@@ -280,7 +286,8 @@ class Transaction:
         """End this part, and say how the next function goes on."""
         with self._lock:
             # A parallel function may wait for the members, and no write of this branch can lose.
-            if self.plan.has_branches and not self.has_written:
+            has_read = self._read_digests or self._before.history.read
+            if self.plan.has_branches and not (self.has_written and has_read):
                 self._members.merge()
             # Branches can be joined only if they go on from one token.
             needs_token = self.plan.has_branches or self.plan.transaction_id
@@ -365,9 +372,22 @@ class Transaction:
             self._plain.keep(entries)
         return dict(zip(keys, entries))
 
+    def _note_reads(self, keys: Sequence[str]) -> None:
+        has_room = len(self._read_digests) + len(keys) <= _DIGESTS_MAX
+        self._read_digests.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS])
+
     def _read_held_sets(self, keys: Sequence[str]) -> Dict[str, Any]:
         held = [key for key in keys if key in self._members.held]
-        entries = self._sidecar.get(held) if held else []
+        if not held:
+            return {}
+        # Of two calls that add to a set and then read it, one must see the member of the other.
+        if not self.history().updated:
+            self._members.merge()
+            return {}
+        # This try may lose, so its members stay here. The schedulers treat the set as an updated key.
+        self._written.update(map(_held_set_digest, held))
+        self._read_digests.update(map(_held_set_digest, held))
+        entries = self._sidecar.get(held)
         return {key: self._members.added_to(key, entry) for key, entry in zip(held, entries)}
 
     def _with_waiting(self, request: Any) -> Any:
@@ -453,6 +473,11 @@ def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional
     add_get(request, [_result_key(plan)], ())
     entry = sidecar.ask(request).results[0].entries[0]
     return entry.value if entry.HasField("value") else None
+
+
+def _held_set_digest(key: str) -> int:
+    """Stand for a set that a try has read while it held members back. No function has such a key."""
+    return digest_of(f"{_RESERVED}.set/{key}")
 
 
 def _step_name(function: str) -> str:

@@ -106,6 +106,36 @@ def test_a_call_reads_its_members_and_they_stay_after_an_error(cloudburst, prefi
     assert set(cloudburst.run_directly(call)["read"][key]) == members(cloudburst, key) == {1, 2}
 
 
+@pytest.mark.parametrize("verb", ["get", "count"])
+def test_the_last_call_to_join_a_set_sees_all_members(cloudburst, prefix, tmp_path, verb):
+    def join(own):
+        return [[verb, f"{prefix}{own}"], ["put", prefix, {own}], ["get", prefix]]
+
+    slow, quick = on_each_executor(cloudburst).values()
+    future = cloudburst.submit(slow.call({"a": [*join(0), *gate(tmp_path)]}))
+    until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+    first = cloudburst.run(quick.call({"a": join(1)}))
+    (tmp_path / "open").touch()
+    assert {0, 1} in [set(result["read"][prefix]) for result in (first, cloudburst.result(future))]
+
+
+def test_a_call_with_members_does_not_lose_on_a_key_that_it_has_not_read(cloudburst, prefix, tmp_path):
+    steps = [["put", prefix, 1], ["put", prefix + "set", {1}], *gate(tmp_path)]
+    future, _ = overtaken(cloudburst, tmp_path, steps, [["put", prefix, 2]])
+    assert isinstance(cloudburst.result(future), dict)
+    assert runs(tmp_path / "arrived") == 1
+
+
+def test_a_branch_that_only_puts_shows_its_members_at_its_end(cloudburst, prefix, tmp_path):
+    steps = {"a": [["put", prefix + "part", 1], ["put", prefix, {1}]], "c": gate(tmp_path)}
+    future = cloudburst.submit(cloudburst.dag("ac bc").call(steps))
+    until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+    is_shown = not cloudburst.store.get(prefix).error
+    (tmp_path / "open").touch()
+    cloudburst.result(future)
+    assert is_shown
+
+
 def test_a_long_function_shows_its_progress_in_a_set(cloudburst, prefix, tmp_path):
     future = cloudburst.single([["put", prefix, {1}], *gate(tmp_path)])
     until(lambda: not cloudburst.store.get(prefix).error, PATIENCE_S)
