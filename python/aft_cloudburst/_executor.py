@@ -8,7 +8,7 @@ from ._copies import Copies
 from ._dag import DagCalls
 from ._functions import Functions
 from ._link import Link, Pushers
-from ._repairs import repair_empty_receives
+from ._repairs import repair_empty_receives, spare_empty_inboxes
 from ._sidecar import Sidecar
 from ._single import SingleCalls
 from ._sink import Sink
@@ -39,6 +39,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     store.follow_forks()
     if hasattr(server, "CloudburstUserLibrary"):
         store.follow_messages(server.CloudburstUserLibrary)
+        spare_empty_inboxes(server.CloudburstUserLibrary)
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
     cloudburst.call._resolve_ref_normal = functions.references.resolve
     waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)

@@ -40,11 +40,25 @@ def repair_policy() -> None:
 def repair_empty_receives() -> None:
     """Spare pyzmq 17, which Cloudburst pins, a search of the disk for each receive without a message.
 
-    It tries the import of its error as a relative one first. An executor has two such receives a call.
+    It tries the import of its error as a relative one first.
     """
     if import_module("zmq").pyzmq_version_info() < (18,):
         for name in ("zmq", "zmq.error"):
             sys.modules.setdefault(f"zmq.backend.cython.{name}", import_module(name))
+
+
+def spare_empty_inboxes(library_class: Any) -> None:
+    """Empty the inbox after a function only if it has a message. An empty receive costs an exception."""
+    if not hasattr(library_class, "close"):
+        return
+    zmq, original = import_module("zmq"), library_class.close
+
+    def close(library: Any) -> None:
+        inbox = getattr(library, "recv_inbox_socket", None)
+        if inbox is None or inbox.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+            original(library)
+
+    library_class.close = close
 
 
 class BatchSize:
@@ -64,6 +78,8 @@ class BatchSize:
         self._server.BATCH_SIZE_MAX = self._size
 
 
-class _Random(random.SystemRandom):
+class _Random(random.Random):
+    """Cloudburst's own generator makes a system call for each draw."""
+
     def sample(self, population: Any, k: int, **options: Any) -> List[Any]:
         return super().sample(list(population), k, **options)
