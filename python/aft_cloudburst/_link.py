@@ -81,7 +81,10 @@ def connect(context: Any, ip: str, port: int = PORT) -> Any:
 def send(socket: Any, *frames: bytes) -> bool:
     """Send a message, unless the receiver is gone, or too many messages wait for it."""
     try:
-        socket.send_multipart(frames, zmq.DONTWAIT)
+        # `send_multipart` would check the type of each frame.
+        for frame in frames[:-1]:
+            socket.send(frame, zmq.DONTWAIT | zmq.SNDMORE)
+        socket.send(frames[-1], zmq.DONTWAIT)
     except zmq.ZMQError as error:
         if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
             raise
@@ -95,9 +98,13 @@ def is_connected(socket: Any, watcher: bytes) -> bool:
     return send(socket, watcher, NOTED, b"")
 
 
+def _has_message(socket: Any) -> bool:
+    return bool(socket.getsockopt(zmq.EVENTS) & zmq.POLLIN)
+
+
 def receive(socket: Any) -> Iterator[List[bytes]]:
     """Yield the messages that have arrived."""
-    while socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+    while _has_message(socket):
         yield socket.recv_multipart()
 
 
@@ -224,7 +231,8 @@ class Link:
 
 def _answer(socket: Any, name: bytes, until: float, at: int) -> List[bytes]:
     """Wait for the message with a name in the frame ``at``. Gives one empty frame after ``until``."""
-    while socket.poll(max(0, round((until - time.monotonic()) * 1000))):
+    # Mostly the answer is there already, and a poll would cost more than its receipt.
+    while _has_message(socket) or socket.poll(max(0, round((until - time.monotonic()) * 1000))):
         frames: List[bytes] = socket.recv_multipart()
         if frames[at : at + 1] == [name]:
             return frames
