@@ -16,7 +16,7 @@ use aft_node::{Isolation, NewValue, ReadValue, ReadsToCheck, Refusal, SumBase, V
 const PAUSE_ROUNDS_MAX: u32 = 8;
 const ROUND_TIME_MIN: Duration = Duration::from_micros(200);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// A commit asks for precedence when it has lost so many rounds, for so long. Among equal rivals, pauses are cheaper.
+/// A commit asks for precedence after this number of lost rounds and this time. Among equal rivals, pauses are cheaper.
 const STARVES_AFTER_CONFLICTS: u32 = 2;
 const STARVES_AFTER: Duration = Duration::from_millis(250);
 

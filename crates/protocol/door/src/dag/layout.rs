@@ -22,7 +22,7 @@ const SMALL_BYTES_MAX: usize = 128;
 /// So many bundles of one height go into a higher one. So the names in a token, and the reads that open it, grow with the
 /// logarithm of the runs.
 const BUNDLES_OF_A_HEIGHT: usize = 4;
-/// A join whose earlier runs would fill so many tokens looks for a stage of its siblings. That costs a round trip.
+/// A join whose earlier runs would fill this number of tokens looks for a stage of its siblings. That costs a round trip.
 const TOKENS_OF_WIDE_JOIN: usize = 2;
 /// Each field for runs has a key of one byte, as this one has.
 const FIELD: u32 = 1;

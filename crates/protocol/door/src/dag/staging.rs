@@ -123,7 +123,7 @@ impl Stage {
         })
     }
 
-    /// A stage whose parts follow from these records alone. They contain the random numbers of runs, so nobody can guess the name.
+    /// A stage whose parts follow from these records alone. They contain the random numbers of runs, so no client can guess the name.
     pub(super) fn shared(task: &Task, records: &[u8]) -> Self {
         // Another limit or release may cut other parts.
         let value_bytes_max = task.shared.node.value_bytes_max;
