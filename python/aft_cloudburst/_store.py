@@ -252,7 +252,7 @@ class Store:
         for key, lattice in _pairs(keys, lattices):
             is_outside = self._is_outside(run, key)
             if is_outside:
-                # Whoever sees this put may expect the earlier ones.
+                # A reader of this put may expect the earlier puts.
                 transaction.merge_members()
             is_inside_set = is_set(lattice) and not is_outside
             if is_inside_set and self.sidecar.has_isolation():
