@@ -384,6 +384,9 @@ class Outbox:
         """Count one try of each hanging message that no thread has taken, because all threads hang."""
         if group.holders or group.is_paused or not group.settings.deliveries_max:
             return
+        # The free threads of a drain ask only between its jobs.
+        if consume.skips_timeout_pause:
+            return
         now_ms = self._cluster.now_ms()
         for receipt in consume.holding:
             message = self._unhandled_with(group, _id_in(receipt))

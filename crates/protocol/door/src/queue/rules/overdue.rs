@@ -178,9 +178,10 @@ impl Rules<'_> {
     ///
     /// Behind a backlog, a try waits as long, but then other jobs run. The rules see only the present jobs, so they count one try, which ends now.
     fn fail_untaken_try(&mut self, id: &str) -> Result<(), Need> {
-        let copies = self
-            .overdue_jobs()
-            .filter(|(consumer, job)| consumer.is_worker && job.message_id == id);
+        // The free threads of a drain ask only between its jobs, so their silence does not mean that they hang.
+        let copies = self.overdue_jobs().filter(|(consumer, job)| {
+            consumer.is_worker && !consumer.skips_timeout_pause && job.message_id == id
+        });
         let Some(timeout_ns) = copies.filter_map(|(_, job)| job.timeout_ns()).max() else {
             return Ok(());
         };

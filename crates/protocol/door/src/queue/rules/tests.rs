@@ -245,6 +245,16 @@ fn one_copy_uses_up_tries_if_all_threads_hang_and_not_behind_a_backlog() {
 }
 
 #[test]
+fn a_drain_keeps_the_try_that_its_free_threads_have_not_asked_for() {
+    let draining = || Call { skips_timeout_pause: true, ..worker("first") };
+    let mut queue = Queue::new(&[PAID], 0, 2);
+    queue.take_as(draining());
+    queue.pass(100);
+    queue.renew(draining());
+    assert_eq!(queue.take("second"), PAID);
+}
+
+#[test]
 fn messages_whose_copies_fill_the_limit_together_use_up_their_tries() {
     let mut queue = Queue::new(&[PAID, OTHER], 2, 3);
     queue.take("first");
