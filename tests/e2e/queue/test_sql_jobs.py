@@ -473,6 +473,7 @@ def test_a_call_that_the_server_evaluates_again_fails(
         "UPDATE totals AS t SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once(t.id::text))",
         "UPDATE totals SET note = (SELECT aft.emit('t', sum)) WHERE id = 1",
         "CALL count_sale('a')",
+        "UPDATE totals SET note = $$;$$ || E'\\'' WHERE id = 1 AND aft.once('a')",
         "EXECUTE counting('a')",
         "UPDATE totals SET note = aft.emit('t', sum)",
         "SELECT aft.emit('t', 'p') FROM totals WHERE id = 1 FOR NO KEY UPDATE",
@@ -481,6 +482,50 @@ def test_a_call_that_the_server_evaluates_again_fails(
             after_a_wait(caller, other, statement)
     assert once(caller, "a")
     assert payloads(client) == []
+
+
+def test_a_repetition_in_a_nested_query_gets_a_warning(connect: Connect) -> None:
+    caller, other = connect(), connect()
+    caller.execute(TOTALS)
+    update = "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once(random()::text)"
+    caller.execute(f"""
+        CREATE FUNCTION in_sql() RETURNS void LANGUAGE sql AS '{update}';
+        CREATE FUNCTION in_loop() RETURNS void LANGUAGE plpgsql AS
+            'DECLARE r record; BEGIN FOR r IN {update} RETURNING id LOOP END LOOP; END';
+        CREATE VIEW unseen AS SELECT * FROM totals WHERE aft.once(random()::text);
+        CREATE VIEW above AS TABLE unseen""")
+    warnings = warnings_of(caller)
+    for statement in [
+        "WITH u AS (UPDATE totals SET sum = 1 WHERE id = 1 AND (SELECT aft.once('c'))) SELECT",
+        "WITH u AS (UPDATE totals SET note = (SELECT aft.emit('t', 'p')) WHERE id = 1) SELECT",
+        "SELECT EXISTS (SELECT FROM totals WHERE id = 1 AND (SELECT aft.once('d')) FOR UPDATE)",
+        "SELECT in_sql()",
+        "SELECT in_loop()",
+        f"SELECT aft.once('a'); {update}",
+        f"{' ' * 100_000}{update}",
+        "UPDATE above SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once('b'))",
+    ]:
+        warnings.clear()
+        with contextlib.suppress(errors.CardinalityViolation):
+            after_a_wait(caller, other, statement)
+        assert len(warnings) == 1, statement.strip()
+
+
+def test_many_calls_in_safe_places_get_no_warning(database: Database) -> None:
+    database.execute(TOTALS)
+    database.execute("""
+        CREATE FUNCTION changed() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN PERFORM aft.emit('t', TG_OP); RETURN NEW; END $$;
+        CREATE TRIGGER changed AFTER UPDATE ON totals FOR EACH ROW EXECUTE FUNCTION changed();
+        CREATE PROCEDURE each_row() LANGUAGE plpgsql AS $$ DECLARE r record; BEGIN
+            FOR r IN UPDATE totals SET sum = 0 RETURNING id LOOP
+                IF aft.once('a') THEN PERFORM FROM totals FOR UPDATE; END IF;
+            END LOOP; END $$""")
+    warnings = warnings_of(database)
+    database.execute("UPDATE totals SET sum = 1")
+    database.execute("CALL each_row()")
+    database.execute("DELETE FROM totals RETURNING aft.emit('t', id)")
+    assert warnings == []
 
 
 def test_the_forms_in_the_hints_count_once(client: aft.Client[bytes], connect: Connect) -> None:
@@ -493,6 +538,8 @@ def test_the_forms_in_the_hints_count_once(client: aft.Client[bytes], connect: C
             UPDATE totals SET sum = sum + (SELECT count(*) FROM fresh) WHERE id = 1""",
         """DO $$ DECLARE sale text := 'd'; BEGIN
             UPDATE totals SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once(sale)); END $$""",
+        """WITH fresh AS (SELECT WHERE aft.once('e')), done AS (
+            UPDATE totals SET sum = sum + 1 WHERE id = 1 AND EXISTS (TABLE fresh) RETURNING *) SELECT""",
         "UPDATE totals SET sum = sum + 1 WHERE id = 1 RETURNING aft.emit('t', 'p')",
         "UPDATE totals SET sum = sum + 1, note = (SELECT aft.emit('t', 'q')) WHERE id = 1",
         "INSERT INTO totals SELECT 1 WHERE aft.once('c')"

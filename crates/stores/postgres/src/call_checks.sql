@@ -35,10 +35,23 @@ BEGIN
 END
 $$;
 
+-- Some SQL without its literals and comments. The body of DO stays.
+CREATE OR REPLACE FUNCTION aft.check_bare(code text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    edge_of_body CONSTANT text := $r$\m(?:do\s*(?:language\s+\w+)?|end\s*;?)\s*[$]\w*[$]$r$;
+    literal CONSTANT text := $r$\me'(?:[^'\\]|\\.|'')*'|'[^']*'|[$][a-z_]*[$][^$]*[$][a-z_]*[$]$r$;
+    comment CONSTANT text := $r$--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/$r$;
+BEGIN
+    RETURN regexp_replace(regexp_replace(code, edge_of_body, ';', 'gi'), literal || '|' || comment, ' ', 'gi');
+END
+$$;
+
 -- The query levels of some SQL, with semicolons in between. The character 1 stands for each match of `calls`.
+--
+-- The server keeps the value of a subquery over a wait only at the top level. So the character 2 stands for a subquery with a call,
+-- and counts as a call at all other levels.
 CREATE OR REPLACE FUNCTION aft.check_levels(code text, calls text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-    literal_or_comment CONSTANT text := $r$'[^']*'|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/$r$;
     query_start CONSTANT text := $r$\s*(?:select|with|insert|update|delete)\M$r$;
     subquery CONSTANT text := '[(](' || query_start || '[^()]*)[)]';
     -- The planner can move a subquery's conditions into the statement around it, unless the subquery is one of WITH.
@@ -46,13 +59,14 @@ DECLARE
         $r$(?:\m(?:exists|from|join|lateral|using)|,)\s*[(]\s*select\M[^()]*\m(?:from|where)\M[^()]*\u0001[^()]*[)]$r$
         || $r$|\m(?:in|any|some|all)\s*[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     subquery_with_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
+    subquery_above_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*[\u0001\u0002][^()]*[)]$r$;
     levels text := '';
     -- A subquery in the arguments of a call, or behind them, can name the locked row, too.
     subquery_behind_call CONSTANT text := $r$([(]\s*select\M[^()]*\u0001[(]?[^()]*)[(]\s*select\M([^()]*)[)]$r$;
     correlated text;
     before text;
 BEGIN
-    code := regexp_replace(regexp_replace(code, literal_or_comment, ' ', 'g'), calls, chr(1) || '(', 'gi');
+    code := regexp_replace(aft.check_bare(code), calls, chr(1) || '(', 'gi');
     -- Each pass takes the innermost parentheses away. A subquery becomes a level of its own.
     WHILE code IS DISTINCT FROM before LOOP
         before := code;
@@ -63,9 +77,9 @@ BEGIN
         FOR correlated IN SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts WHERE aft.check_is_correlated(parts[1], code) LOOP
             code := replace(code, correlated, correlated || chr(1));
         END LOOP;
-        code := regexp_replace(code, subquery, ' ', 'gi');
+        code := regexp_replace(regexp_replace(code, subquery_above_call, $r$\&$r$ || chr(2), 'gi'), subquery, ' ', 'gi');
     END LOOP;
-    RETURN code || levels;
+    RETURN code || replace(levels, chr(2), chr(1));
 END
 $$;
 
@@ -92,14 +106,88 @@ BEGIN
 END
 $$;
 
--- The names of the views in this transaction that make one of these calls, with | in between.
-CREATE OR REPLACE FUNCTION aft.check_views(calls text) RETURNS text LANGUAGE plpgsql AS $$
+-- Replaces the name of each view in this transaction that makes one of these calls, also through other views, by a call of the routine.
+CREATE OR REPLACE FUNCTION aft.check_views_as_calls(code text, routine text, calls text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    names text;
 BEGIN
-    RETURN (
-        SELECT string_agg(relname, '|') FROM pg_locks JOIN pg_class ON oid = relation
-        WHERE pid = pg_backend_pid() AND relname ~ $r$^\w+\Z$r$
-            AND CASE WHEN relkind = 'v' AND relation <> 'pg_locks'::regclass THEN pg_get_viewdef(relation) ~* calls END
+    WITH RECURSIVE views AS MATERIALIZED (
+        SELECT relname, pg_get_viewdef(relation) AS body FROM pg_locks JOIN pg_class ON oid = relation
+        WHERE pid = pg_backend_pid() AND relname ~ $r$^\w+\Z$r$ AND relkind = 'v' AND relation <> 'pg_locks'::regclass
+    ), calling AS (
+        SELECT relname FROM views WHERE body ~* calls UNION
+        SELECT views.relname FROM views, calling WHERE body ~ ($r$\m$r$ || calling.relname || $r$\M$r$)
+    )
+    SELECT string_agg(relname, '|') INTO names FROM calling;
+    RETURN coalesce(regexp_replace(code, $r$\m(?:$r$ || names || $r$)\M(?!"?[.])$r$, routine || '()', 'gi'), code);
+END
+$$;
+
+-- Whether one of these query levels makes a call before it has locked its row. The result is 'change', 'select' or NULL.
+CREATE OR REPLACE FUNCTION aft.check_early_call(levels text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    -- These clauses run when the row is locked.
+    late_clause CONSTANT text := $r$\m(?:returning|do\s+update)\M(?:(?!\mloop\M)[^;])*$r$;
+    call_in_change CONSTANT text := $r$\m(?:update\M[^;]*\mset|delete\s+from|merge\s+into)\M[^;]*\u0001|\mupdate\M[^;]*\u0001[^;]*\mset\M$r$;
+    call_before_lock CONSTANT text := $r$\u0001[^;]*\mfor\s+(?:(?:no\s+)?key\s+)?(?:update|share)\M$r$;
+    -- In PL/pgSQL, a statement also begins without a semicolon.
+    next_statement CONSTANT text := $r$\mloop\M|\m(?:then|else)\s+(?:select|perform|for)\M$r$;
+    early CONSTANT text := regexp_replace(regexp_replace(levels, late_clause, '', 'gi'), next_statement, ';', 'gi');
+BEGIN
+    RETURN CASE WHEN early ~* call_before_lock THEN 'select' WHEN early ~* call_in_change THEN 'change' END;
+END
+$$;
+
+-- The statements that run: the start of the client's text, and those of the call stack.
+CREATE OR REPLACE FUNCTION aft.check_statements(stack text, characters_max integer) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    code text := left(coalesce(current_query(), ''), characters_max);
+BEGIN
+    IF code ~* $r$^\s*execute\s$r$ THEN
+        SELECT coalesce(min(statement), '') INTO code FROM pg_prepared_statements
+        WHERE lower(name) = substring(lower(code) FROM $r$execute\s+"?(\w+)$r$);
+    END IF;
+    IF strpos(stack, '"') > 0 THEN
+        SELECT concat_ws(E'\n;', code, string_agg(parts[1], E'\n;')) INTO code
+        FROM regexp_matches(stack, $r$SQL (?:statement|expression|assignment) "(.*?)"\nPL/pgSQL$r$, 'g') AS parts;
+    END IF;
+    RETURN code;
+END
+$$;
+
+-- Whether the second call at one place of a statement may repeat the first, although check_risk has seen no reason.
+-- This also reads the bodies of functions, views and cursors, which is too slow for each statement. In doubt, it is true.
+CREATE OR REPLACE FUNCTION aft.check_may_repeat(routine text, stack text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 1000000;
+    first_user_oid CONSTANT oid := 16384;
+    locking_word CONSTANT text := $r$\m(?<!do\s+)(?:update|delete|merge|share)\M$r$;
+    own_schema CONSTANT oid := (SELECT relnamespace FROM pg_class WHERE oid = 'aft.marks'::regclass);
+    code text := aft.check_statements(stack, characters_max);
+    callers text;
+    calls text;
+BEGIN
+    -- The server may have translated the stack, so each of its words counts.
+    SELECT concat_ws(E'\n;', code, string_agg(CASE prosrc WHEN '' THEN pg_get_functiondef(oid) ELSE prosrc END, E'\n;')),
+        string_agg(proname, '|') INTO code, callers
+    FROM pg_proc WHERE oid >= first_user_oid AND pronamespace <> own_schema AND proname = ANY (
+        regexp_split_to_array(regexp_replace(stack, $r$SQL (?:statement|expression|assignment) ".*?"\nPL/pgSQL$r$, '', 'g'), $r$\W+$r$)::name[]
     );
+    SELECT concat_ws(E'\n;', code, string_agg(statement, E'\n;')) INTO code FROM pg_cursors WHERE statement <> current_query();
+    SELECT concat_ws(E'\n;', code, string_agg(statement, E'\n;')) INTO code FROM pg_prepared_statements
+    WHERE lower(name) IN (SELECT parts[1] FROM regexp_matches(lower(code), $r$\mexecute\s+"?(\w+)$r$, 'g') AS parts);
+    SELECT concat_ws(E'\n;', code, string_agg(pg_get_viewdef(oid), E'\n;')) INTO code FROM pg_class
+    WHERE relkind = 'v' AND oid >= first_user_oid AND oid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid()));
+    IF code !~* locking_word THEN
+        RETURN false;
+    END IF;
+    calls := format($r$\m(?:%s)"?\s*\($r$, aft.check_wrappers(routine, code));
+    -- The call may stand in a policy, in a rule, or behind the end of the text that was read.
+    IF length(current_query()) > characters_max AND pg_trigger_depth() = 0 OR aft.check_bare(code) !~* calls THEN
+        RETURN true;
+    END IF;
+    calls := concat(calls, $r$|\m(?:$r$ || callers || $r$)"?\s*\($r$);
+    RETURN aft.check_early_call(aft.check_levels(aft.check_views_as_calls(code, routine, calls), calls)) IS NOT NULL;
 END
 $$;
 
@@ -109,23 +197,14 @@ CREATE OR REPLACE FUNCTION aft.check_risk(routine text, stack text) RETURNS text
 DECLARE
     characters_max CONSTANT integer := 100000;
     locking_word CONSTANT text := $r$\m(?:update|delete|merge|share)\M$r$;
-    -- These clauses run when the row is locked.
-    late_clause CONSTANT text := $r$\m(?:returning|do\s+update)\M[^;]*$r$;
-    call_in_change CONSTANT text := $r$\m(?:update\M[^;]*\mset|delete\s+from|merge\s+into)\M[^;]*\u0001|\mupdate\M[^;]*\u0001[^;]*\mset\M$r$;
-    call_before_lock CONSTANT text := $r$\u0001[^;]*\mfor\s+(?:(?:no\s+)?key\s+)?(?:update|share)\M$r$;
     second_table CONSTANT text := $r$\mjoin\M|\mfrom\M(?:(?!\m(?:where|order)\M)[^;])*,$r$;
-    code text := left(coalesce(current_query(), ''), characters_max);
+    code text := aft.check_statements(stack, characters_max);
     calls text;
+    early_call text;
 BEGIN
-    IF code ~* $r$^\s*execute\s$r$ THEN
-        SELECT coalesce(min(statement), '') INTO code FROM pg_prepared_statements
-        WHERE lower(name) = substring(lower(code) FROM $r$execute\s+"?(\w+)$r$);
-    END IF;
-    IF code !~* locking_word AND stack !~* locking_word THEN
+    IF code !~* locking_word THEN
         RETURN 'none';
     END IF;
-    SELECT concat_ws(E'\n;', code, string_agg(parts[1], E'\n;')) INTO code
-    FROM regexp_matches(stack, $r$SQL statement "(.*?)"\nPL/pgSQL$r$, 'g') AS parts;
     SELECT format($r$\m(?:%s)"?\s*\($r$, concat_ws('|', routine, string_agg(parts[1], '|'))) INTO calls
     FROM regexp_matches(stack, $r$SQL function (?:[^ (]+\.)?"?(\w+)$r$, 'g') AS parts;
     -- The statement that has fired a trigger ends here.
@@ -134,12 +213,12 @@ BEGIN
     END IF;
     calls := format($r$%s|\m(?:%s)"?\s*\($r$, calls, aft.check_wrappers(routine, code));
     IF code !~* calls THEN
-        -- The name of such a view counts as a call.
-        code := coalesce(regexp_replace(code, $r$\m(?:$r$ || aft.check_views(calls) || $r$)\M(?!"?[.])$r$, routine || '()', 'gi'), '');
+        code := aft.check_views_as_calls(code, routine, calls);
     END IF;
-    code := regexp_replace(aft.check_levels(code, calls), late_clause, '', 'gi');
-    IF code !~* call_before_lock THEN
-        RETURN CASE WHEN code ~* call_in_change THEN 'visible' ELSE 'none' END;
+    code := aft.check_levels(code, calls);
+    early_call := aft.check_early_call(code);
+    IF early_call IS DISTINCT FROM 'select' THEN
+        RETURN CASE early_call WHEN 'change' THEN 'visible' ELSE 'none' END;
     END IF;
     -- A SELECT locks a row in each table of a join, which reads as many pages as a repetition does. A view may contain a join.
     IF code ~* second_table OR EXISTS (
@@ -171,6 +250,7 @@ DECLARE
     -- The server reads the row, follows it to its new version, and locks that one.
     recheck_pages_min CONSTANT integer := 3;
     -- The setting has the digest of the statement. If its risk is visible, the last pages and steps follow, and then the relations.
+    -- Otherwise a 0 follows when nothing is left to check.
     setting CONSTANT text := 'aft_call.' || routine;
     noted bigint[] := nullif(current_setting(setting, true), '');
     stack text;
@@ -191,15 +271,19 @@ BEGIN
         risk := aft.check_risk(routine, stack);
         noted := CASE WHEN risk = 'visible' THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
         ignored := set_config(setting, noted::text, true);
+    ELSIF cardinality(noted) = 1 THEN
+        risk := CASE WHEN aft.check_may_repeat(routine, stack) THEN 'hidden' ELSE 'none' END;
+        ignored := set_config(setting, ARRAY[digest, 0]::text, true);
     END IF;
-    IF cardinality(noted) <= 3 AND risk <> 'hidden' THEN
+    IF cardinality(noted) <= 3 AND risk = 'none' THEN
         RETURN;
     END IF;
 
     advice := replace(CASE routine
-        WHEN 'once' THEN 'Write (SELECT aft.once($1)). If the text comes from a column, '
+        WHEN 'once' THEN 'Write (SELECT aft.once($1)). If the text comes from a column, or the locking query stands in WITH or in a subquery, '
             'write WITH fresh AS (SELECT * FROM batch WHERE aft.once(id)) in front.'
-        ELSE 'Call aft.emit in RETURNING, or in a statement of its own. For one message, (SELECT aft.emit($1, $2)) is right, too.'
+        ELSE 'Call aft.emit in RETURNING, or in a statement of its own. For one message, (SELECT aft.emit($1, $2)) is right, too, '
+            'unless the locking query stands in WITH or in a subquery.'
     END, '"', '');
     SELECT sum(pg_stat_get_xact_blocks_fetched(relation)), sum(
         pg_stat_get_xact_numscans(relation) + pg_stat_get_xact_tuples_returned(relation) + pg_stat_get_xact_tuples_fetched(relation)
@@ -232,5 +316,5 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_levels, aft.check_wrappers, aft.check_views, aft.check_risk, aft.check_relations,
-    aft.check_call, aft.check_text_payload TO PUBLIC;
+GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers, aft.check_views_as_calls,
+    aft.check_early_call, aft.check_statements, aft.check_may_repeat, aft.check_risk, aft.check_relations, aft.check_call, aft.check_text_payload TO PUBLIC;
