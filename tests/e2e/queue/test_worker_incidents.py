@@ -97,6 +97,35 @@ def test_a_handled_dead_letter_is_gone_at_once(stores, kind):
             assert client.redrive("pay", "shop") == 0
 
 
+@pytest.mark.parametrize("kind", SHARED)
+@pytest.mark.parametrize("rival", ["purge", "drop", "handler"])
+def test_a_letter_that_a_rival_has_taken_is_not_redriven(stores, kind, rival):
+    with aft.start(stores.url(kind), program=BINARY) as client, ThreadPoolExecutor(1) as thread:
+        worker = aft.Worker(client, "shop")
+        worker.on("pay", tries=1)(lambda message: 1 / 0)
+        ids = client.run(lambda txn: [txn.emit("pay", b"") for _ in range(40)]).value
+        worker.drain()
+        client.declare_group("pay.dead", "refunds", shared=True)
+
+        def refund_last():
+            with contextlib.suppress(aft.AftError):
+                client.run(lambda txn: txn.ack(letters[-1]))
+                return 1
+            return 0
+
+        take = {
+            "purge": lambda: client.purge("pay", "shop", dead_letters=True),
+            "drop": lambda: client.drop("pay", "shop", ids),
+            "handler": refund_last,
+        }[rival]
+        with contextlib.closing(client.consume("pay.dead", "refunds", auto_ack=False, held=40)) as pool:
+            letters = [next(pool) for _ in ids]
+            redrive = thread.submit(client.redrive, "pay", "shop")
+            taken = take()
+            redrive.result()
+        assert taken + len(list(client.consume("pay", "shop"))) == len(ids)
+
+
 def test_a_purge_without_a_group_drops_the_dead_letters_of_all(daemon):
     with aft.Client(daemon.ipc) as client:
         workers = [aft.Worker(client, group) for group in ("shop", "bank")]

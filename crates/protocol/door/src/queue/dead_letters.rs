@@ -1,5 +1,7 @@
 //! Makes and finds the dead letters of a group, and sends them to the group again.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::access::{Context, Listed, Result, list, read, record_in, value_of};
@@ -67,8 +69,9 @@ pub(super) async fn redrive(cx: Context<'_>, redrive: &v1::Redrive) -> Result<St
         false => letters.named(&redrive.message_ids, after, &end).await?,
     };
     let (mut redriven, mut rest, mut tries) = (0, &ids[..], Tries::new(cx.task));
+    let handlers = removal::groups(cx.task, &letters.topic).await?;
     while !rest.is_empty() {
-        let counts = letters.send_again(rest, &mut tries).await;
+        let counts = letters.send_again(rest, &handlers, &mut tries).await;
         let Some((looked_at, moved)) = tries.end(counts).await? else { continue };
         let done;
         ((done, rest), tries) = (rest.split_at(looked_at), Tries::new(cx.task));
@@ -132,14 +135,78 @@ impl<'a> DeadLetters<'a> {
         }
     }
 
+    /// Deletes letters, and returns how many of them no redrive has taken meanwhile.
+    pub(super) async fn delete(&self, ids: Vec<String>) -> Result<usize> {
+        // The causes are small, and leave with their letter. The letters of older releases have none.
+        let (mut deleted, without_causes) = self.delete_if_stored(&ids, causes_key).await?;
+        for ids in without_causes.chunks(PAYLOADS_AT_ONCE) {
+            deleted += self.delete_if_stored(ids, message_key).await?.0;
+        }
+        // The groups of the dead-letter topic may have acknowledged some.
+        self.cx.task.state().queues.untidy.note(&self.topic, ids);
+        Ok(deleted)
+    }
+
+    /// Deletes the letters that have a value under `key_of`, and guards that. Returns their number, and the other ids.
+    async fn delete_if_stored(
+        &self,
+        ids: &[String],
+        key_of: fn(&str, &str) -> String,
+    ) -> Result<(usize, Vec<String>)> {
+        let (task, topic) = (self.cx.task, &self.topic);
+        let mut tries = Tries::new(task);
+        loop {
+            tries.prepare().await?;
+            let values = read(task, ids.iter().map(|id| key_of(topic, id)).collect()).await?;
+            let mut change = Change::default();
+            let mut others = Vec::new();
+            for (id, value) in ids.iter().zip(values) {
+                if value.is_some() {
+                    change.guard(key_of(topic, id), value);
+                    change.delete([key_of(topic, id), message_key(topic, id)]);
+                } else {
+                    others.push(id.clone());
+                }
+            }
+            if tries.finish(change).await? {
+                return Ok((ids.len() - others.len(), others));
+            }
+        }
+    }
+
+    /// The letters that one of these groups has not handled, or all if there is no group. The change guards that.
+    async fn unhandled(
+        &self,
+        ids: Vec<String>,
+        handlers: &BTreeSet<Group>,
+        change: &mut Change,
+    ) -> Result<Vec<String>> {
+        if handlers.is_empty() {
+            return Ok(ids);
+        }
+        let mut unhandled = Vec::new();
+        for group in handlers {
+            let (_, open) = Context { task: self.cx.task, group }.acknowledged(ids.clone()).await?;
+            open.iter().for_each(|id| change.guard(group.acknowledgement_key(id), None));
+            unhandled.extend(open);
+        }
+        Ok(unhandled)
+    }
+
     /// Moves the first letters in one commit. Returns how many ids it has looked at, and how many letters it has moved.
-    async fn send_again(&self, ids: &[String], tries: &mut Tries<'_>) -> Result<(usize, u32)> {
+    async fn send_again(
+        &self,
+        ids: &[String],
+        handlers: &BTreeSet<Group>,
+        tries: &mut Tries<'_>,
+    ) -> Result<(usize, u32)> {
         let (Context { task, group }, topic) = (self.cx, &self.topic);
         tries.prepare().await?;
         let first = || ids.iter().take(PAYLOADS_AT_ONCE);
         let payloads = read(task, first().map(|id| message_key(topic, id)).collect()).await?;
         let causes = read(task, first().map(|id| causes_key(topic, id)).collect()).await?;
         let mut change = Change::default();
+        let unhandled = self.unhandled(first().cloned().collect(), handlers, &mut change).await?;
         let (mut looked_at, mut moved, mut bytes) = (0, 0, 0);
         for ((id, payload), history) in ids.iter().zip(payloads).zip(causes) {
             bytes += payload.as_ref().map_or(0, Bytes::len);
@@ -147,7 +214,7 @@ impl<'a> DeadLetters<'a> {
                 break;
             }
             looked_at += 1;
-            let Some(payload) = payload else { continue };
+            let Some(payload) = payload.filter(|_| unhandled.contains(id)) else { continue };
             let (only_for, moved_from) = (Some(&*group.digest), Some(&**id));
             let ordering_key = ids::ordering_key(id);
             let tags = Tags {

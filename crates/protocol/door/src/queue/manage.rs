@@ -202,7 +202,7 @@ impl Dropping<'_> {
             };
             let (mut ids, next) = letters.page(after, None, PAGE).await?;
             ids.retain(&is_meant);
-            self.dropped += delete(task, &letters.topic, ids).await?;
+            self.dropped += letters.delete(ids).await?;
             ends.extend(next);
         }
         Ok(ends.into_iter().min())
