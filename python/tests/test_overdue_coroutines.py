@@ -24,7 +24,7 @@ def may_end(monkeypatch):
     event.set()
 
 
-@pytest.mark.parametrize("executor", ["worker's", "default", "explicit"])
+@pytest.mark.parametrize("executor", ["worker's", "default", "explicit", "not cancelled"])
 @ON_ONE_WAY
 def test_a_job_is_overdue_until_its_executor_call_ends(world: World, may_end, executor) -> None:
     client, seen, threads = world.client, [], set()
@@ -39,6 +39,8 @@ def test_a_job_is_overdue_until_its_executor_call_ends(world: World, may_end, ex
     async def pay(message):
         if executor == "explicit":
             await asyncio.get_running_loop().run_in_executor(pool, charge, message)
+        elif executor == "not cancelled":
+            await asyncio.wait([asyncio.get_running_loop().run_in_executor(pool, charge, message)])
         else:
             await asyncio.gather(asyncio.to_thread(charge, message))
 
@@ -126,9 +128,13 @@ def test_a_background_task_keeps_no_job_overdue(may_end) -> None:
     client, tasks = FakeAft().client(), []
     worker = aft.Worker(client, "shop")
 
+    async def poll():
+        while not await asyncio.to_thread(may_end.wait, 0.05):
+            pass
+
     @worker.on("pay", timeout=0.5, tries=1)
     async def pay(message):
-        tasks.append(asyncio.create_task(asyncio.to_thread(may_end.wait)))
+        tasks.append(asyncio.create_task(poll()))
         await asyncio.Event().wait()
 
     emit(client, "pay", b"1", b"2")

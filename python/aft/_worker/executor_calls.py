@@ -25,26 +25,25 @@ class ExecutorCalls:
     """The unfinished calls of one job."""
 
     def __init__(self) -> None:
-        #: Each call, with the future that asyncio awaits for it.
-        self._unfinished: dict[Future[Any], asyncio.Future[Any]] = {}
+        self._unfinished: set[Future[Any]] = set()
 
     def follow_this_task(self) -> None:
         """Note the calls of the running task, and of the tasks that it creates."""
         _wrap(asyncio.get_running_loop())
         _of_job.set(self)
 
-    def add(self, call: Future[Any], awaited: asyncio.Future[Any]) -> None:
+    def add(self, call: Future[Any]) -> None:
         """Note a call until it ends."""
-        self._unfinished[call] = awaited
-        call.add_done_callback(self._unfinished.pop)
+        self._unfinished.add(call)
+        call.add_done_callback(self._unfinished.discard)
 
     def wait(self) -> None:
         """Block until the calls of the cancelled job have ended. The loop need not run meanwhile."""
-        for call, awaited in self._unfinished.copy().items():
-            # A task that the time-out has not reached is no part of the job, and may run for ever.
-            if awaited.cancelled():
-                with contextlib.suppress(CancelledError):
-                    call.exception()
+        # `asyncio.wait` cancels nothing that it awaits, so calls count whose tasks go on. Only their
+        # present calls do: a task in the background may make further ones for ever.
+        for call in self._unfinished.copy():
+            with contextlib.suppress(CancelledError):
+                call.exception()
 
 
 class _FollowedExecutor(Executor):
@@ -81,11 +80,11 @@ def _run_in_executor(
     if executor is not None:
         followed = _FollowedExecutor(executor)
         awaited = original(followed, func, *args)
-        calls.add(followed.calls[0], awaited)
+        calls.add(followed.calls[0])
         return awaited
     call: Future[None] = Future()
     awaited = original(None, _run_as, call, func, *args)
-    calls.add(call, awaited)
+    calls.add(call)
     # This cancels only a call that has not begun.
     awaited.add_done_callback(lambda _: call.cancel())
     return awaited
