@@ -47,6 +47,41 @@ def test_sold_out_names_the_step_with_the_bound_and_ends_when_the_order_is_place
     assert (late.value, late.replayed, client.get("stock")) == ("second", True, b"5")
 
 
+def taking(client, key, **options):
+    with client.step(name="reserve", **options) as txn:
+        txn.add(key, -1, at_least=0)
+    return txn.token
+
+
+@ON_ONE_WAY
+@pytest.mark.parametrize("order", ["order", None])
+def test_run_dag_does_not_retry_sold_out(world, order):
+    client = world.client
+
+    def chain(try_id):
+        try:
+            return client.finish(taking(client, "lamp", id=try_id), lambda txn: "placed").value
+        finally:
+            client.put("lamp", b"1")
+
+    with pytest.raises(aft.OutOfRange):
+        client.run_dag(chain, id=order)
+
+
+@ON_ONE_WAY
+def test_other_work_under_the_id_is_not_sold_out(world):
+    client = world.client
+    client.put("desk", b"5")
+    lamp, desk = (taking(client, key, id="cart", fingerprint=key) for key in ("lamp", "desk"))
+    for _ in range(2):
+        with pytest.raises(aft.OutOfRange):
+            client.finish(lamp, lambda txn: None)
+    with pytest.raises(aft.TransactionAborted):
+        client.finish(desk, lambda txn: None)
+    client.finish(taking(client, "desk", id="cart", fingerprint="desk"), lambda txn: None)
+    assert client.get("desk") == b"4"
+
+
 @ON_ONE_WAY
 def test_reads_and_writes_keep_their_order_with_additions(world):
     client = world.client

@@ -214,9 +214,10 @@ async function runPart<T>(
       ? attempt.abort()
       : attempt.confirm(!!(options.id ?? tokens)));
     if (reply?.replayed && !reply.error) throw replayError(reply, attempt, call);
-    // A parallel function may have failed for the same reason, and has then ended the attempt.
+    // A parallel function may have failed for the same reason, and has then ended the attempt. So does "sold out".
     const isGivenUp =
-      reply?.error?.code === "ABORTED" && ["client", "settled_aborted"].includes(reply.error.reason ?? "");
+      reply?.error?.reason === "out_of_range" ||
+      (reply?.error?.code === "ABORTED" && ["client", "settled_aborted"].includes(reply.error.reason ?? ""));
     if (!reply?.error || isGivenUp || reply.error.code === "FORBIDDEN") throw error;
     throw unconfirmed(reply, attempt.once.id, { cause: error, isNamed: call.isNamed });
   }

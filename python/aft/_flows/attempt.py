@@ -451,6 +451,9 @@ class Attempt(Operations):
             # A parallel function has aborted, after it has confirmed its own failure.
             if answer.code == "ABORTED" and answer.reason in ("client", "settled_aborted"):
                 return True
+            # A duplicate has found the order sold out, and no retry may place it.
+            if answer.reason == "out_of_range":
+                return True
             # The sidecar may know of a level that this function does not.
             if self._has_reasons or isinstance(answer, (AlreadyCommitted, Conflict)):
                 self.objection = as_objection(answer, self.id)

@@ -19,6 +19,7 @@ from aft.errors import (
     AftError,
     AlreadyCommitted,
     InvalidRequest,
+    OutOfRange,
     TransactionAborted,
     Unsupported,
 )
@@ -117,8 +118,8 @@ def _counts(objection: AftError, has_reads: bool) -> bool:
     """Whether an objection holds, although no duplicate has taken effect."""
     if isinstance(objection, TransactionAborted):
         return has_reads and objection.reason not in _ENDED_BY_A_STEP
-    # The commit is that of the DAG's own last function.
-    return not isinstance(objection, AlreadyCommitted)
+    # The commit, or its final refusal, is that of the DAG's own last function.
+    return not isinstance(objection, (AlreadyCommitted, OutOfRange))
 
 
 def _check_has_no_duplicate(settings: Settings, dag: DagTry) -> Flow[None]:

@@ -335,8 +335,8 @@ class Cluster:
         self.forgotten: set[str] = set()
         #: The attempts that their clients have aborted.
         self.given_up: set[str] = set()
-        #: Why a chain has ended, by the name of its aborted id.
-        self.failures: dict[str, v1.Failure] = {}
+        #: Why a chain has ended and the fingerprint of that work, by the name of its aborted id.
+        self.failures: dict[str, tuple[v1.Failure, bytes]] = {}
         #: The `way`, `updated` and `last_steps` for the try under an id, if the last way has failed.
         self.ways: dict[str, tuple[Way, frozenset[str], frozenset[str]]] = {}
         #: What each token of a DAG holds, by its sealed part.

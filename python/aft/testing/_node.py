@@ -202,10 +202,10 @@ class _Served:
         with self._part("continue", ""):
             first = tokens.first_view(cluster, resume.tokens)
             self._attempt, self.reply.id = first.first, first.id
-            if later_id := tries.placed_later(cluster, first.id):
+            if later_id := tries.placed_later(cluster, first.id, first.fingerprint):
                 self._attempt, self.reply.id = name_of_id(later_id), later_id
             if self._outcome is Outcome.ABORTED:
-                raise tries.why_aborted(cluster, self._name)
+                raise tries.why_aborted(cluster, self._name, first.fingerprint)
             has_committed = self._outcome is Outcome.COMMITTED or self._is_remembered(first)
             if not has_committed:
                 views = tokens.opened(cluster, resume.tokens)
@@ -372,7 +372,7 @@ class _Served:
             if self._outcome is None and cluster.has_attempt(self._name):
                 raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs")
             if cluster.decide(self._name, Outcome.ABORTED) is Outcome.ABORTED:
-                raise tries.why_aborted(cluster, self._name)
+                raise tries.why_aborted(cluster, self._name, self._request.once.fingerprint)
         if self._has_lost:
             self._replay()
         else:
@@ -398,7 +398,7 @@ class _Served:
             refusal.state = v1.STATE_ABORTED
             # The caller of a chain hears "sold out", so no late duplicate may commit.
             if refusal.failure.reason == "out_of_range" and view.run.parents:
-                tries.end(cluster, self._name, tries.blame_adder(view, refusal))
+                tries.end(cluster, self._name, tries.blame_adder(view, refusal), view.fingerprint)
             raise
         finally:
             cluster.end(self._attempt)

@@ -63,11 +63,11 @@ def _has_owner(run: Run) -> bool:
     return run.kind is Kind.PLANNED or run.function.has_siblings
 
 
-def end(cluster: Cluster, name: str, refusal: Refusal) -> None:
-    """Abort the id of a try. Each later use of its tokens gets the refusal."""
+def end(cluster: Cluster, name: str, refusal: Refusal, fingerprint: bytes = b"") -> None:
+    """Abort the id of a try. Later uses of its tokens get the refusal, unless they are of other work."""
     if name not in cluster.outcomes:
         cluster.decide(name, Outcome.ABORTED)
-        cluster.failures[name] = refusal.failure
+        cluster.failures[name] = refusal.failure, fingerprint
 
 
 def aborted_by(function: v1.Function | None) -> Refusal:
@@ -77,17 +77,19 @@ def aborted_by(function: v1.Function | None) -> Refusal:
     return Refusal("ABORTED", "settled_aborted", why, state=v1.STATE_ABORTED).caused_by(function)
 
 
-def why_aborted(cluster: Cluster, name: str) -> Refusal:
+def why_aborted(cluster: Cluster, name: str, fingerprint: bytes) -> Refusal:
     """Give the refusal with which an id has ended."""
     refusal = aborted_by(None)
     if name in cluster.failures:
-        refusal.failure.CopyFrom(cluster.failures[name])
+        failure, of_work = cluster.failures[name]
+        if of_work in (b"", fingerprint):
+            refusal.failure.CopyFrom(failure)
     return refusal
 
 
-def placed_later(cluster: Cluster, tried_id: str) -> str | None:
+def placed_later(cluster: Cluster, tried_id: str, fingerprint: bytes) -> str | None:
     """Give the successor under which work has committed, after a sum of this try was out of range."""
-    if why_aborted(cluster, name_of_id(tried_id)).failure.reason != "out_of_range":
+    if why_aborted(cluster, name_of_id(tried_id), fingerprint).failure.reason != "out_of_range":
         return None
     while (outcome := cluster.outcomes.get(name_of_id(tried_id))) is Outcome.ABORTED:
         tried_id = successor(tried_id)

@@ -68,12 +68,12 @@ impl Function {
         task: &Task,
         failure: &Failure,
     ) -> Result<Verdict, Failure> {
-        notes::abort(
-            task,
-            self.header.stored_id(),
-            AbortNote { failure: Some(failure.clone()), ..AbortNote::default() },
-        )
-        .await
+        let note = AbortNote {
+            failure: Some(failure.clone()),
+            fingerprint: self.header.fingerprint.clone(),
+            ..AbortNote::default()
+        };
+        notes::abort(task, self.header.stored_id(), note).await
     }
 
     /// Does what lets the next try of the transaction succeed, after a request has failed.

@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::Header;
 use super::role::{Kind, culprit, label};
 use super::staging::read_own_keys;
 use crate::attempt::{Verdict, verdict};
@@ -73,6 +74,7 @@ pub(super) async fn read(task: &Task, id: &TransactionId) -> Option<AbortNote> {
 }
 
 /// What the functions of an aborted id are told, if more is known than that it was aborted.
-pub(crate) async fn why_aborted(task: &Task, id: &TransactionId) -> Option<Failure> {
-    read(task, id).await?.failure
+pub(crate) async fn why_aborted(task: &Task, header: &Header) -> Option<Failure> {
+    let note = read(task, &header.stored_id()).await?;
+    note.failure.filter(|_| note.fingerprint.is_empty() || note.fingerprint == header.fingerprint)
 }

@@ -331,6 +331,9 @@ pub struct AbortNote {
     /// The names of steps without siblings. They read the newest versions in the next try.
     #[prost(string, repeated, tag = "4")]
     pub last_steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The fingerprint of the work that has met the failure. Other work under the same id hears only of the abort.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub fingerprint: ::prost::bytes::Bytes,
 }
 /// An attempt id. The usual one, a UUID with a nonce, is packed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

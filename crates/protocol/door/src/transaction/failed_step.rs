@@ -69,7 +69,7 @@ impl Request<'_> {
         failure: Failure,
     ) -> Result<Option<SessionToken>, Failure> {
         if failure.reason == Refusal::SettledAborted.label() {
-            return Err(dag::why_aborted(&self.task, &header.stored_id()).await.unwrap_or(failure));
+            return Err(dag::why_aborted(&self.task, header).await.unwrap_or(failure));
         }
         if let Some(function) = self.function.as_ref().filter(|_| failure.reason == OUT_OF_RANGE) {
             // This attempt has no effect, whatever the store has made of the abort.
