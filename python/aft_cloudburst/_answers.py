@@ -1,8 +1,7 @@
 """The end of a call: its commit, and what the caller gets."""
 
-import contextlib
 import logging
-from typing import Iterator, Optional
+from typing import Callable, Optional
 
 from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
 from ._futures import may_be_plain
@@ -37,19 +36,21 @@ class Answers:
         self._link = link
 
     def commit_future(self, transaction: Transaction, key: str, result: bytes, is_new: bool) -> None:
-        """Commit a call with the value of its future. ``is_new``: no other call can have this key."""
+        """End a call with the value of its future. ``is_new``: no other call can have this key."""
         has_other_writes = transaction.has_written
         needs_commit = has_other_writes or transaction.plan.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
             transaction.merge_members()
             self._put_alone(transaction.plan, key, result)
             transaction.end("commit")
+            self.tell_end(transaction.plan)
             return
         # The call may have read a key that its caller has chosen for the result.
         is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
         transaction.put(key, result)
         name = self._announce(transaction, is_guarded)
         token = b""
+        ended_try = ""
         try:
             # The caller finds a future in the store, maybe before this executor knows the outcome.
             self._wait_for_permission(transaction, name)
@@ -57,8 +58,9 @@ class Answers:
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
             token = transaction.commit(stored, key, has_other_writes, is_guarded)
+            ended_try = transaction.plan.try_name
         finally:
-            self._link.tell_outcome(name, token)
+            self._link.tell_outcome(name, token, ended_try)
 
     def _announce(
         self, transaction: Transaction, takes_turns: bool, response: Optional[str] = None
@@ -101,8 +103,10 @@ class Answers:
         if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value):
             _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 
-    def commit_for_message(self, transaction: Transaction, result: bytes) -> None:
-        """Commit a call whose result goes into a message."""
+    def commit_for_message(
+        self, transaction: Transaction, result: bytes, send: Callable[[], None]
+    ) -> None:
+        """End a call whose result goes into a message."""
         is_stored = bool(transaction.plan.transaction_id)
         is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
         asks_first = transaction.plan.asks_first
@@ -111,20 +115,24 @@ class Answers:
             transaction, is_guarded and asks_first, encode(result) if is_announced else None
         )
         token = b""
+        ended_try = ""
         try:
             # Otherwise the announcement travels while the sidecar commits, which saves a trip.
             if asks_first:
                 self._wait_for_permission(transaction, name)
             transaction.merge_members()
             token = transaction.commit(result, "", transaction.has_written, is_guarded)
+            if not asks_first and ABANDONED in self._link.wait_until_noted(name):
+                raise Abandoned
+            # The answer may overtake the token, since the announcement makes new calls wait for that.
+            send()
+            ended_try = transaction.plan.try_name
         except OutcomeUnknown:
             if not is_stored:
                 transaction.plan = transaction.plan._replace(unsent_result=encode(result))
             raise
         finally:
-            self._link.tell_outcome(name, token)
-        if not asks_first and ABANDONED in self._link.wait_until_noted(name):
-            raise Abandoned
+            self._link.tell_outcome(name, token, ended_try)
 
     def put(self, plan: Plan, key: str, value: bytes) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
@@ -163,13 +171,12 @@ class Answers:
         if transaction.plan.hot_keys:
             self._link.tell_aside(transaction.plan.try_name)
 
-    @contextlib.contextmanager
-    def watched(self, plan: Plan) -> Iterator[None]:
+    def run_watched(self, plan: Plan, work: Callable[..., None], *arguments: object) -> None:
         """After a death, let the schedulers know whether this try runs at the next one."""
         if plan.deaths:
             self._link.tell_running(plan.try_name)
         try:
-            yield
+            work(*arguments)
         finally:
             if plan.deaths:
                 self._link.tell_running("")

@@ -128,7 +128,7 @@ class DagCall:
         if plan.failures:
             plan = plan._replace(call_id=self.call_id, try_name=uuid.uuid4().hex)
         shape = self._shape
-        request.client_id = plan.encode()
+        request.client_id = shape.encoded_plan if plan is shape.plan else plan.encode()
         pin_elsewhere(tools.policy, tools.presence, shape.dag)
         recorder = _Recorder(tools.policy)
         dags = {request.name: (shape.dag, [shape.first_source])}

@@ -1,6 +1,5 @@
 """A connection to the sidecar's socket ``call``."""
 
-import contextlib
 import os
 import socket
 import struct
@@ -13,6 +12,10 @@ _REQUEST = struct.Struct(">IIB")
 _REPLY = struct.Struct(">II")
 _LENGTH_BYTES = 4
 _SHORT_BYTES = 32 << 10
+_PART_BYTES = 256 << 10
+#: The time-outs of a socket. A longer wait receives again, which spares each request the setting.
+_SEND_S = 9
+_RECEIVE_S = 1
 
 
 class Connection:
@@ -35,7 +38,6 @@ class _Stream:
     def __init__(self, path: str) -> None:
         self._path = path
         self._socket: Optional[socket.socket] = None
-        self._timeout_s = 0.0
         # A function may start threads that share its library.
         self._lock = threading.Lock()
 
@@ -44,7 +46,7 @@ class _Stream:
         frame = _REQUEST.pack(_REQUEST.size - _LENGTH_BYTES + len(message), 0, kind) + message
         with self._lock:
             try:
-                return self._reply(self._send(frame, timeout_s))
+                return _reply(self._send(frame), timeout_s)
             except OSError as error:
                 self._close()
                 why = "timed out" if isinstance(error, BlockingIOError) else error
@@ -53,37 +55,22 @@ class _Stream:
                 self._close()
                 raise
 
-    def _send(self, frame: bytes, timeout_s: float) -> socket.socket:
+    def _send(self, frame: bytes) -> socket.socket:
         if self._socket is not None:
-            # A sidecar that has closed the connection has not got the whole request.
-            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-                self._set_timeout(self._socket, timeout_s)
+            try:
                 self._socket.sendall(frame)
                 return self._socket
-            self._close()
-        self._socket, self._timeout_s = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM), 0.0
+            except (BrokenPipeError, ConnectionResetError):
+                # A sidecar that has closed the connection has not got the whole request.
+                self._close()
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.setblocking(True)
-        self._set_timeout(self._socket, timeout_s)
+        # The kernel keeps the time. Python would poll before each read and write.
+        for option, seconds in (socket.SO_SNDTIMEO, _SEND_S), (socket.SO_RCVTIMEO, _RECEIVE_S):
+            self._socket.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", seconds, 0))
         self._socket.connect(self._path)
         self._socket.sendall(frame)
         return self._socket
-
-    def _set_timeout(self, stream: socket.socket, timeout_s: float) -> None:
-        """Let the kernel keep the time. Python would poll before each read and write."""
-        if timeout_s != self._timeout_s:
-            timeval = struct.pack("ll", *divmod(round(timeout_s * 1e6), 10**6))
-            for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
-                stream.setsockopt(socket.SOL_SOCKET, option, timeval)
-            self._timeout_s = timeout_s
-
-    @staticmethod
-    def _reply(stream: socket.socket) -> bytes:
-        # No other reply can follow, so one read takes a short reply whole.
-        reply = stream.recv(_SHORT_BYTES)
-        if len(reply) < _REPLY.size:
-            reply += _receive(stream, _REPLY.size - len(reply))
-        rest = _LENGTH_BYTES + _REPLY.unpack_from(reply)[0] - len(reply)
-        return reply[_REPLY.size :] + _receive(stream, rest) if rest else reply[_REPLY.size :]
 
     def _close(self) -> None:
         if self._socket is not None:
@@ -91,12 +78,29 @@ class _Stream:
             self._socket = None
 
 
-def _receive(stream: socket.socket, size: int) -> bytearray:
-    buffer = bytearray(size)
-    rest = memoryview(buffer)
-    while rest:
-        count = stream.recv_into(rest)
-        if not count:
+def _reply(stream: socket.socket, timeout_s: float) -> bytes:
+    # No other reply can follow, so one read takes a short reply whole.
+    start = _receive(stream, _SHORT_BYTES, timeout_s)
+    while len(start) < _REPLY.size:
+        start += _receive(stream, _SHORT_BYTES, timeout_s)
+    parts = [start[_REPLY.size :]]
+    missing = _LENGTH_BYTES + _REPLY.unpack_from(start)[0] - len(start)
+    while missing:
+        parts.append(_receive(stream, min(missing, _PART_BYTES), timeout_s))
+        missing -= len(parts[-1])
+    return b"".join(parts)
+
+
+def _receive(stream: socket.socket, size_max: int, timeout_s: float) -> bytes:
+    """Return the next bytes. Raises ``BlockingIOError`` after ``timeout_s`` of silence."""
+    while True:
+        try:
+            received = stream.recv(size_max)
+        except BlockingIOError:
+            timeout_s -= _RECEIVE_S
+            if timeout_s <= 0:
+                raise
+            continue
+        if not received:
             raise ConnectionError("the sidecar closed the connection")
-        rest = rest[count:]
-    return buffer
+        return received

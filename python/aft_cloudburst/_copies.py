@@ -26,6 +26,8 @@ _ASKS_EACH_S = 5.0
 _KEYS_MAX, _UNCOPIED_MAX = 32, 1024
 #: Of a larger value, only the version is kept.
 _VALUE_BYTES_MAX = 64 << 10
+#: Stands for a key of which no version is kept yet.
+_UNREAD = wire.Entry()
 
 
 class Copies:
@@ -72,7 +74,8 @@ class Copies:
             if not _may_be_copied(entry):
                 self._leave_out(entry.key)
             elif entry.key not in self._entries:
-                self._keep(entry)
+                # Under constant writes, no copy would be used. So `_make` reads a small value again.
+                self._keep(entry.key, _UNREAD if _has_small_value(entry) else _detached(entry))
 
     def _may_serve(self, keys: Sequence[str], read: Iterable[str]) -> bool:
         return all(key in self._entries for key in keys) and self._uncopied.isdisjoint(read)
@@ -121,7 +124,7 @@ class Copies:
             if _may_be_copied(entry):
                 is_same = before is not None and before.timestamp_ns == entry.timestamp_ns
                 self._versions[key] = entry.timestamp_ns
-                self._keep(before if is_same else entry)
+                self._keep(key, before if is_same else _detached(entry))
             else:
                 self._leave_out(key)
         # The token would bind a call to a value that changes without a commit.
@@ -148,12 +151,9 @@ class Copies:
             return response if response.next_token else None
         return None
 
-    def _keep(self, entry: Any) -> None:
-        self._uncopied.discard(entry.key)
-        # A part of a response would keep the whole response in memory.
-        kept = self._entries[entry.key] = wire.Entry(timestamp_ns=entry.timestamp_ns, key=entry.key)
-        if entry.HasField("value") and entry.ByteSize() < _VALUE_BYTES_MAX:
-            kept.value = entry.value
+    def _keep(self, key: str, entry: Any) -> None:
+        self._uncopied.discard(key)
+        self._entries[key] = entry
         if len(self._entries) > _KEYS_MAX:
             oldest = next(iter(self._entries))
             del self._entries[oldest]
@@ -181,6 +181,18 @@ def versions_after(
             return None
         versions[entry.key] = entry.timestamp_ns
     return versions if len(versions) <= _KEYS_MAX else None
+
+
+def _detached(entry: Any) -> Any:
+    """Copy an entry. A part of a response would keep the whole response in memory."""
+    kept = wire.Entry(timestamp_ns=entry.timestamp_ns, key=entry.key)
+    if _has_small_value(entry):
+        kept.value = entry.value
+    return kept
+
+
+def _has_small_value(entry: Any) -> bool:
+    return bool(entry.HasField("value") and entry.ByteSize() < _VALUE_BYTES_MAX)
 
 
 def _may_be_copied(entry: Any) -> bool:

@@ -171,13 +171,15 @@ class DagCalls:
     def _serve(self, part: _Part, work: _Work, results: Dict[_Part, Any]) -> None:
         """Run a function, unless ``results`` has its result, and hand the result on."""
         try:
-            with self._answers.watched(part.step.plan):
-                if part.failure is None and part not in results:
-                    results.update(self._run(part, work.function, work.library, work.batching))
-                if part in results:
-                    self._leave(part, results[part], work.runtimes)
+            self._answers.run_watched(part.step.plan, self._run_and_leave, part, work, results)
         except FUNCTION_ERRORS as error:
             part.fail(error)
+
+    def _run_and_leave(self, part: _Part, work: _Work, results: Dict[_Part, Any]) -> None:
+        if part.failure is None and part not in results:
+            results.update(self._run(part, work.function, work.library, work.batching))
+        if part in results:
+            self._leave(part, results[part], work.runtimes)
 
     def _choose(self, step: Step, triggers: List[Any], work: _Work) -> bool:
         """Take triggers in a DAG with conditional branches. Returns whether they were the last."""

@@ -3,6 +3,7 @@
 import functools
 import heapq
 import itertools
+import json
 import logging
 import os
 import threading
@@ -26,7 +27,7 @@ from ._relay import Relay
 from ._session import UNTOLD, Session
 from ._tries import Tries, Try
 
-#: How long calls wait for the token of a commit. Then they start, and read the store's log instead.
+#: How long calls wait at least for the token of a commit. Then they read the store's log instead.
 _HELD_S = 0.02
 #: The executor of a commit may be dead. After this time, all sidecars know the commit anyway.
 _UNTOLD_S = 25.0
@@ -182,12 +183,7 @@ class Dispatcher:
         poller.register(self._socket, zmq.POLLIN)
         poller.register(self._wakes, zmq.POLLIN)
         while True:
-            is_waiting = self._committing or self._paused or self._relay.has_jobs()
-            ready = dict(
-                poller.poll(
-                    _TICK_MS if is_waiting or self._duplicates.has_waiting() else round(_CHECK_S * 1000)
-                )
-            )
+            ready = dict(poller.poll(self._patience_ms()))
             try:
                 if self._wakes in ready:
                     os.read(self._wakes, 4096)
@@ -196,15 +192,26 @@ class Dispatcher:
             except Exception:
                 _log.exception("cannot handle a message on the port %d", link.PORT)
             with self._lock:
-                self._relay.send_due()
                 self._check_executors()
-                for placed in self._duplicates.due():
-                    self._line_up(placed)
-                for placed in self._hot_keys.due():
-                    self._start(placed)
-                for placed in self._due():
-                    self._push(placed)
+                self._send_due()
             self._main_loop.call_if_due()
+
+    def _patience_ms(self) -> int:
+        """How long the thread may wait for a message."""
+        if self._paused or self._relay.has_jobs() or self._duplicates.has_waiting():
+            return _TICK_MS
+        return round(1000 * (_HELD_S if self._committing else _CHECK_S))
+
+    def _send_due(self) -> None:
+        if self._relay.has_jobs():
+            self._relay.send_due()
+        if self._duplicates.has_waiting():
+            for placed in self._duplicates.due():
+                self._line_up(placed)
+        for placed in self._hot_keys.due():
+            self._start(placed)
+        for placed in self._due():
+            self._push(placed)
 
     def _check_executors(self) -> None:
         now = time.monotonic()
@@ -259,8 +266,7 @@ class Dispatcher:
             elif kind == link.COMMITTED:
                 was_announced = self._committing.pop(name, None) or self._untold.pop(name, None)
                 needs_answer = not was_announced
-                self._session.add(*more)
-                self._recent_writes.end(name, has_committed=any(more))
+                self._note_outcome(name, *more)
             elif kind == link.PRESENT:
                 self._note_report(name.decode(), sender)
                 self.presence.note(name.decode(), sender)
@@ -273,6 +279,8 @@ class Dispatcher:
                 self.presence.note(name.decode(), None)
             elif kind == link.ENDED:
                 self._end_try(name.decode())
+            elif kind == link.MERGES:
+                self._tries.note_members(name.decode(), json.loads(more[0]))
             elif kind == link.ASIDE:
                 self._hot_keys.release(name.decode())
             elif kind == link.BLOCKED:
@@ -288,6 +296,12 @@ class Dispatcher:
         if needs_answer:
             link.send(self._socket, sender, link.NOTED, name, decision)
 
+    def _note_outcome(self, name: bytes, token: bytes, ended_try: bytes = b"") -> None:
+        self._session.add(token)
+        self._recent_writes.end(name, has_committed=bool(token))
+        if ended_try:
+            self._end_try(ended_try.decode())
+
     def _note_report(self, location: str, sender: bytes) -> None:
         if self._deaths.note(location, sender):
             self._rescue_calls({location})
@@ -296,7 +310,7 @@ class Dispatcher:
         """Answer a sink that is about to end its call."""
         if self._tries.is_abandoned(intent.try_name):
             return link.ABANDONED
-        if self._hot_keys.must_yield(intent.written, intent.first_lost_at):
+        if intent.written and self._hot_keys.must_yield(intent.written, intent.first_lost_at):
             return link.YIELD
         placed = self._tries.running.get(intent.try_name)
         # Only the scheduler of a try knows its start.

@@ -52,8 +52,11 @@ class Functions:
         execute = self._cloudburst.call._exec_func_normal
         self._tag(library)
         try:
-            with self._store.inside(name, transaction):
-                return execute(self._store, function, arguments, library, {}, *self._tags)
+            return self._store.run_inside(
+                name,
+                (transaction,),
+                lambda: execute(self._store, function, arguments, library, {}, *self._tags),
+            )
         except MissingReferences:
             raise
         except FUNCTION_ERRORS:
@@ -88,8 +91,10 @@ class Functions:
                 self.run_in_batch_of_one(name, _row_of, transaction, own, library)
                 for transaction, own in zip(transactions, arguments)
             ]
-            with self._store.inside(name, *transactions):
-                results = _listed(function(library, *map(list, zip(*rows))))
+            columns = list(map(list, zip(*rows)))
+            results = _listed(
+                self._store.run_inside(name, transactions, lambda: function(library, *columns))
+            )
         except NeedsOwnRun:
             self._unbatched.add(name)
             return None

@@ -51,6 +51,8 @@ class HotKeys:
 
     def due(self) -> List[Try]:
         """Take the losers whose turn has come."""
+        if not (self._turns or self._waiting):
+            return []
         now = time.monotonic()
         for try_name in [name for name, (_, until) in self._turns.items() if until <= now]:
             self.release(try_name)

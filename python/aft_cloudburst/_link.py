@@ -8,16 +8,19 @@ import logging
 import threading
 import time
 import uuid
-from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set
+from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set
 
 import zmq
+
+from ._history import MemberDigest
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
 
 #: To a scheduler, with a name and an `Intent`: a caller may get an answer soon, so new calls wait.
 COMMITTING = b"committing"
-#: To a scheduler, with a name and a session token, which is empty after a failure.
+#: To a scheduler, with a name and a session token, which is empty after a failure. The name of a try
+#: may follow, in place of its `ENDED`.
 COMMITTED = b"committed"
 #: To an executor, with the name of a message that it waits for, and a decision or an empty frame.
 NOTED = b"noted"
@@ -25,6 +28,8 @@ NOTED = b"noted"
 GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 #: To a scheduler, with the name of a try: the caller has its answer.
 ENDED = b"ended"
+#: To a scheduler, with the name of a try and the digests of members in JSON: the store may get them now.
+MERGES = b"merges"
 #: To a scheduler, with the name of a try: it waits for a reference.
 ASIDE = b"aside"
 #: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
@@ -154,9 +159,9 @@ class Link:
             self._ask(COMMITTING, name, intent.encode())
         return name
 
-    def tell_outcome(self, name: bytes, token: bytes) -> None:
+    def tell_outcome(self, name: bytes, token: bytes, ended_try: str = "") -> None:
         """Send the session token of an announced commit, or an empty one after a failure."""
-        self._tell(COMMITTED, name, token)
+        self._tell(COMMITTED, name, token, ended_try.encode())
 
     def wait_until_noted(self, name: bytes) -> Set[bytes]:
         """Return the decisions of all schedulers that answer the message with this name."""
@@ -182,6 +187,10 @@ class Link:
     def tell_aside(self, try_name: str) -> None:
         """Tell the schedulers that a try waits for a reference."""
         self._tell(ASIDE, try_name.encode())
+
+    def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
+        """Tell the schedulers which members a try would leave if its executor died."""
+        self._tell(MERGES, try_name.encode(), json.dumps(list(members)).encode())
 
     def tell_blocked(self) -> None:
         """Tell the schedulers that the running function waits for another one."""

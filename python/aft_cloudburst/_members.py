@@ -18,7 +18,8 @@ from ._sidecar import Sidecar, has_value
 class Members:
     """The lock of the transaction guards this object."""
 
-    def __init__(self, sidecar: Sidecar, before: History) -> None:
+    def __init__(self, sidecar: Sidecar, try_name: str, before: History) -> None:
+        self._try_name = try_name
         self._sidecar = sidecar
         self.held: Dict[str, Set[bytes]] = {}
         for key, member in before.held_members:
@@ -29,7 +30,9 @@ class Members:
         """Give all held members to the store."""
         for key, members in list(self.held.items()):
             # A merge without an answer may take effect, too.
-            self.merged.update(_digests(key, members))
+            digests = _digests(key, members)
+            self.merged.update(digests)
+            self._sidecar.on_merge(self._try_name, digests)
             merge_lattice(self._sidecar, key, _set_of(members))
             del self.held[key]
 

@@ -134,12 +134,16 @@ class Plan(NamedTuple):
             pass
         return None
 
+    def leaving(self, members: Sequence[MemberDigest]) -> "Plan":
+        """Add members that a failed try may have merged."""
+        # JSON has made lists of the pairs.
+        left = {(key, digest) for key, digest in (*self.left_members, *members)}
+        return self._replace(left_members=sorted(left))
+
     def after_failure(self, history: History, deadline_s: float) -> Optional["Plan"]:
         """Like `next_try`, with a cure for each cause. Raises ``Refused`` if there is no cure."""
         causes = history.causes
-        # JSON has made lists of the pairs.
-        left_before = {(key, digest) for key, digest in self.left_members}
-        plan = self._replace(left_members=sorted(left_before.union(history.merged_members)))
+        plan = self.leaving(history.merged_members)
         if EXECUTOR_DIED in causes:
             plan = plan._replace(deaths=plan.deaths + 1)
         if OTHER_ID in causes:

@@ -68,6 +68,11 @@ class Polling:
         since = time.monotonic() - EAGER_S
         return any(key in self._misses and self._misses[key][1] > since for key in keys)
 
+    @property
+    def has_misses(self) -> bool:
+        """Whether the function has asked for any key in vain."""
+        return bool(self._misses)
+
     def has_missed(self, keys: Sequence[str]) -> bool:
         """Whether the function has asked for one of these keys in vain."""
         return any(key in self._misses for key in keys)

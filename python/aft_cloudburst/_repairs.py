@@ -82,4 +82,7 @@ class _Random(random.Random):
     """Cloudburst's own generator makes a system call for each draw."""
 
     def sample(self, population: Any, k: int, **options: Any) -> List[Any]:
+        # The policy draws one executor for each function of each call, and the general way is slow.
+        if k == 1 and population and not options:
+            return [self.choice(list(population))]
         return super().sample(list(population), k, **options)

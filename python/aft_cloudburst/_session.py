@@ -1,6 +1,6 @@
 """The commits that a new call must read, as session tokens."""
 
-import base64
+import binascii
 import time
 from collections import OrderedDict
 from typing import Dict, List, Tuple
@@ -18,12 +18,12 @@ UNTOLD = "untold"
 
 def encode(data: bytes) -> str:
     """Make text of bytes, for a plan or a handover."""
-    return base64.b64encode(data).decode()
+    return binascii.b2a_base64(data, newline=False).decode()
 
 
 def decode(text: str) -> bytes:
     """Undo `encode`."""
-    return base64.b64decode(text)
+    return binascii.a2b_base64(text)
 
 
 class Session:

@@ -13,6 +13,8 @@ class Shape(NamedTuple):
     first_source: str
     last_sink: str
     plan: Plan
+    #: Most calls run with this very plan.
+    encoded_plan: str
 
 
 def with_branches(messages: Any, registered: Any, scheduler: str) -> Shape:
@@ -38,7 +40,7 @@ def with_branches(messages: Any, registered: Any, scheduler: str) -> Shape:
         earlier_sinks=tuple(sinks[:-1]),
         conditional=tuple(function.name for function in conditional),
     )
-    return Shape(registered, dag, sources[0], sinks[-1], plan)
+    return Shape(registered, dag, sources[0], sinks[-1], plan, plan.encode())
 
 
 def in_a_row(shape: Shape, plan: Plan) -> Tuple[Shape, Plan]:

@@ -2,12 +2,13 @@
 
 import os
 import time
-from typing import Any, Callable, List, Sequence
+from typing import Any, Callable, Iterable, List, Sequence
 
 from . import _messages as wire
 from ._connection import Connection
 from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from ._futures import add_change
+from ._history import MemberDigest
 from ._session import UNTOLD, decode
 
 _PUT, _TRANSACT = 3, 8
@@ -49,6 +50,8 @@ class Sidecar:
         self._connection = Connection(os.path.join(ipc_dir, "call"))
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
+        #: Called with the name of a try, before the members that it has held back go to the store.
+        self.on_merge: Callable[[str, Iterable[MemberDigest]], None] = lambda *_: None
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0
         self._level_until = 0.0

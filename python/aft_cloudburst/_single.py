@@ -58,8 +58,9 @@ class SingleCalls:
                 transaction.catch_up()
             try:
                 try:
-                    with self._answers.watched(transaction.plan):
-                        self._try(call, transaction, library, pinned)
+                    self._answers.run_watched(
+                        transaction.plan, self._try, call, transaction, library, pinned
+                    )
                 except MissingReferences as missing:
                     transaction.end("abort")
                     self._answers.step_aside(transaction)
@@ -97,7 +98,6 @@ class SingleCalls:
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
         transaction.check_left_members()
         self._answers.commit_future(transaction, key, dumped, is_generated(key))
-        self._answers.tell_end(transaction.plan)
 
     def _wait(
         self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]

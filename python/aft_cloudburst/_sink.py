@@ -71,14 +71,13 @@ class Sink:
             is_new = key == step.call_id
             self._answers.commit_future(transaction, key, result, is_new)
         elif transaction.has_written or step.plan.transaction_id:
-            self._answers.commit_for_message(transaction, result)
-            self._send(step, result)
+            self._answers.commit_for_message(transaction, result, lambda: self._send(step, result))
         else:
             transaction.merge_members()
             # The reads were atomic when they were made, so the caller need not wait.
             self._send(step, result)
             transaction.end("commit")
-        self._answers.tell_end(step.plan)
+            self._answers.tell_end(step.plan)
 
     def conclude(self, step: Step, handover: Handover) -> None:
         """End a try that has not committed."""

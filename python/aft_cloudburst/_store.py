@@ -70,12 +70,11 @@ class Store:
         #: The ``txn_id`` of the last get that failed outside of a function.
         self._unread: Optional[str] = None
 
-    @contextlib.contextmanager
-    def inside(self, name: str, *transactions: Transaction) -> Iterator[None]:
+    def run_inside(self, name: str, transactions: Sequence[Transaction], work: Callable[[], T]) -> T:
         """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
         run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
         try:
-            yield
+            return work()
         except MissingReferences:
             raise
         except (Exception, SystemExit):
@@ -99,12 +98,9 @@ class Store:
         if run is not None:
             found = {key: lattice_of(entry) for key, entry in self.entries(wanted, {}).items()}
             missing = [key for key in wanted if found[key] is None]
-            present = [key for key in wanted if found[key] is not None]
-            if run.polling.has_missed(present):
-                self._in_run(TemporaryError, lambda run: _only(run).catch_up())
-            run.polling.note(missing, present)
-            inside = [key for key in missing if not self._is_outside(run, key)]
-            self._in_run(TemporaryError, lambda run: run.polling.check(inside))
+            if missing or run.polling.has_misses:
+                present = [key for key in wanted if found[key] is not None]
+                self._in_run(TemporaryError, lambda run: self._follow_polling(run, missing, present))
             if run.transactions[0].plan.asks_first:
                 self._note_questions([key for key in wanted if self._can_change(run, key, found[key])])
             return {key: found[key] for key in wanted}
@@ -195,6 +191,7 @@ class Store:
                 # The sockets to the schedulers belong to the parent.
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
                 self.on_wait = lambda: None
+                self.sidecar.on_merge = lambda *_: None
             return pid
 
         os.fork = fork
@@ -211,6 +208,12 @@ class Store:
             if isinstance(error, (fatal, NeedsOwnRun)):
                 run.failure = error
             raise
+
+    def _follow_polling(self, run: _Run, missing: Sequence[str], present: Sequence[str]) -> None:
+        if run.polling.has_missed(present):
+            _only(run).catch_up()
+        run.polling.note(missing, present)
+        run.polling.check([key for key in missing if not self._is_outside(run, key)])
 
     def _can_change(self, run: _Run, key: str, lattice: Any) -> bool:
         """Whether a later get of the same try can give another answer."""
@@ -237,14 +240,15 @@ class Store:
         if plan.has_branches and not plan.failures and any(map(is_generated, keys)):
             transaction.catch_up()
         outside = [key for key in keys if self._is_outside(run, key)]
+        if not outside:
+            return transaction.get(keys, known)
         found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
-        if outside:
-            versions = [known.get(key, 0) for key in outside]
-            is_fresh = run.polling.is_eager(outside)
-            entries = retry(
-                lambda: self.sidecar.get(outside, transaction.after, versions, is_fresh), self.deadline_s
-            )
-            found.update(zip(outside, entries))
+        versions = [known.get(key, 0) for key in outside]
+        is_fresh = run.polling.is_eager(outside)
+        entries = retry(
+            lambda: self.sidecar.get(outside, transaction.after, versions, is_fresh), self.deadline_s
+        )
+        found.update(zip(outside, entries))
         return found
 
     def _write(self, run: _Run, keys: List[str], lattices: List[Any]) -> None:

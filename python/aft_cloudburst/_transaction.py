@@ -92,7 +92,7 @@ class Transaction:
         self.has_side_effects = before.history.has_side_effects
         self._has_waited = before.history.has_waited
         self._plain = self._inherited_values()
-        self._members = Members(sidecar, before.history)
+        self._members = Members(sidecar, plan.try_name, before.history)
         #: The id of the commit, from `prepare` on.
         self._commit_id = ""
         self._lock = threading.RLock()

@@ -7,6 +7,7 @@ import time
 from collections import OrderedDict
 from typing import Any, Dict, List, Mapping, Optional, Set
 
+from ._history import MemberDigest
 from ._plan import Plan
 
 #: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
@@ -36,6 +37,8 @@ class Try:
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
+        #: The members that the try has merged. Its own history dies with an executor.
+        self.members: List[MemberDigest] = []
 
     def start(self) -> None:
         """Take note that the try has got its session tokens."""
@@ -57,7 +60,7 @@ class Try:
         # This sink does not wait for the scheduler, so its commit may have outrun its announcement.
         if not (commit_id or self.call.has_future or plan.asks_first):
             return None
-        return plan._replace(
+        return plan.leaving(self.members)._replace(
             transaction_id=commit_id or plan.successor_id,
             is_in_doubt=plan.is_in_doubt or bool(commit_id),
             unsent_result=plan.unsent_result or self.response,
@@ -86,6 +89,11 @@ class Tries:
         if len(self._abandoned) > _ABANDONED_MAX:
             del self._abandoned[next(iter(self._abandoned))]
 
+    def note_members(self, try_name: str, members: List[MemberDigest]) -> None:
+        """Take note of a merge, if this scheduler has placed the try."""
+        if try_name in self.running:
+            self.running[try_name].members += members
+
     def is_abandoned(self, try_name: str) -> bool:
         """Whether a try must neither commit nor answer."""
         return try_name in self._abandoned
@@ -94,7 +102,8 @@ class Tries:
         """End the try that asks for the next one with this plan. ``None`` if it has a successor."""
         if self.is_abandoned(plan.try_name):
             return None
-        if self.running.pop(plan.try_name, None) is None:
+        failed = self.running.pop(plan.try_name, None)
+        if failed is None:
             # Before its restart, this scheduler may have given the try a successor.
             return plan._replace(transaction_id=plan.transaction_id or plan.successor_id)
-        return plan
+        return plan.leaving(failed.members)

@@ -160,6 +160,21 @@ def test_a_member_that_only_a_lost_try_has_put_fails_the_call(cloudburst, prefix
     assert cloudburst.result(prefix) == seats
 
 
+@pytest.mark.parametrize("links", ["a", "ab"])
+def test_a_member_that_only_a_dead_try_has_put_fails_the_call(prefix, tmp_path, links):
+    options = "--deadline", str(PATIENCE_S)
+    with running(Installation(), *options, of_sidecars=["--anna-isolation"], executors=3) as cloudburst:
+        steps = [["end at", prefix, 1], ["count", prefix], ["put", prefix + "set", {1}], ["send"]]
+        dags = on_each_executor(cloudburst)
+        future = cloudburst.submit(cloudburst.dag(links).call({"a": [*steps, *gate(tmp_path)]}))
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        process = int((tmp_path / "arrived").read_text().split()[-1])
+        dags.pop(process, None)
+        cloudburst.run(dags.popitem()[1].call({"a": [["count", prefix]]}))
+        cloudburst.kill_executor(process)
+        assert prefix + "set" in error_of(cloudburst.result(future))
+
+
 def test_an_update_of_a_future_fails_at_its_first_try(cloudburst, tmp_path):
     key = cloudburst.single([["return", 1]])
     cloudburst.result(key)
