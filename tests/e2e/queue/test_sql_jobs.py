@@ -499,6 +499,8 @@ def test_a_repetition_in_a_nested_query_gets_a_warning(connect: Connect) -> None
         "WITH u AS (UPDATE totals SET sum = 1 WHERE id = 1 AND (SELECT aft.once('c'))) SELECT",
         "WITH u AS (UPDATE totals SET note = (SELECT aft.emit('t', 'p')) WHERE id = 1) SELECT",
         "SELECT EXISTS (SELECT FROM totals WHERE id = 1 AND (SELECT aft.once('d')) FOR UPDATE)",
+        "UPDATE totals SET sum = 1 WHERE EXISTS (SELECT WHERE id = 1 AND (SELECT aft.once('e')))",
+        "UPDATE totals SET sum = 1 WHERE (WITH a AS (SELECT) SELECT aft.once('f' || id) FROM a)",
         "SELECT in_sql()",
         "SELECT in_loop()",
         f"SELECT aft.once('a'); {update}",

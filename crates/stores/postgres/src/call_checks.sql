@@ -59,7 +59,9 @@ DECLARE
         $r$(?:\m(?:exists|from|join|lateral|using)|,)\s*[(]\s*select\M[^()]*\m(?:from|where)\M[^()]*\u0001[^()]*[)]$r$
         || $r$|\m(?:in|any|some|all)\s*[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
     subquery_with_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*\u0001[^()]*[)]$r$;
-    subquery_above_call CONSTANT text := $r$(?<!\m(?:as|materialized)\s*)[(]\s*select\M[^()]*[\u0001\u0002][^()]*[)]$r$;
+    -- A call that lies deeper counts as bare, since each subquery around it may be evaluated again.
+    subquery_with_deep_call CONSTANT text :=
+        $r$(?<!\m(?:as|materialized)\s*)[(]\s*(?:select\M[^()]*\u0002|with\M[^()]*[\u0001\u0002])[^()]*[)]$r$;
     levels text := '';
     -- A subquery in the arguments of a call, or behind them, can name the locked row, too.
     subquery_behind_call CONSTANT text := $r$([(]\s*select\M[^()]*\u0001[(]?[^()]*)[(]\s*select\M([^()]*)[)]$r$;
@@ -77,7 +79,8 @@ BEGIN
         FOR correlated IN SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts WHERE aft.check_is_correlated(parts[1], code) LOOP
             code := replace(code, correlated, correlated || chr(1));
         END LOOP;
-        code := regexp_replace(regexp_replace(code, subquery_above_call, $r$\&$r$ || chr(2), 'gi'), subquery, ' ', 'gi');
+        code := regexp_replace(code, subquery_with_deep_call, $r$\&$r$ || chr(1), 'gi');
+        code := regexp_replace(regexp_replace(code, subquery_with_call, $r$\&$r$ || chr(2), 'gi'), subquery, ' ', 'gi');
     END LOOP;
     RETURN code || replace(levels, chr(2), chr(1));
 END
