@@ -142,3 +142,20 @@ def test_a_background_task_keeps_no_job_overdue(may_end) -> None:
         until(lambda: status(client).dead_letters == 2)
         may_end.set()
         until(lambda: all(task.done() for task in tasks))
+
+
+def test_a_job_cleans_up_after_the_end_of_its_run(may_end) -> None:
+    client = FakeAft().client()
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay", timeout=0.5, tries=1)
+    async def pay(message):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.to_thread(may_end.wait)
+
+    emit(client, "pay", b"1")
+    worker.drain()
+    may_end.set()
+    until(lambda: status(client).dead_letters and not status(client).held)

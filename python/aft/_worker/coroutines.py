@@ -15,7 +15,7 @@ from aft import _django
 from aft._worker.executor_calls import ExecutorCalls
 
 PAUSE_WAIT_S = 1.0
-"""The longest wait for an event loop to stop, in seconds. A job that has timed out may block it."""
+"""The longest wait for an event loop to stop, in seconds. A job that has timed out may hold it up."""
 
 SPARE_THREADS = min(32, (os.cpu_count() or 1) + 4)
 """The size of asyncio's default executor. A worker's loop has one more thread for each job."""
@@ -49,9 +49,8 @@ class OwnLoop:
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         loop.run_forever()
-        # No run resumes a loop that was blocked at its pause. Its jobs would stay overdue for ever.
-        if loop is not self._loop:
-            loop.run_until_complete(_end_of_jobs())
+        # Jobs that have timed out may still clean up, and would otherwise stay overdue for ever.
+        loop.run_until_complete(_end_of_jobs())
 
     def pause(self) -> None:
         """End the loop's thread."""
