@@ -1,6 +1,7 @@
 """Workers beside jobs that kill or fork, a distant operator, and a store that goes away."""
 
 import contextlib
+import itertools
 import os
 import subprocess
 import sys
@@ -97,33 +98,38 @@ def test_a_handled_dead_letter_is_gone_at_once(stores, kind):
             assert client.redrive("pay", "shop") == 0
 
 
-@pytest.mark.parametrize("kind", SHARED)
-@pytest.mark.parametrize("rival", ["purge", "drop", "handler"])
-def test_a_letter_that_a_rival_has_taken_is_not_redriven(stores, kind, rival):
-    with aft.start(stores.url(kind), program=BINARY) as client, ThreadPoolExecutor(1) as thread:
-        worker = aft.Worker(client, "shop")
-        worker.on("pay", tries=1)(lambda message: 1 / 0)
-        ids = client.run(lambda txn: [txn.emit("pay", b"") for _ in range(40)]).value
-        worker.drain()
-        client.declare_group("pay.dead", "refunds", shared=True)
+@pytest.mark.parametrize("kind", ["directory", *SHARED])
+def test_rivals_take_each_dead_letter_once(stores, kind):
+    with aft.start(stores.url(kind), program=BINARY) as client:
+        for rivals in itertools.combinations(["redrive", "purge", "drop", "refund"], 2):
+            assert sum(letters_taken_by(client, rivals, 20)) == 20, rivals
 
-        def refund_last():
-            with contextlib.suppress(aft.AftError):
-                client.run(lambda txn: txn.ack(letters[-1]))
-                return 1
-            return 0
 
-        take = {
-            "purge": lambda: client.purge("pay", "shop", dead_letters=True),
-            "drop": lambda: client.drop("pay", "shop", ids),
-            "handler": refund_last,
-        }[rival]
-        with contextlib.closing(client.consume("pay.dead", "refunds", auto_ack=False, held=40)) as pool:
-            letters = [next(pool) for _ in ids]
-            redrive = thread.submit(client.redrive, "pay", "shop")
-            taken = take()
-            redrive.result()
-        assert taken + len(list(client.consume("pay", "shop"))) == len(ids)
+def letters_taken_by(client, rivals, count):
+    topic = "-".join(rivals)
+    dead = f"{topic}.dead"
+    worker = aft.Worker(client, "shop")
+    worker.on(topic, tries=1)(lambda message: 1 / 0)
+    ids = client.run(lambda txn: [txn.emit(topic, b"") for _ in range(count)]).value
+    worker.drain()
+    client.declare_group(dead, "refunds", shared=True)
+
+    def refund(letter):
+        with contextlib.suppress(aft.AftError):
+            client.run(lambda txn: txn.ack(letter))
+            return 1
+        return 0
+
+    ways = {
+        "redrive": lambda: client.redrive(topic, "shop"),
+        "purge": lambda: client.purge(topic, "shop", dead_letters=True),
+        "drop": lambda: client.drop(dead, "refunds", ids),
+        "refund": lambda: sum(map(refund, letters)),
+    }
+    with contextlib.closing(client.consume(dead, "refunds", auto_ack=False, held=count)) as pool:
+        letters = [next(pool) for _ in ids]
+        with ThreadPoolExecutor(2) as threads:
+            return list(threads.map(lambda rival: ways[rival](), rivals))
 
 
 def test_a_purge_without_a_group_drops_the_dead_letters_of_all(daemon):

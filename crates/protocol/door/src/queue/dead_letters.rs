@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::access::{Context, Listed, Result, list, read, record_in, value_of};
+use super::access::{Context, Listed, Result, key, list, read, record_in, value_of};
 use super::change::{Change, Tries};
 use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, Tags};
 use super::{MESSAGES_MAX, removal};
-use crate::failure::invalid;
+use crate::failure::{invalid, refused};
 use crate::records::{Declaration, History};
 use crate::task::Task;
 use crate::topic_rights::hiding_topic;
 use aft_api::v1::{self, StepResult};
+use aft_node::Refusal;
 use aft_storage::queue::{Group, causes_key, message_key, messages_of};
 
 /// The messages of the dead-letter topic that one request looks at.
@@ -49,6 +50,34 @@ fn has_failed_in(group: &Group, id: &str) -> bool {
     // Releases before 0.4.0 append the group to the id.
     let original = id.strip_suffix(group.name()).and_then(|rest| rest.strip_suffix('-'));
     original.is_some_and(|original| original.len() >= PLAIN_ID_BYTES)
+}
+
+/// Lets a change commit only if no redrive takes the dead letters among these messages of the group's topic.
+pub(super) async fn guard_letters(
+    cx: Context<'_>,
+    mut ids: Vec<&String>,
+    change: &mut Change,
+) -> Result<()> {
+    let Context { task, group } = cx;
+    ids.retain(|id| ids::failed_in(id).is_some());
+    if ids.is_empty() || !task.shared.node.has_guards() {
+        return Ok(());
+    }
+    let all_causes =
+        read(task, ids.iter().map(|id| causes_key(&group.topic, id)).collect()).await?;
+    for (id, causes) in ids.into_iter().zip(all_causes) {
+        if causes.is_some() {
+            change.guard(causes_key(&group.topic, id), causes);
+            continue;
+        }
+        // The letter is gone, or is of a release that has stored no causes.
+        let letter_key = group.message_key(id);
+        match read(task, vec![letter_key.clone()]).await?.pop().flatten() {
+            None => return Err(refused(&Refusal::Conflict(key(&letter_key)?))),
+            payload => change.guard(letter_key, payload),
+        }
+    }
+    Ok(())
 }
 
 /// The dead letters of a group, in their escaped topic.
@@ -135,30 +164,37 @@ impl<'a> DeadLetters<'a> {
         }
     }
 
-    /// Deletes letters, and returns how many of them no redrive has taken meanwhile.
+    /// Deletes letters, and returns how many of them neither a redrive nor a handler has taken meanwhile.
     pub(super) async fn delete(&self, ids: Vec<String>) -> Result<usize> {
+        if ids.is_empty() {
+            return Ok(0);
+        }
+        let handlers = removal::groups(self.cx.task, &self.topic).await?;
         // The causes are small, and leave with their letter. The letters of older releases have none.
-        let (mut deleted, without_causes) = self.delete_if_stored(&ids, causes_key).await?;
+        let (mut deleted, without_causes) =
+            self.delete_if_stored(&ids, &handlers, causes_key).await?;
         for ids in without_causes.chunks(PAYLOADS_AT_ONCE) {
-            deleted += self.delete_if_stored(ids, message_key).await?.0;
+            deleted += self.delete_if_stored(ids, &handlers, message_key).await?.0;
         }
         // The groups of the dead-letter topic may have acknowledged some.
         self.cx.task.state().queues.untidy.note(&self.topic, ids);
         Ok(deleted)
     }
 
-    /// Deletes the letters that have a value under `key_of`, and guards that. Returns their number, and the other ids.
+    /// Deletes the unhandled letters that have a value under `key_of`, and guards that. Returns their number, and the other unhandled ones.
     async fn delete_if_stored(
         &self,
         ids: &[String],
+        handlers: &BTreeSet<Group>,
         key_of: fn(&str, &str) -> String,
     ) -> Result<(usize, Vec<String>)> {
         let (task, topic) = (self.cx.task, &self.topic);
         let mut tries = Tries::new(task);
         loop {
             tries.prepare().await?;
-            let values = read(task, ids.iter().map(|id| key_of(topic, id)).collect()).await?;
             let mut change = Change::default();
+            let ids = self.unhandled(ids.to_vec(), handlers, &mut change).await?;
+            let values = read(task, ids.iter().map(|id| key_of(topic, id)).collect()).await?;
             let mut others = Vec::new();
             for (id, value) in ids.iter().zip(values) {
                 if value.is_some() {
@@ -180,11 +216,11 @@ impl<'a> DeadLetters<'a> {
         ids: Vec<String>,
         handlers: &BTreeSet<Group>,
         change: &mut Change,
-    ) -> Result<Vec<String>> {
+    ) -> Result<BTreeSet<String>> {
         if handlers.is_empty() {
-            return Ok(ids);
+            return Ok(ids.into_iter().collect());
         }
-        let mut unhandled = Vec::new();
+        let mut unhandled = BTreeSet::new();
         for group in handlers {
             let (_, open) = Context { task: self.cx.task, group }.acknowledged(ids.clone()).await?;
             open.iter().for_each(|id| change.guard(group.acknowledgement_key(id), None));

@@ -10,6 +10,7 @@ use futures_util::future::join;
 use super::access::{Context, Result};
 use super::batch::{Batch, Outcome};
 use super::change::Tries;
+use super::dead_letters::guard_letters;
 use super::records::{Need, Reads, Records};
 use super::rules::{self, Decision, Input};
 use super::source::Source;
@@ -130,6 +131,9 @@ impl Round<'_> {
 
     async fn commit(&mut self, mut decision: Decision) -> Result<Outcome> {
         let (cx, mut change) = (self.reads.cx, std::mem::take(&mut decision.change));
+        let dropped = self.batch.new_calls().flat_map(|call| &call.reports.dropped);
+        let counted = dropped.filter(|id| decision.acknowledged.contains(*id)).collect();
+        guard_letters(cx, counted, &mut change).await?;
         let acknowledged = decision.acknowledged.iter().cloned().collect();
         let untidy = removal::acknowledge(cx, acknowledged, &mut change).await?;
         receipts::note_lost(&mut self.reads, &decision.lost, &mut change).await?;

@@ -76,9 +76,10 @@ impl<'a> Rules<'a> {
         let (group, records, progress) = (self.input.group, self.input.records, self.progress(id)?);
         self.made.change.guard(group.acknowledgement_key(id), progress.acknowledgement.clone());
         self.made.change.guard(group.history_key(id), progress.history.clone());
-        // A delayed message can be cancelled. And another node may have removed the message with its acknowledgements: this node
+        // A delayed message can be cancelled, and a dead letter redriven. And another node may have removed the message with its acknowledgements: this node
         // can see their deletion in the store, and still have the payload.
-        let may_be_gone = ids::is_delayed(id) || self.input.node.shares_store;
+        let may_be_gone =
+            ids::is_delayed(id) || ids::failed_in(id).is_some() || self.input.node.shares_store;
         if let Some(payload) = records.payloads.get(id).filter(|_| may_be_gone) {
             self.made.change.guard(group.message_key(id), payload.clone());
         }
