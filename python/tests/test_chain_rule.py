@@ -91,16 +91,19 @@ def test_plans_keep_the_rule_or_warn(get_clients, caplog):
 @pytest.mark.parametrize("world", ["call"], indirect=True)
 @pytest.mark.parametrize("kind", [NamedSteps, UnnamedSteps, Plan])
 def test_the_fake_picks_the_winners_of_the_sidecar(get_clients, kind):
-    def seen(clients, program, seed):
-        (record,) = kind(clients, program, seed, is_calm=True).tries()
+    def seen(clients, program, seed, order_seed):
+        platform = kind(clients, program, seed, is_calm=True)
+        platform.dice.seed(order_seed)
+        (record,) = platform.tries()
         if record.error:
             return type(record.error), record.error.reason
         return record.stored, [run.answers for run in record.runs]
 
     for seed in SEEDS[::7]:
         program = draw(seed)
-        # Another seed of the platform gives the tokens in another order.
-        assert seen(fake_clients(), program, seed + 1) == seen(get_clients(), program, seed), seed
+        # The tokens come in another order. The keys stay, since their names take part in the choice.
+        of_fake = seen(fake_clients(), program, seed, seed + 1)
+        assert of_fake == seen(get_clients(), program, seed, seed), seed
 
 
 @pytest.mark.parametrize("world", ["call"], indirect=True)
