@@ -43,6 +43,10 @@ def _is_set(lattice: Any) -> bool:
     return isinstance(lattice, import_module("anna.lattices").SetLattice)
 
 
+def _listed(given: Any) -> List[Any]:
+    return given if isinstance(given, list) else [given]
+
+
 class Replicas:
     """Wraps Anna's client. A request goes to another replica if one is silent, or lacks the key."""
 
@@ -65,7 +69,16 @@ class Replicas:
 
     def put(self, keys: Any, values: Any) -> Any:
         """Write one lattice value or a list of them."""
-        return self._try(lambda: self._client.put(keys, values), _for_ever())
+        return self._try(lambda: self._put_everywhere(keys, values), _for_ever())
+
+    def _put_everywhere(self, keys: Any, values: Any) -> Any:
+        written = self._client.put(keys, values)
+        # Anna's gossip takes seconds, and the restart of the one replica would lose the value meanwhile.
+        for key, value in zip(_listed(keys), _listed(values)):
+            while len(self._asking.get(key, ())) > 1:
+                del self._asking[key][0]
+                self._client.put(key, value)
+        return written
 
     def _get(self, keys: Any, waits_s: Iterable[float]) -> Dict[str, Any]:
         found: Dict[str, Any] = self._try(lambda: self._get_anywhere(keys), waits_s)
@@ -158,7 +171,7 @@ class _SchedulersReplicas(Replicas):
 
     def put_unlisted(self, key: str, value: Any) -> Any:
         """Write a value that is no DAG."""
-        return self._try(lambda: self._client.put(key, value), _REGISTRATION_WAITS_S)
+        return self._try(lambda: self._put_everywhere(key, value), _REGISTRATION_WAITS_S)
 
     def report(self, key: str, txn_id: Optional[str] = None) -> Dict[str, Any]:
         """Read the report of a cache. The branch aft-support names a transaction."""
