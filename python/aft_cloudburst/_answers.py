@@ -47,7 +47,10 @@ class Answers:
             return
         # The call may have read a key that its caller has chosen for the result.
         is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
-        transaction.put(key, result)
+        if transaction.has_result_in_set:
+            key = ""
+        else:
+            transaction.put(key, result)
         name = self._announce(transaction, is_guarded)
         token = b""
         ended_try = ""

@@ -289,6 +289,8 @@ class DagCalls:
             part.failure = Handover(SKIPPED, part.transaction.after)
             return
         if not part.followers:
+            if isinstance(result, set):
+                self._sink.join_stored_set(step, part.transaction, result)
             self._sink.commit(step, part.transaction, dump(result))
             runtimes.setdefault(schedule.dag.name, []).append(time.time() - schedule.start_time)
             return

@@ -25,6 +25,8 @@ class Members:
         for key, member in before.held_members:
             self.held.setdefault(key, set()).add(member)
         self.merged = set(before.merged_members)
+        #: The sets that the try has read before a put of this function.
+        self.checked: Set[str] = set()
 
     def merge(self) -> None:
         """Give all held members to the store."""
@@ -47,14 +49,34 @@ class Members:
 
     def require(self, of_lost_tries: Iterable[MemberDigest]) -> None:
         """Raise ``Refused`` unless this try has put all the members that lost tries have left."""
+        for key, _ in self._not_put(of_lost_tries):
+            raise _left_in(key, "has not put it")
+
+    def check_read(self, entries: Dict[str, Any], of_lost_tries: Iterable[MemberDigest]) -> None:
+        """Raise ``Refused`` if this try would take the member of a lost one for that of another call."""
+        left = self._not_put(of_lost_tries)
+        for key in entries.keys() & {key for key, _ in left}:
+            if not left.isdisjoint(_digests(key, members_in(entries[key]))):
+                raise _left_in(key, "reads it before its own put")
+
+    def _not_put(self, digests: Iterable[MemberDigest]) -> Set[MemberDigest]:
         own = self.merged.union(*(_digests(key, members) for key, members in self.held.items()))
-        for key, digest in of_lost_tries:
-            if (key, digest) not in own:
-                raise Refused(
-                    f"a failed try has sent a member to the set {key!r}, which the next "
-                    "try has not put. The member stays, and the transaction has no effect; "
-                    "keep such members in a list or a frozenset, which belongs to the transaction"
-                )
+        # JSON has made lists of the pairs.
+        return {(key, digest) for key, digest in digests} - own
+
+
+def _left_in(key: str, fault: str) -> Refused:
+    return Refused(
+        f"a failed try has sent a member to the set {key!r}, and the next try {fault}. "
+        "The member stays, and the transaction has no effect; "
+        "keep such members in a list or a frozenset, which belongs to the transaction"
+    )
+
+
+def members_in(entry: Any) -> Set[bytes]:
+    """Give the members of an ``Entry``. Any other value than a set has none."""
+    message, lattice_type = _set_of(set()).serialize()
+    return set(message.FromString(entry.value).values) if entry.lattice == lattice_type else set()
 
 
 def is_set(lattice: Any) -> bool:

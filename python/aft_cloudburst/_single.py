@@ -96,7 +96,7 @@ class SingleCalls:
         arguments = self._functions.load(call.arguments.values)
         result = self._functions.run(call.name, function, transaction, arguments, library)
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
-        transaction.check_left_members()
+        transaction.check_members()
         self._answers.commit_future(transaction, key, dumped, is_generated(key))
 
     def _wait(

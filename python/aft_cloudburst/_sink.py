@@ -4,12 +4,13 @@ Each failure travels to the last sink. So one executor decides, after the whole 
 """
 
 import logging
-from typing import Any, NamedTuple, Sequence
+from typing import Any, NamedTuple, Sequence, Set
 
 from . import _messages as wire
 from ._answers import Answers
 from ._errors import Abandoned, Refused, TemporaryError
 from ._history import History
+from ._members import members_in
 from ._plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
 from ._session import decode
 from ._store import Store
@@ -56,6 +57,15 @@ class Sink:
         self._store = store
         self._answers = answers
 
+    def join_stored_set(self, step: Step, transaction: Transaction, result: Set[Any]) -> None:
+        """Add a result to the set under the output key, if there is one. A put would hide that set."""
+        key = step.output_key
+        is_chosen = step.has_future and key != step.call_id
+        if is_chosen and members_in(self._store.sidecar.get([key], transaction.after)[0]):
+            transaction.has_result_in_set = True
+            if result:
+                transaction.put_members(key, self._cloudburst.serializer.dump_lattice(result).reveal())
+
     def commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
         """Commit the call, and answer it."""
         try:
@@ -65,7 +75,7 @@ class Sink:
             transaction.end("abort")
 
     def _commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
-        transaction.check_left_members()
+        transaction.check_members()
         if step.has_future:
             key = step.output_key
             is_new = key == step.call_id

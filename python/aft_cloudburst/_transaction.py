@@ -93,6 +93,8 @@ class Transaction:
         self._has_waited = before.history.has_waited
         self._plain = self._inherited_values()
         self._members = Members(sidecar, plan.try_name, before.history)
+        #: Whether the result of the call is among the members, and so needs no put.
+        self.has_result_in_set = False
         #: The id of the commit, from `prepare` on.
         self._commit_id = ""
         self._lock = threading.RLock()
@@ -178,6 +180,8 @@ class Transaction:
             except OtherLattice:
                 found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
                 found.update(self._read([key for key in wanted if key not in found], known))
+            if self.plan.left_members:
+                self._members.check_read(found, self.plan.left_members)
             return found
 
     def put(self, key: str, value: bytes) -> None:
@@ -199,6 +203,9 @@ class Transaction:
     def put_members(self, key: str, members: Set[bytes]) -> None:
         """At update-atomic: add to a set."""
         with self._lock:
+            digest = digest_of(key)
+            if digest in self._read_digests or digest in self._before.history.read:
+                self._members.checked.add(key)
             self._members.held.setdefault(key, set()).update(members)
             if self._is_forked:
                 self._members.merge()
@@ -213,10 +220,13 @@ class Transaction:
         with self._lock:
             self._members.merge()
 
-    def check_left_members(self) -> None:
+    def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
         if self.plan.left_members:
             self._members.require(self.plan.left_members)
+        # Only a commit asks the schedulers whether another call has joined a set that this one has read.
+        if self.holds_members and self.history().updated:
+            self.has_written = True
 
     def flush(self) -> None:
         """Hand the waiting writes to the sidecar."""
@@ -278,7 +288,7 @@ class Transaction:
             is_ending = self._is_over or self._commit_id
             if (self._attempt or self._tokens) and not is_ending:
                 self._ask(self._request())
-            elif not (is_ending or self.has_written):
+            elif not (is_ending or self.has_written or self.history().updated):
                 # A long function may report its progress in a set. So far, nothing can make it lose.
                 self._members.merge()
 
@@ -381,7 +391,9 @@ class Transaction:
         if not held:
             return {}
         # Of two calls that add to a set and then read it, one must see the member of the other.
-        if not self.history().updated:
+        # But a retry would find its own member in a set that it checks. Siblings cannot take turns.
+        has_checked = not (self._members.checked.isdisjoint(held) or self.plan.has_branches)
+        if not (has_checked or self.history().updated):
             self._members.merge()
             return {}
         # This try may lose, so its members stay here. The schedulers treat the set as an updated key.

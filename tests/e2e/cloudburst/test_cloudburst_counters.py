@@ -175,6 +175,37 @@ def test_a_member_that_only_a_dead_try_has_put_fails_the_call(prefix, tmp_path, 
         assert prefix + "set" in error_of(cloudburst.result(future))
 
 
+@pytest.mark.parametrize("verb", ["get", "send"])
+def test_no_try_takes_the_member_of_a_lost_one_for_old(cloudburst, prefix, tmp_path, verb):
+    voters = prefix + "set"
+    steps = [["get", prefix], ["end at", voters, [1]], ["put", voters, {1}], [verb, voters]]
+    future, _ = overtaken(
+        cloudburst, tmp_path, [*steps, *gate(tmp_path), ["count", prefix]], [["count", prefix]]
+    )
+    result = cloudburst.result(future)
+    assert cloudburst.result(prefix) == (2 if verb == "get" else 1), result
+    assert verb == "get" or "reads it before its own put" in error_of(result)
+
+
+def test_a_call_that_only_checks_and_joins_a_set_sees_the_others(cloudburst, prefix, tmp_path):
+    def join(own):
+        return [["get", prefix], ["put", prefix, {own}], ["get", prefix]]
+
+    future, _ = overtaken(cloudburst, tmp_path, [*join(0), *gate(tmp_path)], join(1))
+    assert set(cloudburst.result(future)["read"][prefix]) == members(cloudburst, prefix) == {0, 1}
+
+
+def test_a_set_as_a_result_joins_the_set_under_its_output_key(cloudburst, prefix):
+    cloudburst.result(cloudburst.single([["put", prefix, {0}]]))
+    dag = cloudburst.dag("a")
+    cloudburst.submit(dag.call({"a": [["return", {1}]]}, output_key=prefix))
+    counting = [["count", prefix + "calls"], ["return", {2}]]
+    cloudburst.submit(dag.call({"a": counting}, output_key=prefix, client_id="id"))
+    assert cloudburst.result(prefix + "calls") == 1
+    read = cloudburst.run(dag.call({"a": [["get", prefix]]}))["read"]
+    assert set(read[prefix]) == members(cloudburst, prefix) == {0, 1, 2}
+
+
 def test_an_update_of_a_future_fails_at_its_first_try(cloudburst, tmp_path):
     key = cloudburst.single([["return", 1]])
     cloudburst.result(key)
