@@ -501,6 +501,7 @@ def test_a_repetition_in_a_nested_query_gets_a_warning(connect: Connect) -> None
         "SELECT EXISTS (SELECT FROM totals WHERE id = 1 AND (SELECT aft.once('d')) FOR UPDATE)",
         "UPDATE totals SET sum = 1 WHERE EXISTS (SELECT WHERE id = 1 AND (SELECT aft.once('e')))",
         "UPDATE totals SET sum = 1 WHERE (WITH a AS (SELECT) SELECT aft.once('f' || id) FROM a)",
+        "UPDATE totals SET sum = 1 FROM unnest('{g}'::text[]) sale WHERE (SELECT aft.once(sale))",
         "SELECT in_sql()",
         "SELECT in_loop()",
         f"SELECT aft.once('a'); {update}",

@@ -35,6 +35,20 @@ BEGIN
 END
 $$;
 
+-- Whether a subquery has a name that may be a column of a function, of VALUES or of another query. No catalog has those.
+CREATE OR REPLACE FUNCTION aft.check_may_be_correlated(subquery text, code text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    no_column CONSTANT text := $r$(?:::|\mas\M)\s*\w+|\w*[.]?\u0001|\m(?:select|cast)\M$r$;
+    no_source CONSTANT text := $r$\m(?:delete|distinct)\s+from\M$r$;
+BEGIN
+    RETURN regexp_replace(replace(subquery, '"', ''), no_column, ' ', 'gi') ~ $r$\m[^\W\d]$r$ AND EXISTS (
+        SELECT FROM regexp_split_to_table(code, $r$;|\mloop\M$r$, 'i') AS statement
+        WHERE strpos(statement, subquery) > 0
+            AND regexp_replace(replace(statement, subquery, ' '), no_source, ' ', 'gi') ~* $r$\m(?:from|using)\M$r$
+    );
+END
+$$;
+
 -- Some SQL without its literals and comments. The body of DO stays.
 CREATE OR REPLACE FUNCTION aft.check_bare(code text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
@@ -50,7 +64,7 @@ $$;
 --
 -- The server keeps the value of a subquery over a wait only at the top level. So the character 2 stands for a subquery with a call,
 -- and counts as a call at all other levels.
-CREATE OR REPLACE FUNCTION aft.check_levels(code text, calls text) RETURNS text LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION aft.check_levels(code text, calls text, is_strict boolean) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     query_start CONSTANT text := $r$\s*(?:select|with|insert|update|delete)\M$r$;
     subquery CONSTANT text := '[(](' || query_start || '[^()]*)[)]';
@@ -76,7 +90,10 @@ BEGIN
         code := regexp_replace(code, subquery_behind_call, $r$\1 \2 $r$, 'gi');
         levels := levels || ';' || array_to_string(ARRAY(SELECT parts[1] FROM regexp_matches(code, subquery, 'gi') AS parts), ';');
         code := regexp_replace(code, subquery_with_call_in_condition, $r$\& $r$ || chr(1), 'gi');
-        FOR correlated IN SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts WHERE aft.check_is_correlated(parts[1], code) LOOP
+        FOR correlated IN
+            SELECT DISTINCT parts[1] FROM regexp_matches(code, subquery_with_call, 'gi') AS parts
+            WHERE is_strict AND aft.check_may_be_correlated(parts[1], code) OR aft.check_is_correlated(parts[1], code)
+        LOOP
             code := replace(code, correlated, correlated || chr(1));
         END LOOP;
         code := regexp_replace(code, subquery_with_deep_call, $r$\&$r$ || chr(1), 'gi');
@@ -190,7 +207,7 @@ BEGIN
         RETURN true;
     END IF;
     calls := concat(calls, $r$|\m(?:$r$ || callers || $r$)"?\s*\($r$);
-    RETURN aft.check_early_call(aft.check_levels(aft.check_views_as_calls(code, routine, calls), calls)) IS NOT NULL;
+    RETURN aft.check_early_call(aft.check_levels(aft.check_views_as_calls(code, routine, calls), calls, is_strict => true)) IS NOT NULL;
 END
 $$;
 
@@ -218,7 +235,7 @@ BEGIN
     IF code !~* calls THEN
         code := aft.check_views_as_calls(code, routine, calls);
     END IF;
-    code := aft.check_levels(code, calls);
+    code := aft.check_levels(code, calls, is_strict => false);
     early_call := aft.check_early_call(code);
     IF early_call IS DISTINCT FROM 'select' THEN
         RETURN CASE early_call WHEN 'change' THEN 'visible' ELSE 'none' END;
@@ -319,5 +336,6 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers, aft.check_views_as_calls,
-    aft.check_early_call, aft.check_statements, aft.check_may_repeat, aft.check_risk, aft.check_relations, aft.check_call, aft.check_text_payload TO PUBLIC;
+GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_may_be_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers,
+    aft.check_views_as_calls, aft.check_early_call, aft.check_statements, aft.check_may_repeat, aft.check_risk, aft.check_relations,
+    aft.check_call, aft.check_text_payload TO PUBLIC;
