@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -159,3 +160,26 @@ def test_a_job_cleans_up_after_the_end_of_its_run(may_end) -> None:
     worker.drain()
     may_end.set()
     until(lambda: status(client).dead_letters and not status(client).held)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling")
+def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks() -> None:
+    client, seen = FakeAft().client(), []
+    worker = aft.Worker(client, "shop")
+
+    async def charge():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.3)
+            seen.append("cleaned")
+
+    @worker.on("pay", timeout=0.5, tries=1)
+    async def pay(message):
+        seen.append(message.payload)
+        if message.payload == b"hangs":
+            await asyncio.gather(charge(), asyncio.Event().wait())
+
+    emit(client, "pay", b"hangs", b"next")
+    worker.drain()
+    assert seen == [b"hangs", "cleaned", b"next"]

@@ -106,6 +106,7 @@ class Job:
             return task.result()
         task.cancel()
         await asyncio.wait([task])
+        await self._calls.wait_for_cancelled_tasks()
         if not self._has_begun:
             self._discard()
             return TimeoutError("the job has timed out before it began: its event loop was blocked")

@@ -2,6 +2,7 @@
 
 asyncio has no hook for these calls, and does not show a loop's default executor. So the loop's
 ``run_in_executor`` gets a wrapper, which leaves each call in the executor that it was meant for.
+A wrapper of ``create_task`` finds the tasks that still clean up after the cancellation.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import sys
 import weakref
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Executor, Future
@@ -26,6 +28,7 @@ class ExecutorCalls:
 
     def __init__(self) -> None:
         self._unfinished: set[Future[Any]] = set()
+        self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
 
     def follow_this_task(self) -> None:
         """Note the calls of the running task, and of the tasks that it creates."""
@@ -36,6 +39,17 @@ class ExecutorCalls:
         """Note a call until it ends."""
         self._unfinished.add(call)
         call.add_done_callback(self._unfinished.discard)
+
+    def add_task(self, task: asyncio.Task[Any]) -> None:
+        """Note a task of the job."""
+        self._tasks.add(task)
+
+    async def wait_for_cancelled_tasks(self) -> None:
+        """Wait for their clean-up, since ``gather`` ends with its first cancelled task."""
+        # Python 3.10 does not tell a cancelled task from one in the background.
+        if sys.version_info >= (3, 11):
+            while ending := [task for task in self._tasks if task.cancelling() and not task.done()]:
+                await asyncio.wait(ending)
 
     def wait(self) -> None:
         """Block until the calls of the cancelled job have ended. The loop need not run meanwhile."""
@@ -65,8 +79,18 @@ def _wrap(loop: asyncio.AbstractEventLoop) -> None:
     _wrapped_loops.add(loop)
     if hasattr(loop, "__dict__"):
         vars(loop)["run_in_executor"] = functools.partial(_run_in_executor, loop.run_in_executor)
+        vars(loop)["create_task"] = functools.partial(_create_task, loop.create_task)
     else:
         _telemetry.logger().warning("on this event loop, a job's executor calls cannot keep it overdue")
+
+
+def _create_task(
+    original: Callable[..., asyncio.Task[Any]], *args: Any, **kwargs: Any
+) -> asyncio.Task[Any]:
+    task = original(*args, **kwargs)
+    if (calls := _of_job.get()) is not None:
+        calls.add_task(task)
+    return task
 
 
 def _run_in_executor(
