@@ -11,6 +11,7 @@ import importlib.machinery
 import sys
 from typing import Any
 
+from ._members import is_set
 from ._repairs import repair_serializer
 from ._replicas import change_client, list_for_fill
 from ._responses import with_own_response
@@ -69,6 +70,10 @@ def _change(module: Any) -> None:
 def _list_once(connection: Any, key: str) -> None:
     listed = vars(connection).setdefault("_aft_listed_sets", set())
     if key not in listed:
+        stored = connection.kvs_client.get(key)[key]
+        # Anna would acknowledge the set, and drop it.
+        if stored is not None and not is_set(stored):
+            raise RuntimeError(f"cannot write a set to {key!r}, which has another kind of value")
         list_for_fill(connection.kvs_client.put, key)
         listed.add(key)
 

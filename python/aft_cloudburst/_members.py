@@ -25,8 +25,6 @@ class Members:
         for key, member in before.held_members:
             self.held.setdefault(key, set()).add(member)
         self.merged = set(before.merged_members)
-        #: The sets that the try has read before a put of this function.
-        self.checked: Set[str] = set()
 
     def merge(self) -> None:
         """Give all held members to the store."""

@@ -24,7 +24,7 @@ _REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
 _AVOIDED_S = 30.0
 _FUNCTIONS = "funcs/index-allfuncs"
 #: The set in which `aft anna-fill` finds the keys that no sidecar has seen: DAGs, and uploaded sets.
-_FILL_LIST = "aft-cloudburst/dags"
+FILL_LIST = "aft-cloudburst/dags"
 #: Cloudburst's error for a request that it cannot serve now.
 _NO_RESOURCES = 5
 _log = logging.getLogger("aft_cloudburst")
@@ -196,7 +196,7 @@ class _SchedulersReplicas(Replicas):
 
 def list_for_fill(put: Callable[[str, Any], Any], key: str) -> None:
     """Let `aft anna-fill` find a key that is written to Anna directly."""
-    put(_FILL_LIST, import_module("anna.lattices").SetLattice({key.encode()}))
+    put(FILL_LIST, import_module("anna.lattices").SetLattice({key.encode()}))
 
 
 def change_client(module: Any) -> None:

@@ -12,7 +12,9 @@ from ._errors import Abandoned, Refused, TemporaryError
 from ._history import History
 from ._members import members_in
 from ._plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
+from ._replicas import FILL_LIST
 from ._session import decode
+from ._sidecar import has_value
 from ._store import Store
 from ._transaction import Transaction, large_result
 from ._variants import Cloudburst
@@ -43,6 +45,11 @@ class Step(NamedTuple):
         """Whether the result belongs under the output key, and not into a message."""
         return not (self.schedule.continuation.name or self.schedule.response_address)
 
+    @property
+    def has_chosen_key(self) -> bool:
+        """Whether the result belongs under a key that other calls may use, too."""
+        return self.has_future and self.output_key != self.call_id
+
     def respond(self, result: bytes) -> None:
         """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
         note = wire.Note(text=self.call_id).SerializeToString()
@@ -60,11 +67,27 @@ class Sink:
     def join_stored_set(self, step: Step, transaction: Transaction, result: Set[Any]) -> None:
         """Add a result to the set under the output key, if there is one. A put would hide that set."""
         key = step.output_key
-        is_chosen = step.has_future and key != step.call_id
-        if is_chosen and members_in(self._store.sidecar.get([key], transaction.after)[0]):
+        if step.has_chosen_key and (
+            key in transaction.held_sets or self._has_set(key, transaction.after)
+        ):
             transaction.has_result_in_set = True
             if result:
                 transaction.put_members(key, self._cloudburst.serializer.dump_lattice(result).reveal())
+
+    def _has_set(self, key: str, after: Sequence[str] = ()) -> bool:
+        sidecar = self._store.sidecar
+        (entry,) = sidecar.get([key], after)
+        if has_value(entry):
+            return bool(members_in(entry))
+        # Anna shows an empty set as missing, but its upload has listed it.
+        return key.encode() in members_in(sidecar.get([FILL_LIST])[0])
+
+    def _would_hide_set(self, step: Step) -> bool:
+        """Whether an error must stay out of the output key. In doubt, the caller needs its answer."""
+        try:
+            return step.has_chosen_key and self._has_set(step.output_key)
+        except (TemporaryError, Refused):
+            return False
 
     def commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
         """Commit the call, and answer it."""
@@ -183,7 +206,7 @@ class Sink:
         try:
             if step.schedule.response_address:
                 step.respond(result)
-            else:
+            elif not self._would_hide_set(step):
                 self._answers.put(step.plan, step.output_key, result)
         finally:
             self._answers.tell_end(step.plan)

@@ -6,7 +6,8 @@ of its own, which ends in the next token or in the commit. No sidecar holds anyt
 
 import contextlib
 import threading
-from typing import Any, Dict, List, Optional, Sequence, Set
+import time
+from typing import Any, Collection, Dict, List, Optional, Sequence, Set
 
 from . import _messages as wire
 from ._copies import Copies, versions_after
@@ -56,6 +57,10 @@ _FORWARD = b"\0aft forward "
 _NAME_CHARACTERS_MAX = 45
 #: A loser reserves at most this many keys for each function.
 _DIGESTS_MAX = 10_000
+#: Among the reads of a try, a key with this prefix says that the key was missing.
+_MISSED = f"{_RESERVED}.missed/"
+#: More than the time for which a sidecar remembers that Anna lacks a key.
+_MISS_KEPT_S = 0.03
 
 
 class Transaction:
@@ -180,6 +185,8 @@ class Transaction:
             except OtherLattice:
                 found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
                 found.update(self._read([key for key in wanted if key not in found], known))
+            if self.plan.asks_first:
+                self._note_misses(found)
             if self.plan.left_members:
                 self._members.check_read(found, self.plan.left_members)
             return found
@@ -204,11 +211,18 @@ class Transaction:
         """At update-atomic: add to a set."""
         with self._lock:
             digest = digest_of(key)
-            if digest in self._read_digests or digest in self._before.history.read:
-                self._members.checked.add(key)
+            has_read = digest in self._read_digests or digest in self._before.history.read
+            # The put may rest on that read. But siblings cannot take turns, and must find each other.
+            if has_read and not self.plan.has_branches:
+                self._note_updated_sets([key])
             self._members.held.setdefault(key, set()).update(members)
             if self._is_forked:
                 self._members.merge()
+
+    @property
+    def held_sets(self) -> Collection[str]:
+        """The keys of the members that wait for their merge."""
+        return self._members.held.keys()
 
     @property
     def holds_members(self) -> bool:
@@ -218,7 +232,14 @@ class Transaction:
     def merge_members(self) -> None:
         """Show the held members to all, because the call ends, or another function may wait for them."""
         with self._lock:
+            if not self._members.held:
+                return
+            missed = (digest_of(_MISSED + key) for key in self._members.held)
+            creates_set = not self.history().read.isdisjoint(missed)
             self._members.merge()
+            # The next call in turn must find the set, also on a node that has just missed it.
+            if creates_set:
+                time.sleep(_MISS_KEPT_S)
 
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
@@ -386,20 +407,26 @@ class Transaction:
         has_room = len(self._read_digests) + len(keys) <= _DIGESTS_MAX
         self._read_digests.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS])
 
+    def _note_misses(self, entries: Dict[str, Any]) -> None:
+        self._note_reads([_MISSED + key for key, entry in entries.items() if not has_value(entry)])
+
+    def _note_updated_sets(self, keys: Sequence[str]) -> None:
+        """Let the schedulers treat sets as updated keys."""
+        self._written.update(map(_held_set_digest, keys))
+        self._read_digests.update(map(_held_set_digest, keys))
+
     def _read_held_sets(self, keys: Sequence[str]) -> Dict[str, Any]:
         held = [key for key in keys if key in self._members.held]
         if not held:
             return {}
         # Of two calls that add to a set and then read it, one must see the member of the other.
-        # But a retry would find its own member in a set that it checks. Siblings cannot take turns.
-        has_checked = not (self._members.checked.isdisjoint(held) or self.plan.has_branches)
-        if not (has_checked or self.history().updated):
+        if not self.history().updated:
             self._members.merge()
             return {}
-        # This try may lose, so its members stay here. The schedulers treat the set as an updated key.
-        self._written.update(map(_held_set_digest, held))
-        self._read_digests.update(map(_held_set_digest, held))
+        # This try may lose, so its members stay here.
+        self._note_updated_sets(held)
         entries = self._sidecar.get(held)
+        self._note_misses(dict(zip(held, entries)))
         return {key: self._members.added_to(key, entry) for key, entry in zip(held, entries)}
 
     def _with_waiting(self, request: Any) -> Any:

@@ -1,8 +1,8 @@
-"""A program that uploads a set. Its arguments are the scheduler's address and a key."""
+"""A program that uploads a set. Its arguments are the scheduler's address, a key and numbers."""
 
 import sys
 
 from cloudburst.client.client import CloudburstConnection
 
-ip, key = sys.argv[1:]
-assert CloudburstConnection(ip, ip, tid=61).put_object(key, {1})[key]
+ip, key, *numbers = sys.argv[1:]
+assert CloudburstConnection(ip, ip, tid=61).put_object(key, set(map(int, numbers)))[key]

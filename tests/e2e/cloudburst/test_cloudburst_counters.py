@@ -187,18 +187,37 @@ def test_no_try_takes_the_member_of_a_lost_one_for_old(cloudburst, prefix, tmp_p
     assert verb == "get" or "reads it before its own put" in error_of(result)
 
 
-def test_a_call_that_only_checks_and_joins_a_set_sees_the_others(cloudburst, prefix, tmp_path):
+@pytest.mark.parametrize("reads_again", [False, True])
+def test_calls_that_check_and_join_a_set_take_turns(cloudburst, prefix, tmp_path, reads_again):
     def join(own):
-        return [["get", prefix], ["put", prefix, {own}], ["get", prefix]]
+        return [["get", prefix], ["put", prefix, {own}], *[["get", prefix]] * reads_again]
 
     future, _ = overtaken(cloudburst, tmp_path, [*join(0), *gate(tmp_path)], join(1))
-    assert set(cloudburst.result(future)["read"][prefix]) == members(cloudburst, prefix) == {0, 1}
+    assert 1 in cloudburst.result(future)["read"][prefix]
+    assert members(cloudburst, prefix) == {0, 1}
 
 
-def test_a_set_as_a_result_joins_the_set_under_its_output_key(cloudburst, prefix):
-    cloudburst.result(cloudburst.single([["put", prefix, {0}]]))
+def upload_set(cloudburst, key, *numbers):
+    program = str(FILES / "programs/put_set.py")
+    command = [*cloudburst.installation.command("client", program), cloudburst.ip, key, *numbers]
+    return subprocess.run(
+        command, env=cloudburst.environment, timeout=PATIENCE_S, capture_output=True, check=False
+    )
+
+
+def test_the_upload_of_a_set_over_another_value_fails(cloudburst, prefix):
+    cloudburst.result(cloudburst.single([["put", prefix, 1]]))
+    assert b"another kind" in upload_set(cloudburst, prefix, "1").stderr
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_a_set_as_a_result_joins_the_set_under_its_output_key(cloudburst, prefix, is_uploaded):
+    if is_uploaded:
+        upload_set(cloudburst, prefix).check_returncode()
+    first = [["return", {0, 1}]] if is_uploaded else [["put", prefix, {0}], ["return", {1}]]
     dag = cloudburst.dag("a")
-    cloudburst.submit(dag.call({"a": [["return", {1}]]}, output_key=prefix))
+    for steps in first, [["exit"]]:
+        cloudburst.submit(dag.call({"a": steps}, output_key=prefix))
     counting = [["count", prefix + "calls"], ["return", {2}]]
     cloudburst.submit(dag.call({"a": counting}, output_key=prefix, client_id="id"))
     assert cloudburst.result(prefix + "calls") == 1
@@ -218,9 +237,7 @@ def test_an_update_of_a_future_fails_at_its_first_try(cloudburst, tmp_path):
 
 
 def test_put_object_lists_a_set_for_a_fill(cloudburst, prefix):
-    program = str(FILES / "programs/put_set.py")
-    command = [*cloudburst.installation.command("client", program), cloudburst.ip, prefix]
-    subprocess.run(command, env=cloudburst.environment, timeout=PATIENCE_S, check=True)
+    upload_set(cloudburst, prefix, "1").check_returncode()
     assert members(cloudburst, prefix) == {1}
     assert prefix.encode() in cloudburst.store.elements("aft-cloudburst/dags")
 

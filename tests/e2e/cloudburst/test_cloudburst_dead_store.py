@@ -59,7 +59,9 @@ def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path)
             with ReaderAt(server) as store:
                 store.put("set", SET, members.SerializeToString())
         assert read() == [*keys, "new", "old"]
-        upload = installation.command("client", str(FILES / "programs/put_set.py"), ips[0], "uploaded")
+        upload = installation.command(
+            "client", str(FILES / "programs/put_set.py"), ips[0], "uploaded", "1"
+        )
         subprocess.run(upload, env=installation.environment(tmp_path), timeout=PATIENCE_S, check=True)
         for server in servers:
             with ReaderAt(server) as store:
