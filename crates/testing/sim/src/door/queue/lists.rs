@@ -1,4 +1,4 @@
-//! Ready lists that lose entries, as after a move of the store. These choices have a random stream of their own.
+//! Ready lists that lose entries and reservations, as after a move of the store. These choices have a random stream of their own.
 
 use std::sync::Arc;
 
@@ -15,6 +15,8 @@ pub(in crate::door) struct Losses {
     rng: Rng,
     /// The chance of a loss before each request to a list.
     chance: f64,
+    /// Reservations end at once. So nodes pick the same message, and only their guards keep them apart.
+    ends_reservations: bool,
 }
 
 impl Losses {
@@ -22,7 +24,8 @@ impl Losses {
         let mut rng = Rng::with_seed(seed.rotate_left(41) ^ 0x1057);
         let has_losses = rng.u32(..3) == 0 || options.flaw == Some(Flaw::HealsNoList);
         let chance = if has_losses { rng.f64() * 0.3 } else { 0.0 };
-        Self { rng, chance }
+        let ends_reservations = !has_losses && options.flaw.is_none() && rng.u32(..3) == 0;
+        Self { rng, chance, ends_reservations }
     }
 }
 
@@ -39,7 +42,10 @@ impl World<'_> {
             Arc::make_mut(pick).limit += 64;
         }
         let may_lose = pick.is_shared && pick.list.topic == TOPIC && !self.clients.are_stopped();
-        let Losses { rng, chance } = &mut self.doors.losses;
+        let Losses { rng, chance, ends_reservations } = &mut self.doors.losses;
+        if may_lose && *ends_reservations && pick.reserved_until_ms > pick.now_ms {
+            Arc::make_mut(pick).reserved_until_ms = pick.now_ms + 1;
+        }
         if !may_lose || rng.f64() >= *chance {
             return;
         }
