@@ -35,16 +35,24 @@ BEGIN
 END
 $$;
 
--- Whether a subquery has a name that may be a column of a function, of VALUES or of another query. No catalog has those.
+-- Whether a subquery has a name that may belong to the row, and that no catalog has: the row itself, or a column of a further source.
 CREATE OR REPLACE FUNCTION aft.check_may_be_correlated(subquery text, code text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    no_column CONSTANT text := $r$(?:::|\mas\M)\s*\w+|\w*[.]?\u0001|\m(?:select|cast)\M$r$;
+    no_column CONSTANT text := $r$(?:::|\mas\M)\s*\w+|\w*[.]?\u0001|\m(?:select|cast|from)\M$r$;
     no_source CONSTANT text := $r$\m(?:delete|distinct)\s+from\M$r$;
+    target CONSTANT text := $r$\m(?:update|delete)\M((?:(?!\m(?:set|where)\M).)*)$r$;
+    names CONSTANT text[] := ARRAY(
+        SELECT parts[1] FROM regexp_matches(regexp_replace(lower(replace(subquery, '"', '')), no_column, ' ', 'g'), $r$\m[^\W\d]\w*$r$, 'g') AS parts
+    );
 BEGIN
-    RETURN regexp_replace(replace(subquery, '"', ''), no_column, ' ', 'gi') ~ $r$\m[^\W\d]$r$ AND EXISTS (
-        SELECT FROM regexp_split_to_table(code, $r$;|\mloop\M$r$, 'i') AS statement
-        WHERE strpos(statement, subquery) > 0
-            AND regexp_replace(replace(statement, subquery, ' '), no_source, ' ', 'gi') ~* $r$\m(?:from|using)\M$r$
+    RETURN cardinality(names) > 0 AND EXISTS (
+        SELECT FROM regexp_split_to_table(code, $r$;|\mloop\M$r$, 'i') AS statement, lower(replace(statement, subquery, ' ')) AS around
+        WHERE strpos(statement, subquery) > 0 AND (
+            regexp_replace(around, no_source, ' ', 'g') ~ $r$\m(?:from|using)\M$r$
+            OR regexp_split_to_array(substring(around FROM target), $r$\W+$r$) && names
+            -- A name in quotes need not be a word.
+            OR strpos(subquery, '"') > 0
+        )
     );
 END
 $$;
