@@ -163,7 +163,8 @@ def test_a_job_cleans_up_after_the_end_of_its_run(may_end) -> None:
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling")
-def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks() -> None:
+@pytest.mark.parametrize("start", [asyncio.create_task, asyncio.Task])
+def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks(start) -> None:
     client, seen = FakeAft().client(), []
     worker = aft.Worker(client, "shop")
 
@@ -178,7 +179,7 @@ def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks() -> None:
     async def pay(message):
         seen.append(message.payload)
         if message.payload == b"hangs":
-            await asyncio.gather(charge(), asyncio.Event().wait())
+            await asyncio.gather(start(charge()), asyncio.Event().wait())
 
     emit(client, "pay", b"hangs", b"next")
     worker.drain()

@@ -104,9 +104,7 @@ class Job:
             await asyncio.wait([task], timeout=self._left_s())
         if task.done() and (self._has_begun or self._left_s() != 0):
             return task.result()
-        task.cancel()
-        await asyncio.wait([task])
-        await self._calls.wait_for_cancelled_tasks()
+        await self._calls.cancel(task)
         if not self._has_begun:
             self._discard()
             return TimeoutError("the job has timed out before it began: its event loop was blocked")

@@ -12,7 +12,7 @@ import contextlib
 import functools
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import CancelledError, Executor, Future
 from contextvars import ContextVar
 from typing import Any
@@ -44,12 +44,15 @@ class ExecutorCalls:
         """Note a task of the job."""
         self._tasks.add(task)
 
-    async def wait_for_cancelled_tasks(self) -> None:
-        """Wait for their clean-up, since ``gather`` ends with its first cancelled task."""
-        # Python 3.10 does not tell a cancelled task from one in the background.
-        if sys.version_info >= (3, 11):
-            while ending := [task for task in self._tasks if task.cancelling() and not task.done()]:
-                await asyncio.wait(ending)
+    async def cancel(self, task: asyncio.Task[Any]) -> None:
+        """Cancel the job's task, and wait for each clean-up: ``gather`` ends with its first one."""
+        of_others = _being_cancelled(asyncio.all_tasks())
+        task.cancel()
+        # A task need not come from `create_task`.
+        self._tasks.update(_being_cancelled(asyncio.all_tasks()) - of_others)
+        await asyncio.wait([task])
+        while ending := _being_cancelled(self._tasks):
+            await asyncio.wait(ending)
 
     def wait(self) -> None:
         """Block until the calls of the cancelled job have ended. The loop need not run meanwhile."""
@@ -71,6 +74,13 @@ class _FollowedExecutor(Executor):
         call = self._executor.submit(function, *args, **kwargs)
         self.calls.append(call)
         return call
+
+
+def _being_cancelled(tasks: Iterable[asyncio.Task[Any]]) -> set[asyncio.Task[Any]]:
+    if sys.version_info >= (3, 11):
+        return {task for task in tasks if task.cancelling() and not task.done()}
+    # Python 3.10 does not tell a cancelled task from one in the background.
+    return set()
 
 
 def _wrap(loop: asyncio.AbstractEventLoop) -> None:
