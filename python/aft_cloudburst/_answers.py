@@ -70,7 +70,7 @@ class Answers:
     ) -> bytes:
         plan = transaction.plan
         written = list(transaction.history().written) if takes_turns else []
-        at_stake = list(transaction.history().updated) if transaction.holds_members else []
+        at_stake = transaction.at_stake()
         commit_id = transaction.prepare()
         return self._link.announce(
             Intent(

@@ -9,6 +9,7 @@ import functools
 import importlib.abc
 import importlib.machinery
 import sys
+import warnings
 from typing import Any
 
 from ._members import is_set
@@ -25,6 +26,7 @@ STORED_AT = "aft:"
 _MODULE = "cloudburst.client.client"
 #: The sidecars may have the order not to publish the key.
 _PUBLISHED_S = 5.0
+_HIDDEN_SET = "{!r} has a set, which only get_object gives from now on; functions read the new value"
 
 
 def install() -> None:
@@ -90,5 +92,12 @@ def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
     answer = response.response_id[len(STORED_AT) :]
     if not response.success:
         raise RuntimeError(f"cannot write {key!r}: {answer}")
-    poll(lambda: getattr(connection.kvs_client.get(key)[key], "ts", 0) >= int(answer), _PUBLISHED_S)
+
+    def is_published() -> bool:
+        stored = connection.kvs_client.get(key)[key]
+        if is_set(stored):
+            warnings.warn(_HIDDEN_SET.format(key), RuntimeWarning, stacklevel=1)
+        return is_set(stored) or getattr(stored, "ts", 0) >= int(answer)
+
+    poll(is_published, _PUBLISHED_S)
     return True

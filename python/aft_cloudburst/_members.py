@@ -25,6 +25,23 @@ class Members:
         for key, member in before.held_members:
             self.held.setdefault(key, set()).add(member)
         self.merged = set(before.merged_members)
+        #: The sets that this function has read again after their merge, and so waits for.
+        self.polled: Set[str] = set()
+
+    def hold(self, key: str, members: Set[bytes]) -> bool:
+        """Keep members for the merge. Returns whether one of them is new to this try."""
+        held = self.held.setdefault(key, set())
+        is_new = not _digests(key, members - held) <= self.merged
+        held.update(members)
+        if is_new:
+            self.polled.discard(key)
+        return is_new
+
+    def note_get(self, keys: Iterable[str]) -> None:
+        """Take note of a get after a merge."""
+        for key in {key for key, _ in self.merged}.intersection(keys):
+            if _digests(key, self.held.get(key, ())) <= self.merged:
+                self.polled.add(key)
 
     def merge(self) -> None:
         """Give all held members to the store."""

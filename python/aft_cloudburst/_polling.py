@@ -32,6 +32,10 @@ class Repeats:
         #: For each subject, the number of questions and the time of the first one.
         self._asked: Dict[str, Tuple[int, float]] = {}
 
+    def note_progress(self) -> None:
+        """Begin the count again, because the function has done something new."""
+        self._asked.clear()
+
     def seems_to_wait(self, subjects: Sequence[str], losses: int) -> bool:
         """Count questions whose answers can change. After ``True``, the count begins again."""
         now = time.monotonic()

@@ -79,7 +79,7 @@ class Sink:
         (entry,) = sidecar.get([key], after)
         if has_value(entry):
             return bool(members_in(entry))
-        # Anna shows an empty set as missing, but its upload has listed it.
+        # Anna shows an empty set as missing, but its put has listed it.
         return key.encode() in members_in(sidecar.get([FILL_LIST])[0])
 
     def _would_hide_set(self, step: Step) -> bool:

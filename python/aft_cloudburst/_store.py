@@ -14,6 +14,7 @@ from ._errors import MissingReferences, Refused, TemporaryError
 from ._futures import is_generated
 from ._members import is_set, merge_lattice
 from ._polling import Polling, Repeats
+from ._replicas import list_for_fill
 from ._retries import retry
 from ._sidecar import Sidecar, has_value
 from ._transaction import Transaction
@@ -258,9 +259,12 @@ class Store:
             if is_outside:
                 # A reader of this put may expect the earlier puts.
                 transaction.merge_members()
+            if is_set(lattice):
+                self._prepare_set(transaction, key, lattice)
             is_inside_set = is_set(lattice) and not is_outside
             if is_inside_set and self.sidecar.has_isolation():
-                transaction.put_members(key, lattice.reveal())
+                if transaction.put_members(key, lattice.reveal()):
+                    run.repeats.note_progress()
             elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
                 merge_lattice(self.sidecar, key, lattice)
@@ -273,6 +277,14 @@ class Store:
                 transaction.put(key, lattice.reveal())
         # A function that reads its own put has not waited for the key.
         run.polling.note((), keys)
+
+    def _prepare_set(self, transaction: Transaction, key: str, lattice: Any) -> None:
+        # The commit would hide the set from functions, and Anna would hide the commit from clients.
+        if transaction.has_just_put(key):
+            raise Refused(f"cannot write a set to {key!r}, which has another kind of value")
+        # Only the list tells an empty set from a missing key.
+        if not lattice.reveal():
+            list_for_fill(self._put_alone, key)
 
     def _put_alone(self, key: str, lattice: Any) -> bytes:
         """Write a key at once, and return the session token."""

@@ -107,9 +107,9 @@ class Transaction:
     def history(self, error: Optional[BaseException] = None) -> History:
         """Say what the try has done so far, and why it has failed."""
         before = self._before.history
-        shown = {_held_set_digest(key) for key, _ in self._members.merged}
+        polled = set(map(_held_set_digest, self._members.polled))
         return History(
-            written=(before.written | self._written) - shown,
+            written=(before.written | self._written) - polled,
             has_side_effects=self.has_side_effects or bool(self._members.merged),
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
@@ -175,6 +175,8 @@ class Transaction:
                 self._note_reads([key for key in keys if key not in found])
             if self._members.held:
                 found.update(self._read_held_sets([key for key in keys if key not in found]))
+            if self._members.merged:
+                self._members.note_get(keys)
             if self._plain is not None:
                 found.update(self._plain.read(self._unwritten(keys)))
                 # Other executors may lack the value that this one knows.
@@ -207,17 +209,22 @@ class Transaction:
             if is_full or self._is_forked:
                 self.flush()
 
-    def put_members(self, key: str, members: Set[bytes]) -> None:
-        """At update-atomic: add to a set."""
+    def has_just_put(self, key: str) -> bool:
+        """Whether a value of this key waits in the executor."""
+        return key in self._waiting
+
+    def put_members(self, key: str, members: Set[bytes]) -> bool:
+        """At update-atomic: add to a set. Returns whether a member is new to this try."""
         with self._lock:
             digest = digest_of(key)
             has_read = digest in self._read_digests or digest in self._before.history.read
             # The put may rest on that read. But siblings cannot take turns, and must find each other.
             if has_read and not self.plan.has_branches:
                 self._note_updated_sets([key])
-            self._members.held.setdefault(key, set()).update(members)
+            is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
+            return is_new
 
     @property
     def held_sets(self) -> Collection[str]:
@@ -228,6 +235,10 @@ class Transaction:
     def holds_members(self) -> bool:
         """Whether `merge_members` has something to do."""
         return bool(self._members.held)
+
+    def at_stake(self) -> List[int]:
+        """List the digests on which the schedulers judge a try with members. The store guards no set."""
+        return list(self.history().updated) if self._members.held or self._members.merged else []
 
     def merge_members(self) -> None:
         """Show the held members to all, because the call ends, or another function may wait for them."""
@@ -246,7 +257,7 @@ class Transaction:
         if self.plan.left_members:
             self._members.require(self.plan.left_members)
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
-        if self.holds_members and self.history().updated:
+        if self.at_stake():
             self.has_written = True
 
     def flush(self) -> None:

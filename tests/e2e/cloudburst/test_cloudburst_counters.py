@@ -197,6 +197,22 @@ def test_calls_that_check_and_join_a_set_take_turns(cloudburst, prefix, tmp_path
     assert members(cloudburst, prefix) == {0, 1}
 
 
+@pytest.mark.parametrize("sends", [False, True])
+def test_a_slow_call_does_not_rely_on_an_outdated_set(cloudburst, prefix, tmp_path, sends):
+    rounds = [[["get", prefix], ["compute", 0.1], ["put", prefix, {own}]] for own in range(1, 6)]
+    steps = [step for steps in rounds for step in steps] + [["send"]] * sends
+    future, _ = overtaken(
+        cloudburst, tmp_path, [*steps, *gate(tmp_path)], [["get", prefix], ["put", prefix, {0}]]
+    )
+    result = cloudburst.result(future)
+    assert prefix in error_of(result) if sends else 0 in result["read"][prefix]
+
+
+def test_a_set_over_a_value_of_the_same_call_fails(cloudburst, prefix):
+    future = cloudburst.single([["put", prefix, [1]], ["put", prefix, {2}]])
+    assert "another kind" in error_of(cloudburst.result(future))
+
+
 def upload_set(cloudburst, key, *numbers):
     program = str(FILES / "programs/put_set.py")
     command = [*cloudburst.installation.command("client", program), cloudburst.ip, key, *numbers]
@@ -210,11 +226,13 @@ def test_the_upload_of_a_set_over_another_value_fails(cloudburst, prefix):
     assert b"another kind" in upload_set(cloudburst, prefix, "1").stderr
 
 
-@pytest.mark.parametrize("is_uploaded", [False, True])
-def test_a_set_as_a_result_joins_the_set_under_its_output_key(cloudburst, prefix, is_uploaded):
-    if is_uploaded:
+@pytest.mark.parametrize("origin", ["upload", "earlier call", "same call"])
+def test_a_set_as_a_result_joins_the_set_under_its_output_key(cloudburst, prefix, origin):
+    if origin == "upload":
         upload_set(cloudburst, prefix).check_returncode()
-    first = [["return", {0, 1}]] if is_uploaded else [["put", prefix, {0}], ["return", {1}]]
+    elif origin == "earlier call":
+        cloudburst.result(cloudburst.single([["put", prefix, set()]]))
+    first = [["return", {0, 1}]] if origin != "same call" else [["put", prefix, {0}], ["return", {1}]]
     dag = cloudburst.dag("a")
     for steps in first, [["exit"]]:
         cloudburst.submit(dag.call({"a": steps}, output_key=prefix))
