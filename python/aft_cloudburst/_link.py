@@ -72,7 +72,7 @@ class Intent(NamedTuple):
 
     @staticmethod
     def decode(frame: bytes) -> "Intent":
-        return Intent(*json.loads(frame))
+        return Intent(*json.loads(frame.decode()))
 
 
 def connect(context: Any, ip: str, port: int = PORT) -> Any:
@@ -240,9 +240,12 @@ class Link:
 
 def _answer(socket: Any, name: bytes, until: float, at: int) -> List[bytes]:
     """Wait for the message with a name in the frame ``at``. Gives one empty frame after ``until``."""
-    # Mostly the answer is there already, and a poll would cost more than its receipt.
-    while _has_message(socket) or socket.poll(max(0, round((until - time.monotonic()) * 1000))):
-        frames: List[bytes] = socket.recv_multipart()
+    while True:
+        # A poll would cost more than the receipt.
+        socket.setsockopt(zmq.RCVTIMEO, max(0, round((until - time.monotonic()) * 1000)))
+        try:
+            frames: List[bytes] = socket.recv_multipart()
+        except zmq.Again:
+            return [b""]
         if frames[at : at + 1] == [name]:
             return frames
-    return [b""]

@@ -14,6 +14,8 @@ from typing import Any, Callable, Dict, Iterable, List, Optional
 
 import zmq
 
+from ._members import is_set
+
 #: The scheduler can do without the caches' reports, so it waits this long for one.
 _REPORT_WAITS_S = (0.1,)
 #: After an unanswered report, the scheduler asks for no report for this long. So one round waits once.
@@ -37,10 +39,6 @@ class Unanswered(Exception):
 def _for_ever() -> Iterable[float]:
     # The waits grow, because a large value takes long.
     return itertools.chain((1.0, 2.0, 4.0, 8.0, 16.0, 32.0), itertools.repeat(64.0))
-
-
-def _is_set(lattice: Any) -> bool:
-    return isinstance(lattice, import_module("anna.lattices").SetLattice)
 
 
 def _listed(given: Any) -> List[Any]:
@@ -88,12 +86,12 @@ class Replicas:
         found: Dict[str, Any] = self._client.get(keys)
         # A replica that has restarted lacks most keys, and has only the newest members of a set.
         for key in list(found):
-            while (found[key] is None or _is_set(found[key])) and len(self._asking.get(key, ())) > 1:
+            while (found[key] is None or is_set(found[key])) and len(self._asking.get(key, ())) > 1:
                 del self._asking[key][0]
                 other = self._client.get(key)[key]
                 if found[key] is None:
                     found[key] = other
-                elif _is_set(other):
+                elif is_set(other):
                     found[key] = type(other)(found[key].reveal() | other.reveal())
         return found
 
