@@ -503,6 +503,7 @@ def test_a_repetition_in_a_nested_query_gets_a_warning(connect: Connect) -> None
         "UPDATE totals SET sum = 1 WHERE (WITH a AS (SELECT) SELECT aft.once('f' || id) FROM a)",
         "UPDATE totals SET sum = 1 FROM unnest('{g}'::text[]) sale WHERE (SELECT aft.once(sale))",
         "UPDATE totals whole SET note = (SELECT aft.emit('t', to_jsonb(whole))) WHERE id = 1",
+        "UPDATE totals SET sum = 1 WHERE id = 1 AND ((SELECT aft.once('h')) LIMIT id)",
         "SELECT in_sql()",
         "SELECT in_loop()",
         f"SELECT aft.once('a'); {update}",

@@ -84,6 +84,8 @@ DECLARE
     -- A call that lies deeper counts as bare, since each subquery around it may be evaluated again.
     subquery_with_deep_call CONSTANT text :=
         $r$(?<!\m(?:as|materialized)\s*)[(]\s*(?:select\M[^()]*\u0002|with\M[^()]*[\u0001\u0002])[^()]*[)]$r$;
+    -- A query can begin with a subquery.
+    call_at_start CONSTANT text := $r$\u0002(?=\s*(?:union|intersect|except|order|limit|offset|fetch)\M)$r$;
     levels text := '';
     -- A subquery in the arguments of a call, or behind them, can name the locked row, too.
     subquery_behind_call CONSTANT text := $r$([(]\s*select\M[^()]*\u0001[(]?[^()]*)[(]\s*select\M([^()]*)[)]$r$;
@@ -107,6 +109,9 @@ BEGIN
         code := regexp_replace(code, subquery_with_deep_call, $r$\&$r$ || chr(1), 'gi');
         code := regexp_replace(regexp_replace(code, subquery_with_call, $r$\&$r$ || chr(2), 'gi'), subquery, ' ', 'gi');
     END LOOP;
+    IF is_strict THEN
+        code := regexp_replace(code, call_at_start, chr(1), 'gi');
+    END IF;
     RETURN code || replace(levels, chr(2), chr(1));
 END
 $$;
