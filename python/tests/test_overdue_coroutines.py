@@ -172,6 +172,7 @@ def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks(start) -> None:
         try:
             await asyncio.Event().wait()
         finally:
+            asyncio.current_task().uncancel()
             await asyncio.sleep(0.3)
             seen.append("cleaned")
 

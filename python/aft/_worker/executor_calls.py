@@ -48,9 +48,8 @@ class ExecutorCalls:
         """Cancel the job's task, and wait for each clean-up: ``gather`` ends with its first one."""
         of_others = _being_cancelled(asyncio.all_tasks())
         task.cancel()
-        # A task need not come from `create_task`.
-        self._tasks.update(_being_cancelled(asyncio.all_tasks()) - of_others)
-        await asyncio.wait([task])
+        # A task need not come from `create_task`, and may call `uncancel` for its clean-up.
+        await asyncio.wait({task} | (_being_cancelled(asyncio.all_tasks()) - of_others))
         while ending := _being_cancelled(self._tasks):
             await asyncio.wait(ending)
 
