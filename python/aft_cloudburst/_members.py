@@ -7,7 +7,7 @@ commit never lacks them.
 
 import sys
 import zlib
-from typing import Any, Dict, Iterable, Set
+from typing import Any, Dict, Iterable, List, Set
 
 from . import _messages as wire
 from ._errors import Refused
@@ -25,8 +25,10 @@ class Members:
         for key, member in before.held_members:
             self.held.setdefault(key, set()).add(member)
         self.merged = set(before.merged_members)
-        #: The sets that this function has read again after their merge, and so waits for.
+        #: The sets that this function has seen grow after their merge, and so has waited for.
         self.polled: Set[str] = set()
+        #: This function's first ``Entry`` of each key that is a set, or may become one.
+        self._first_reads: Dict[str, Any] = {}
 
     def hold(self, key: str, members: Set[bytes]) -> bool:
         """Keep members for the merge. Returns whether one of them is new to this try."""
@@ -37,11 +39,18 @@ class Members:
             self.polled.discard(key)
         return is_new
 
-    def note_get(self, keys: Iterable[str]) -> None:
-        """Take note of a get after a merge."""
-        for key in {key for key, _ in self.merged}.intersection(keys):
-            if _digests(key, self.held.get(key, ())) <= self.merged:
-                self.polled.add(key)
+    def note_get(self, entries: Dict[str, Any]) -> List[str]:
+        """Take note of a get. Returns the merged sets in which a member of another call has appeared."""
+        for key, entry in entries.items():
+            if entry.lattice or not has_value(entry):
+                # A part of a response would keep the whole response in memory.
+                self._first_reads.setdefault(key, wire.Entry(lattice=entry.lattice, value=entry.value))
+        merged = {key for key, _ in self.merged} & entries.keys() & self._first_reads.keys()
+        return [key for key in merged if self._has_grown(key, entries[key])]
+
+    def _has_grown(self, key: str, entry: Any) -> bool:
+        appeared = members_in(entry) - members_in(self._first_reads[key])
+        return bool(self._not_put(_digests(key, appeared)))
 
     def merge(self) -> None:
         """Give all held members to the store."""

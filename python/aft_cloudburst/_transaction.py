@@ -5,6 +5,7 @@ of its own, which ends in the next token or in the commit. No sidecar holds anyt
 """
 
 import contextlib
+import logging
 import threading
 import time
 from typing import Any, Collection, Dict, List, Optional, Sequence, Set
@@ -61,6 +62,7 @@ _DIGESTS_MAX = 10_000
 _MISSED = f"{_RESERVED}.missed/"
 #: More than the time for which a sidecar remembers that Anna lacks a key.
 _MISS_KEPT_S = 0.03
+_log = logging.getLogger("aft_cloudburst")
 
 
 class Transaction:
@@ -175,8 +177,6 @@ class Transaction:
                 self._note_reads([key for key in keys if key not in found])
             if self._members.held:
                 found.update(self._read_held_sets([key for key in keys if key not in found]))
-            if self._members.merged:
-                self._members.note_get(keys)
             if self._plain is not None:
                 found.update(self._plain.read(self._unwritten(keys)))
                 # Other executors may lack the value that this one knows.
@@ -189,6 +189,7 @@ class Transaction:
                 found.update(self._read([key for key in wanted if key not in found], known))
             if self.plan.asks_first:
                 self._note_misses(found)
+                self._give_up_turns(self._members.note_get(found))
             if self.plan.left_members:
                 self._members.check_read(found, self.plan.left_members)
             return found
@@ -420,6 +421,15 @@ class Transaction:
 
     def _note_misses(self, entries: Dict[str, Any]) -> None:
         self._note_reads([_MISSED + key for key, entry in entries.items() if not has_value(entry)])
+
+    def _give_up_turns(self, grown: Sequence[str]) -> None:
+        """Let functions that have waited for each other's members both commit."""
+        for key in grown:
+            if _held_set_digest(key) in self.history().written:
+                self._members.polled.add(key)
+                _log.warning(
+                    "a function polls the set %r, so its reads of that set are not guarded", key
+                )
 
     def _note_updated_sets(self, keys: Sequence[str]) -> None:
         """Let the schedulers treat sets as updated keys."""

@@ -143,11 +143,12 @@ def test_a_long_function_shows_its_progress_in_a_set(cloudburst, prefix, tmp_pat
     assert isinstance(cloudburst.result(future), dict)
 
 
-def test_running_functions_find_each_other_through_a_set(cloudburst, prefix):
+@pytest.mark.parametrize("reads_first", [False, True])
+def test_running_functions_find_each_other_through_a_set(cloudburst, prefix, reads_first):
     futures = []
     for own, dag in enumerate(on_each_executor(cloudburst).values()):
         steps = [["count", f"{prefix}{own}"], ["put", prefix, {own}], ["poll member", prefix, 1 - own]]
-        futures.append(cloudburst.submit(dag.call({"a": steps})))
+        futures.append(cloudburst.submit(dag.call({"a": [["get", prefix]] * reads_first + steps})))
     assert [cloudburst.result(future)["name"] for future in futures] == ["a", "a"]
 
 
@@ -206,6 +207,13 @@ def test_a_slow_call_does_not_rely_on_an_outdated_set(cloudburst, prefix, tmp_pa
     )
     result = cloudburst.result(future)
     assert prefix in error_of(result) if sends else 0 in result["read"][prefix]
+
+
+def test_further_gets_of_a_set_do_not_end_the_turn(cloudburst, prefix, tmp_path):
+    join = [["get", prefix], ["put", prefix, {1}]]
+    again = [["compute", 0.1], ["get", prefix]] * 6
+    future, _ = overtaken(cloudburst, tmp_path, [*join, *gate(tmp_path), *again], join)
+    assert prefix in error_of(cloudburst.result(future))
 
 
 def test_a_set_over_a_value_of_the_same_call_fails(cloudburst, prefix):
