@@ -2,12 +2,15 @@
 
 import contextlib
 import logging
-from typing import Any, Collection, Iterator, Optional, Set
+import time
+from typing import Any, Collection, Dict, Iterator, Optional, Set
 
 from ._presence import Executor, Presence
 
 #: A function gets another executor after this time. A quick restart should use up no free executor.
 _PINNED_ELSEWHERE_AFTER_S = 3.0
+#: A report may be older than a pin. So a pin is lost only if reports lack it for this long.
+_UNREPORTED_S = 3.0
 #: Cloudburst's number for an executor without a GPU.
 _CPU = 0
 _log = logging.getLogger("aft_cloudburst")
@@ -18,6 +21,7 @@ def avoiding(policy: Any, presence: Presence) -> Any:
     pick, pin = policy.pick_executor, policy.pin_function
     process_status = policy.process_status
     pinned_here: Set[str] = set()
+    unreported: Dict[Executor, Dict[str, float]] = {}
 
     def pick_executor(references: Any, name: Optional[str] = None, *more: Any) -> Any:
         away = presence.away()
@@ -40,6 +44,7 @@ def avoiding(policy: Any, presence: Presence) -> Any:
         for locations in policy.function_locations.values():
             locations[:] = dict.fromkeys(locations)
         process_status(status)
+        _forget_lost_pins(policy, status, unreported.setdefault((status.ip, status.tid), {}))
         # In local mode, an executor with functions is free. A restarted scheduler would not know that.
         if policy.local and status.running and status.type == _CPU:
             policy.unpinned_cpu_executors.add((status.ip, status.tid))
@@ -47,6 +52,18 @@ def avoiding(policy: Any, presence: Presence) -> Any:
     policy.pick_executor, policy.pin_function = pick_executor, pin_function
     policy.process_status = process_and_repair
     return policy
+
+
+def _forget_lost_pins(policy: Any, status: Any, missed_at: Dict[str, float]) -> None:
+    """Drop the pins that an executor lost before its report. Cloudburst only compares two reports."""
+    executor = status.ip, status.tid
+    now = time.monotonic()
+    for name, locations in policy.function_locations.items():
+        if name in status.functions or executor not in locations:
+            missed_at.pop(name, None)
+        elif now >= missed_at.setdefault(name, now) + _UNREPORTED_S:
+            locations.remove(executor)
+            del missed_at[name]
 
 
 def _free_for(policy: Any, function: Any) -> Any:

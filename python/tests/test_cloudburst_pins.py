@@ -1,0 +1,36 @@
+"""A scheduler forgets the pin of an executor that has restarted before it could report that pin."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from aft_cloudburst._placement import avoiding
+from aft_cloudburst._presence import Presence
+
+EXECUTOR = ("127.0.0.1", 0)
+
+
+@pytest.mark.parametrize(
+    ("reports", "locations"),
+    [
+        ([(0, []), (5, [])], []),
+        ([(0, []), (0.1, []), (0.2, ["pay"]), (5, ["pay"])], [EXECUTOR]),
+    ],
+    ids=["lost pin", "reports from before the pin"],
+)
+def test_only_a_pin_that_stays_unreported_is_forgotten(monkeypatch, reports, locations):
+    policy = SimpleNamespace(
+        function_locations={"pay": [EXECUTOR]},
+        local=False,
+        pick_executor=None,
+        pin_function=None,
+        process_status=lambda status: None,
+    )
+    avoiding(policy, Presence())
+    for now, functions in reports:
+        status = SimpleNamespace(ip=EXECUTOR[0], tid=EXECUTOR[1], functions=functions)
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "monotonic", lambda now=now: now)
+            policy.process_status(status)
+    assert policy.function_locations["pay"] == locations
