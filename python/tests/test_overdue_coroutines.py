@@ -162,7 +162,6 @@ def test_a_job_cleans_up_after_the_end_of_its_run(may_end) -> None:
     until(lambda: status(client).dead_letters and not status(client).held)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling")
 @pytest.mark.parametrize("start", [asyncio.create_task, asyncio.Task])
 def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks(start) -> None:
     client, seen = FakeAft().client(), []
@@ -172,7 +171,8 @@ def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks(start) -> None:
         try:
             await asyncio.Event().wait()
         finally:
-            asyncio.current_task().uncancel()
+            if sys.version_info >= (3, 11):
+                asyncio.current_task().uncancel()
             await asyncio.sleep(0.3)
             seen.append("cleaned")
 

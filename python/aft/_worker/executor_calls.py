@@ -78,8 +78,16 @@ class _FollowedExecutor(Executor):
 def _being_cancelled(tasks: Iterable[asyncio.Task[Any]]) -> set[asyncio.Task[Any]]:
     if sys.version_info >= (3, 11):
         return {task for task in tasks if task.cancelling() and not task.done()}
-    # Python 3.10 does not tell a cancelled task from one in the background.
-    return set()
+    return {task for task in tasks if _has_pending_cancellation(task) and not task.done()}
+
+
+def _has_pending_cancellation(future: asyncio.Future[Any] | None) -> bool:
+    """Python 3.10 shows a cancellation only in private fields, and only until the task runs again."""
+    if future is None:
+        return False
+    is_marked = getattr(future, "_must_cancel", False) or getattr(future, "_cancel_requested", False)
+    awaited = getattr(future, "_fut_waiter", None)
+    return is_marked or future.cancelled() or _has_pending_cancellation(awaited)
 
 
 def _wrap(loop: asyncio.AbstractEventLoop) -> None:
