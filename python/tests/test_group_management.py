@@ -32,6 +32,25 @@ def test_a_message_keeps_its_id_through_dead_letters_and_redrives(world: World) 
     assert [message.id for message in client.consume("failed", "alerts")] == [sent]
 
 
+@ON_ONE_WAY
+def test_dead_letters_outlast_the_limit_that_has_made_them(world: World) -> None:
+    client = world.client
+    client.declare_group("orders", "mail", deliveries_max=1, dead_letter_topic="failed")
+    sent = [client.run(lambda txn: txn.emit("orders", b"1")).value for _ in range(2)]
+    for message in client.consume("orders", "mail"):
+        client.fail(message)
+    for _ in range(2):
+        client.declare_group("orders", "mail")
+    assert client.groups("orders")[0].dead_letters == 2
+    assert ids_of(client, dead_letters=True) == sent
+    assert client.drop("orders", "mail", sent[1:]) == 1
+    assert client.redrive("orders", "mail") == 1
+    for message in client.consume("orders", "mail"):
+        client.fail(message)
+        break
+    assert (ids_of(client), ids_of(client, dead_letters=True)) == (sent[:1], [])
+
+
 def test_the_history_is_bounded(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", pause=0.001, pause_max=0.001)

@@ -97,6 +97,8 @@ class _Group:
     #: For each consumer that has found only paused messages: the end of the first pause.
     awaited_ms: dict[str, int] = field(default_factory=dict)
     is_paused: bool = False
+    #: Outlasts a declaration without one, since the topic may still have letters.
+    dead_letter_topic: str = ""
 
     def lane_of(self, message: _Message) -> str:
         return (message.key or message.id) if self.settings.shared else ""
@@ -209,6 +211,7 @@ class Outbox:
         else:
             group = groups.setdefault(declare.group, _Group(declare))
             group.settings, group.is_declared = declare, True
+            group.dead_letter_topic = declare.dead_letter_topic or group.dead_letter_topic
 
     def _living(self, topic: str) -> list[_Group]:
         oldest_ms = self._cluster.now_ms() - GROUP_LIFETIME_MS
@@ -524,9 +527,9 @@ class Outbox:
 
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group
-        stored = self._stored(group.settings.dead_letter_topic)
+        stored = self._stored(group.dead_letter_topic)
         letters = [message for message in stored.values() if message.failed_in == names]
-        if handlers := self._living(group.settings.dead_letter_topic):
+        if handlers := self._living(group.dead_letter_topic):
             return [letter for letter in letters if any(handler.wants(letter) for handler in handlers)]
         return letters
 
@@ -574,7 +577,7 @@ class Outbox:
         if (group := self._groups[redrive.topic].get(redrive.group)) is not None:
             for dead in self._dead_letters(group):
                 if not redrive.message_ids or dead.first_id in redrive.message_ids:
-                    self._remove(group.settings.dead_letter_topic, dead)
+                    self._remove(group.dead_letter_topic, dead)
                     again = self._add_copy(redrive.topic, dead)
                     again.only_for = redrive.group
                     again.own_keys = dead.own_keys[:-1]
@@ -610,7 +613,7 @@ class Outbox:
             if consumer is not None and group.settings.shared and consumer not in group.pools:
                 group.overdue[group.deliveries[message.id].receipt] = consumer
         for message in dead:
-            self._remove(group.settings.dead_letter_topic, message)
+            self._remove(group.dead_letter_topic, message)
         return len(waiting) + len(dead)
 
 

@@ -130,12 +130,24 @@ impl<'a> DeadLetters<'a> {
     /// For a caller that changes them. `None` if the group has no dead-letter topic.
     pub(super) async fn writable(cx: Context<'a>) -> Result<Option<Self>> {
         let declared = read(cx.task, vec![cx.group.declaration_key()]).await?.pop().flatten();
-        let topic = record_in::<Declaration>(declared.as_ref()).dead_letter_topic;
+        Self::permitted(cx, record_in(declared.as_ref()), |keys| cx.task.caller.may_write(keys))
+    }
+
+    /// For a caller that passes this check of its rights. `None` if the group has no dead-letter topic.
+    pub(super) fn permitted(
+        cx: Context<'a>,
+        declaration: Declaration,
+        check: impl FnOnce(&str) -> Result<()>,
+    ) -> Result<Option<Self>> {
+        let Declaration { dead_letter_topic: topic, deliveries_max, .. } = declaration;
         if topic.is_empty() {
             return Ok(None);
         }
-        hiding_topic(cx.task.caller.may_write(&messages_of(&topic, "")))?;
-        Ok(Some(Self { cx, topic }))
+        match hiding_topic(check(&messages_of(&topic, ""))) {
+            // A group without a limit demands no right to the topic that it once had.
+            Err(_) if deliveries_max == 0 => Ok(None),
+            checked => checked.map(|()| Some(Self { cx, topic })),
+        }
     }
 
     pub(super) async fn page(

@@ -12,7 +12,6 @@ use crate::config::PAGE_BYTES;
 use crate::failure::{invalid, mismatch};
 use crate::records::{Consumer, Declaration, GroupState, History};
 use crate::task::Task;
-use crate::topic_rights::hiding_topic;
 use aft_api::ids::unescaped;
 use aft_api::reserved::GROUPS;
 use aft_api::v1::{self, GroupDetails, GroupStatus, StepResult};
@@ -205,8 +204,8 @@ impl<'a> View<'a> {
         let Context { task, group } = self.cx;
         let settings = self.declaration.clone().unwrap_or_default();
         let dead_letters = messages_of(&settings.dead_letter_topic, "");
-        let shown =
-            task.caller.may_read(&dead_letters).map_or("", |()| &settings.dead_letter_topic);
+        let is_shown = settings.deliveries_max > 0 && task.caller.may_read(&dead_letters).is_ok();
+        let shown = if is_shown { &*settings.dead_letter_topic } else { "" };
         let mut status = GroupStatus {
             topic: unescaped(&group.topic),
             group: unescaped(group.name()),
@@ -281,10 +280,11 @@ impl<'a> View<'a> {
     }
 
     async fn peek_dead_letters(&mut self, after: &str, limit: usize) -> Result<()> {
-        let topic = self.declaration.clone().map(|declared| declared.dead_letter_topic);
-        let Some(topic) = &topic.filter(|topic| !topic.is_empty()) else { return Ok(()) };
-        hiding_topic(self.cx.task.caller.may_read(&messages_of(topic, "")))?;
-        let letters = DeadLetters { cx: self.cx, topic: topic.clone() };
+        let cx = self.cx;
+        let declaration = self.declaration.clone().unwrap_or_default();
+        let letters = DeadLetters::permitted(cx, declaration, |keys| cx.task.caller.may_read(keys));
+        let Some(letters) = letters? else { return Ok(()) };
+        let topic = &letters.topic;
         let (mut ids, next) = letters.page(after, None, MESSAGES_MAX).await?;
         ids.retain(|id| self.is_wanted(id));
         let next = self.show(topic, (after, &ids), limit).await?.or(next);

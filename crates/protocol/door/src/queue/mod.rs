@@ -8,12 +8,13 @@
 //!   `change`. `idle` spares the rounds of consumers that only wait, and the `keeper` renews leases for local processes.
 //! - `removal` deletes the messages that all groups have handled. `partial_loss` has what a Redis cluster needs beyond that.
 //! - `receipts` tells why a receipt is outdated. `outage` gives leases a grace when the store has been away.
-//! - `inspection`, `topics`, `manage`, `purge_pause` and `dead_letters` serve operators.
+//! - `declare`, `inspection`, `topics`, `manage`, `purge_pause` and `dead_letters` serve operators.
 
 mod access;
 mod batch;
 mod change;
 mod dead_letters;
+mod declare;
 mod dispatcher;
 mod group;
 mod idle;
@@ -35,10 +36,8 @@ mod source;
 mod steps;
 mod topics;
 
-use bytes::Bytes;
-
 use crate::task::Task;
-use access::{Context, Result, value_of};
+use access::{Context, Result};
 use aft_api::v1::StepResult;
 use registry::Job;
 
@@ -68,9 +67,7 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
         Request::Redrive(group, ids) => dead_letters::redrive(Context { task, group }, ids).await,
         Request::Manage(group, manage) => manage::serve(task, group, manage).await,
         Request::Declare(group, declaration) => {
-            let declared = (group.declaration_key(), value_of(declaration).into());
-            access::put(task, None, vec![(group.key(), Bytes::new().into()), declared]).await?;
-            task.state().queues.untidy.walk(&group.topic);
+            declare::declare(Context { task, group }, declaration.clone()).await?;
             Ok(StepResult::default())
         }
         Request::Remove(group) => removal::remove_group(task, group).await,
