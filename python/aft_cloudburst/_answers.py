@@ -5,7 +5,7 @@ from typing import Callable, Optional
 
 from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
 from ._futures import may_be_plain
-from ._history import CONFLICT
+from ._history import CONFLICT, History
 from ._link import ABANDONED, GRANTED, YIELD, Intent, Link
 from ._plan import Plan
 from ._session import encode
@@ -173,6 +173,10 @@ class Answers:
         transaction.merge_members()
         if transaction.plan.hot_keys:
             self._link.tell_aside(transaction.plan.try_name)
+
+    def offer_members(self, plan: Plan, history: History) -> None:
+        """After a function of a branch: let a sibling get the held members, if it waits for them."""
+        self._link.tell_held(plan.try_name, history.held_members)
 
     def run_watched(self, plan: Plan, work: Callable[..., None], *arguments: object) -> None:
         """After a death, let the schedulers know whether this try runs at the next one."""

@@ -12,7 +12,7 @@ import sys
 import warnings
 from typing import Any
 
-from ._members import is_set
+from ._members import HIDDEN_SET, is_set
 from ._repairs import repair_serializer
 from ._replicas import change_client, list_for_fill
 from ._responses import with_own_response
@@ -26,7 +26,6 @@ STORED_AT = "aft:"
 _MODULE = "cloudburst.client.client"
 #: The sidecars may have the order not to publish the key.
 _PUBLISHED_S = 5.0
-_HIDDEN_SET = "{!r} has a set, which only get_object gives from now on; functions read the new value"
 
 
 def install() -> None:
@@ -96,7 +95,7 @@ def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
     def is_published() -> bool:
         stored = connection.kvs_client.get(key)[key]
         if is_set(stored):
-            warnings.warn(_HIDDEN_SET.format(key), RuntimeWarning, stacklevel=1)
+            warnings.warn(HIDDEN_SET.format(key), RuntimeWarning, stacklevel=1)
         return is_set(stored) or getattr(stored, "ts", 0) >= int(answer)
 
     poll(is_published, _PUBLISHED_S)

@@ -299,6 +299,8 @@ class DagCalls:
             schedule.id, part.name, () if is_sink else result
         )
         handover = part.transaction.hand_over()
+        if step.plan.has_branches and handover.history.held_members:
+            self._answers.offer_members(step.plan, handover.history)
         if is_sink and step.plan.conditional:
             handover = handover._replace(text=encode(dump(result)))
         if step.plan.row:

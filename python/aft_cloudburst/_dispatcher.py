@@ -259,7 +259,7 @@ class Dispatcher:
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         decision = b""
         with self._lock:
-            needs_answer = kind in (link.COMMITTING, link.RUNS)
+            needs_answer = kind in (link.COMMITTING, link.RUNS, link.WANTS_HELD)
             if kind == link.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
                 decision = self._decide(name, link.Intent.decode(more[0])) if more else b""
@@ -281,6 +281,10 @@ class Dispatcher:
                 self._end_try(name.decode())
             elif kind == link.MERGES:
                 self._tries.note_members(name.decode(), json.loads(more[0]))
+            elif kind == link.HOLDS:
+                self._tries.held_lines(name.decode()).add(more[0])
+            elif kind == link.WANTS_HELD:
+                decision = b"\n".join(self._tries.held_lines(more[0].decode()))
             elif kind == link.ASIDE:
                 self._hot_keys.release(name.decode())
             elif kind == link.BLOCKED:

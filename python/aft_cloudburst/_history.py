@@ -32,10 +32,10 @@ class History(NamedTuple):
     plain_values: Mapping[str, bytes] = {}
     #: For each reason of a failure: its key, its function, or the id of `OTHER_ID`.
     causes: Mapping[str, str] = {}
-    #: At update-atomic: the members of sets that wait for the commit, and those that the store has.
+    #: The members of sets that wait for the commit, and those in the store that concern a later try.
     held_members: Sequence[Tuple[str, bytes]] = ()
     merged_members: Sequence[MemberDigest] = ()
-    #: At update-atomic: the digests of the keys that the try has read.
+    #: The digests of the keys that the try has read. At read-atomic: only of sets and missing keys.
     read: FrozenSet[int] = frozenset()
 
     @property

@@ -8,11 +8,12 @@ import logging
 import threading
 import time
 import uuid
-from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set
+from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple
 
 import zmq
 
 from ._history import MemberDigest
+from ._session import decode, encode
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
@@ -30,6 +31,10 @@ GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 ENDED = b"ended"
 #: To a scheduler, with the name of a try and the digests of members in JSON: the store may get them now.
 MERGES = b"merges"
+#: To a scheduler, with the name of a try and a line of JSON: a branch has ended, and holds members back.
+HOLDS = b"holds"
+#: To a scheduler, with a name and that of a try. The decision has the lines of `HOLDS`.
+WANTS_HELD = b"wants held"
 #: To a scheduler, with the name of a try: it waits for a reference.
 ASIDE = b"aside"
 #: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
@@ -191,6 +196,19 @@ class Link:
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
         """Tell the schedulers which members a try would leave if its executor died."""
         self._tell(MERGES, try_name.encode(), json.dumps(list(members)).encode())
+
+    def tell_held(self, try_name: str, members: Iterable[Tuple[str, bytes]]) -> None:
+        """Leave the held members of a branch with the schedulers, for a sibling that waits for them."""
+        line = json.dumps([(key, encode(member)) for key, member in members])
+        self._tell(HOLDS, try_name.encode(), line.encode())
+
+    def ask_for_held(self, try_name: str) -> List[Tuple[str, bytes]]:
+        """List the members that `tell_held` has left for a try."""
+        with self._lock:
+            name = self._next_name()
+            self._ask(WANTS_HELD, name, try_name.encode())
+            lines = [line for decision in self.wait_until_noted(name) for line in decision.splitlines()]
+        return [(key, decode(member)) for line in lines for key, member in json.loads(line)]
 
     def tell_blocked(self) -> None:
         """Tell the schedulers that the running function waits for another one."""

@@ -5,14 +5,17 @@ holds its members back until the schedulers let it commit. It merges them before
 commit never lacks them.
 """
 
+import hashlib
 import sys
-import zlib
 from typing import Any, Dict, Iterable, List, Set
 
 from . import _messages as wire
 from ._errors import Refused
 from ._history import History, MemberDigest
 from ._sidecar import Sidecar, has_value
+
+#: The warning for the put of another value under the key of a set.
+HIDDEN_SET = "{!r} has a set, which only get_object gives from now on; functions read the new value"
 
 
 class Members:
@@ -33,7 +36,7 @@ class Members:
     def hold(self, key: str, members: Set[bytes]) -> bool:
         """Keep members for the merge. Returns whether one of them is new to this try."""
         held = self.held.setdefault(key, set())
-        is_new = not _digests(key, members - held) <= self.merged
+        is_new = not digests_of(key, members - held) <= self.merged
         held.update(members)
         if is_new:
             self.polled.discard(key)
@@ -50,13 +53,13 @@ class Members:
 
     def _has_grown(self, key: str, entry: Any) -> bool:
         appeared = members_in(entry) - members_in(self._first_reads[key])
-        return bool(self._not_put(_digests(key, appeared)))
+        return bool(self._not_put(digests_of(key, appeared)))
 
     def merge(self) -> None:
         """Give all held members to the store."""
         for key, members in list(self.held.items()):
             # A merge without an answer may take effect, too.
-            digests = _digests(key, members)
+            digests = digests_of(key, members)
             self.merged.update(digests)
             self._sidecar.on_merge(self._try_name, digests)
             merge_lattice(self._sidecar, key, _set_of(members))
@@ -80,11 +83,11 @@ class Members:
         """Raise ``Refused`` if this try would take the member of a lost one for that of another call."""
         left = self._not_put(of_lost_tries)
         for key in entries.keys() & {key for key, _ in left}:
-            if not left.isdisjoint(_digests(key, members_in(entries[key]))):
+            if not left.isdisjoint(digests_of(key, members_in(entries[key]))):
                 raise _left_in(key, "reads it before its own put")
 
     def _not_put(self, digests: Iterable[MemberDigest]) -> Set[MemberDigest]:
-        own = self.merged.union(*(_digests(key, members) for key, members in self.held.items()))
+        own = self.merged.union(*(digests_of(key, members) for key, members in self.held.items()))
         # JSON has made lists of the pairs.
         return {(key, digest) for key, digest in digests} - own
 
@@ -103,6 +106,14 @@ def members_in(entry: Any) -> Set[bytes]:
     return set(message.FromString(entry.value).values) if entry.lattice == lattice_type else set()
 
 
+def entry_of(key: str, members: Set[bytes]) -> Any:
+    """Make the ``Entry`` of a set. Anna shows an empty set as missing."""
+    if not members:
+        return wire.Entry(key=key)
+    message, lattice_type = _set_of(members).serialize()
+    return wire.Entry(key=key, lattice=lattice_type, value=message.SerializeToString())
+
+
 def is_set(lattice: Any) -> bool:
     """Whether this is the lattice that Cloudburst makes of a ``set``."""
     return isinstance(lattice, sys.modules["anna.lattices"].SetLattice)
@@ -118,5 +129,7 @@ def _set_of(members: Set[bytes]) -> Any:
     return sys.modules["anna.lattices"].SetLattice(members)
 
 
-def _digests(key: str, members: Iterable[bytes]) -> Set[MemberDigest]:
-    return {(key, zlib.crc32(member)) for member in members}
+def digests_of(key: str, members: Iterable[bytes]) -> Set[MemberDigest]:
+    """Shorten members. The digests are so long that none stands for a second member of a large set."""
+    hashes = (hashlib.blake2b(member, digest_size=8).digest() for member in members)
+    return {(key, int.from_bytes(hashed, "big")) for hashed in hashes}

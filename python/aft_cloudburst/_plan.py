@@ -94,7 +94,7 @@ class Plan(NamedTuple):
     row: Sequence[Tuple[str, Sequence[str]]] = ()
     #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.
     unstable_keys: Sequence[str] = ()
-    #: At update-atomic: the members that failed tries have merged into sets.
+    #: The members that failed tries have merged into sets.
     left_members: Sequence[MemberDigest] = ()
 
     def named(self, schedule_id: str) -> "Plan":

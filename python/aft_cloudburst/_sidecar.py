@@ -50,7 +50,7 @@ class Sidecar:
         self._connection = Connection(os.path.join(ipc_dir, "call"))
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
-        #: Called with the name of a try, before the members that it has held back go to the store.
+        #: Called with the name of a try, before members that concern a later try go to the store.
         self.on_merge: Callable[[str, Iterable[MemberDigest]], None] = lambda *_: None
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0

@@ -7,12 +7,24 @@ import sys
 import types
 import uuid
 from importlib import import_module
-from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, TypeVar
+from typing import (
+    Any,
+    Callable,
+    Dict,
+    Iterator,
+    List,
+    NamedTuple,
+    Optional,
+    Sequence,
+    Set,
+    Tuple,
+    TypeVar,
+)
 
 from . import _messages as wire
 from ._errors import MissingReferences, Refused, TemporaryError
 from ._futures import is_generated
-from ._members import is_set, merge_lattice
+from ._members import HIDDEN_SET, is_set, merge_lattice
 from ._polling import Polling, Repeats
 from ._replicas import list_for_fill
 from ._retries import retry
@@ -44,6 +56,8 @@ class _Run:
         self.transactions = transactions
         self.polling = polling
         self.repeats = Repeats()
+        #: The keys under which the function has read a set.
+        self.sets: Set[str] = set()
         #: The first error after which the call must not commit.
         self.failure: Optional[Exception] = None
 
@@ -67,6 +81,8 @@ class Store:
         self.on_commit: Callable[[bytes], None] = lambda _: None
         #: At update-atomic: called from time to time while a function waits for another one.
         self.on_wait: Callable[[], None] = lambda: None
+        #: At update-atomic: gives the members that the ended functions of a try hold back.
+        self.held_in: Callable[[str], List[Tuple[str, bytes]]] = lambda _: []
         self._run: Optional[_Run] = None
         #: The ``txn_id`` of the last get that failed outside of a function.
         self._unread: Optional[str] = None
@@ -192,6 +208,7 @@ class Store:
                 # The sockets to the schedulers belong to the parent.
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
                 self.on_wait = lambda: None
+                self.held_in = lambda _: []
                 self.sidecar.on_merge = lambda *_: None
             return pid
 
@@ -224,8 +241,16 @@ class Store:
         """Let a function that waits withhold nothing that the awaited function may need."""
         run = self._run
         if run and run.repeats.seems_to_wait(subjects, run.transactions[0].plan.losses):
+            self._take_members_of_siblings(run.transactions[0], subjects)
             self._in_run(Exception, _merge_members)
             self.on_wait()
+
+    def _take_members_of_siblings(self, transaction: Transaction, keys: Sequence[str]) -> None:
+        """Let a branch merge what it waits for. The call cannot commit before the wait has ended."""
+        if transaction.plan.has_branches:
+            for key, member in self.held_in(transaction.plan.try_name):
+                if key in keys:
+                    transaction.put_members(key, {member})
 
     def _exists(self, key: str) -> bool:
         return has_value(self.sidecar.get([key])[0])
@@ -242,7 +267,9 @@ class Store:
             transaction.catch_up()
         outside = [key for key in keys if self._is_outside(run, key)]
         if not outside:
-            return transaction.get(keys, known)
+            found = transaction.get(keys, known)
+            run.sets.update(key for key in keys if found[key].lattice)
+            return found
         found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
         versions = [known.get(key, 0) for key in outside]
         is_fresh = run.polling.is_eager(outside)
@@ -261,12 +288,17 @@ class Store:
                 transaction.merge_members()
             if is_set(lattice):
                 self._prepare_set(transaction, key, lattice)
+            elif key in run.sets and _is_last_writer_wins(lattice):
+                # A get gives a set as a list, so a function easily puts a list back.
+                _log.warning("%s", HIDDEN_SET.format(key))
             is_inside_set = is_set(lattice) and not is_outside
             if is_inside_set and self.sidecar.has_isolation():
                 if transaction.put_members(key, lattice.reveal()):
                     run.repeats.note_progress()
             elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
+                if is_inside_set:
+                    transaction.note_merge(key, lattice.reveal())
                 merge_lattice(self.sidecar, key, lattice)
             elif is_outside:
                 transaction.has_side_effects = True

@@ -24,6 +24,7 @@ from ._errors import (
 from ._futures import add_change
 from ._history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
 from ._members import Members
+from ._new_members import NewMembers
 from ._plain_values import PlainValues
 from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
@@ -100,6 +101,7 @@ class Transaction:
         self._has_waited = before.history.has_waited
         self._plain = self._inherited_values()
         self._members = Members(sidecar, plan.try_name, before.history)
+        self._new_members = NewMembers(sidecar, plan, before.history)
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
         #: The id of the commit, from `prepare` on.
@@ -117,7 +119,7 @@ class Transaction:
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
             held_members=[(key, member) for key, held in self._members.held.items() for member in held],
-            merged_members=tuple(self._members.merged),
+            merged_members=tuple(self._members.merged | self._new_members.merged),
             read=before.read | self._read_digests,
         )
 
@@ -190,8 +192,10 @@ class Transaction:
             if self.plan.asks_first:
                 self._note_misses(found)
                 self._give_up_turns(self._members.note_get(found))
-            if self.plan.left_members:
-                self._members.check_read(found, self.plan.left_members)
+                if self.plan.left_members:
+                    self._members.check_read(found, self.plan.left_members)
+            else:
+                self._hide_left_members(found)
             return found
 
     def put(self, key: str, value: bytes) -> None:
@@ -217,15 +221,18 @@ class Transaction:
     def put_members(self, key: str, members: Set[bytes]) -> bool:
         """At update-atomic: add to a set. Returns whether a member is new to this try."""
         with self._lock:
-            digest = digest_of(key)
-            has_read = digest in self._read_digests or digest in self._before.history.read
             # The put may rest on that read. But siblings cannot take turns, and must find each other.
-            if has_read and not self.plan.has_branches:
+            if self._has_read(key) and not self.plan.has_branches:
                 self._note_updated_sets([key])
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
             return is_new
+
+    def note_merge(self, key: str, members: Set[bytes]) -> None:
+        """At read-atomic: take note of members that the store gets at once."""
+        with self._lock:
+            self._new_members.note_put(key, members, self._has_read(key))
 
     @property
     def held_sets(self) -> Collection[str]:
@@ -255,8 +262,10 @@ class Transaction:
 
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
-        if self.plan.left_members:
+        if self.plan.left_members and self.plan.asks_first:
             self._members.require(self.plan.left_members)
+        elif self.plan.left_members:
+            self._new_members.warn_of_left()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
         if self.at_stake():
             self.has_written = True
@@ -418,6 +427,16 @@ class Transaction:
     def _note_reads(self, keys: Sequence[str]) -> None:
         has_room = len(self._read_digests) + len(keys) <= _DIGESTS_MAX
         self._read_digests.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS])
+
+    def _has_read(self, key: str) -> bool:
+        digest = digest_of(key)
+        return digest in self._read_digests or digest in self._before.history.read
+
+    def _hide_left_members(self, entries: Dict[str, Any]) -> None:
+        for key, entry in entries.items():
+            if entry.lattice or not has_value(entry):
+                self._note_reads([key])
+                entries[key] = self._new_members.read(key, entry)
 
     def _note_misses(self, entries: Dict[str, Any]) -> None:
         self._note_reads([_MISSED + key for key, entry in entries.items() if not has_value(entry)])

@@ -39,6 +39,8 @@ class Try:
         self.response: Optional[str] = None
         #: The members that the try has merged. Its own history dies with an executor.
         self.members: List[MemberDigest] = []
+        #: The members that its ended branches hold back, as the link has brought them.
+        self.held_lines: Set[bytes] = set()
 
     def start(self) -> None:
         """Take note that the try has got its session tokens."""
@@ -93,6 +95,10 @@ class Tries:
         """Take note of a merge, if this scheduler has placed the try."""
         if try_name in self.running:
             self.running[try_name].members += members
+
+    def held_lines(self, try_name: str) -> Set[bytes]:
+        """Give that field of a try. Only the scheduler that has placed the try keeps what is added."""
+        return self.running[try_name].held_lines if try_name in self.running else set()
 
     def is_abandoned(self, try_name: str) -> bool:
         """Whether a try must neither commit nor answer."""

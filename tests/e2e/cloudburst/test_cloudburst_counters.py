@@ -136,6 +136,20 @@ def test_a_branch_that_only_puts_shows_its_members_at_its_end(cloudburst, prefix
     assert is_shown
 
 
+def test_a_branch_that_polls_a_set_gets_the_members_of_a_sibling_that_updates(cloudburst, prefix):
+    # The function b lets a come first, also on the same executor.
+    steps = {"a": [["count", prefix + "done"], ["put", prefix, {1}]], "c": [["poll member", prefix, 1]]}
+    future = cloudburst.submit(cloudburst.dag("ad bc cd").call(steps))
+    assert isinstance(result := cloudburst.result(future), dict), result
+    assert cloudburst.result(prefix + "done") == 1
+
+
+def test_a_value_over_a_set_is_logged(cloudburst, prefix):
+    cloudburst.result(cloudburst.single([["put", prefix, {1}]]))
+    cloudburst.result(cloudburst.single([["get", prefix], ["put", prefix, [1, 2]]]))
+    assert f"{prefix!r} has a set" in cloudburst.logs()
+
+
 def test_a_long_function_shows_its_progress_in_a_set(cloudburst, prefix, tmp_path):
     future = cloudburst.single([["put", prefix, {1}], *gate(tmp_path)])
     until(lambda: not cloudburst.store.get(prefix).error, PATIENCE_S)

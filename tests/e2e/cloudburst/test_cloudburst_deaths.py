@@ -45,6 +45,21 @@ def test_the_calls_of_a_dead_executor_run_elsewhere(cloudburst, prefix, tmp_path
         assert cloudburst.result(f"{prefix}{number}") == 1
 
 
+@pytest.mark.parametrize("adder", "ab")
+def test_a_retry_does_not_take_its_own_member_for_old(cloudburst, prefix, tmp_path, adder):
+    voters = prefix + "voters"
+    cloudburst.result(cloudburst.single([["put", voters, {0}]]))
+    steps = {"a": [["get", voters]], "b": []}
+    steps[adder].append(["put", voters, {0, 1}])
+    steps["b"] += [["get", voters], *gate(tmp_path)]
+    future = cloudburst.submit(cloudburst.dag("ab").call(steps))
+    wait_at_gate(tmp_path)
+    cloudburst.kill_executor(int((tmp_path / "arrived").read_text()))
+    (tmp_path / "open").touch()
+    result = cloudburst.result(future)
+    assert (result["inputs"][0]["read"][voters], sorted(result["read"][voters])) == ([0], [0, 1])
+
+
 def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("a")
     process = process_of(cloudburst, dag, "a")

@@ -1,0 +1,60 @@
+"""At read-atomic: the members that a try adds to a set after it has read that set.
+
+They are merged at once, and stay if the try fails. The next try must not find them before its own put:
+it would take its work for done, and leave out the puts that the failed try has lost.
+"""
+
+import logging
+from typing import Any, Dict, Set
+
+from . import _messages as wire
+from ._history import History, MemberDigest
+from ._members import digests_of, entry_of, members_in
+from ._plan import Plan
+from ._sidecar import Sidecar
+
+_log = logging.getLogger("aft_cloudburst")
+
+
+class NewMembers:
+    """The lock of the transaction guards this object."""
+
+    def __init__(self, sidecar: Sidecar, plan: Plan, before: History) -> None:
+        self._sidecar = sidecar
+        self._plan = plan
+        self.merged: Set[MemberDigest] = set()
+        #: What failed tries have left, and this one has not put yet. JSON has made lists of the pairs.
+        self._left = {(key, digest) for key, digest in plan.left_members} - set(before.merged_members)
+        self._last_reads: Dict[str, Any] = {}
+
+    def read(self, key: str, entry: Any) -> Any:
+        """Take note of the ``Entry`` of a set or a missing key, and give what the function may see."""
+        # A branch that asks again may wait for the put of a sibling, of which it cannot know.
+        may_wait = self._plan.has_branches and key in self._last_reads
+        if self._left and not may_wait:
+            entry = self._without_left(key, entry)
+        # A part of a response would keep the whole response in memory.
+        self._last_reads[key] = wire.Entry(lattice=entry.lattice, value=entry.value)
+        return entry
+
+    def note_put(self, key: str, members: Set[bytes], has_read: bool) -> None:
+        """Before a merge: let later tries know which of its members the set has lacked."""
+        new = digests_of(key, members) & self._left if self._left else set()
+        if has_read:
+            # The read may have been that of an earlier function.
+            stored = self._last_reads.get(key) or self._sidecar.get([key])[0]
+            new |= digests_of(key, members - members_in(stored))
+        if new:
+            self._left -= new
+            self.merged |= new
+            self._sidecar.on_merge(self._plan.try_name, new)
+
+    def warn_of_left(self) -> None:
+        """At the end of the call: name the sets that keep a member which only a failed try has put."""
+        for key in sorted({key for key, _ in self._left}):
+            _log.warning("the set %r keeps a member that only a failed try has put", key)
+
+    def _without_left(self, key: str, entry: Any) -> Any:
+        members = members_in(entry)
+        shown = {member for member in members if self._left.isdisjoint(digests_of(key, [member]))}
+        return entry if shown == members else entry_of(key, shown)
