@@ -7,7 +7,7 @@ use super::{Addition, OUT_OF_RANGE};
 use crate::attempt::{Attempt, Verdict};
 use crate::plan::Commit;
 use crate::task::Task;
-use crate::turns::Subject;
+use crate::turns::{Subject, Turn};
 use aft_api::v1::Failure;
 use aft_core::{AttemptId, Key};
 use aft_node::{Isolation, NewValue, ReadValue, ReadsToCheck, Refusal, SumBase, ValueSource};
@@ -19,6 +19,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// A commit asks for precedence after this number of lost rounds and this time. Among equal rivals, pauses are cheaper.
 const STARVES_AFTER_CONFLICTS: u32 = 2;
 const STARVES_AFTER: Duration = Duration::from_millis(250);
+/// How long favoured work waits for a turn. The holder may have got the turn before the precedence began, and wait for that work.
+const FAVOURED_WAIT_MAX: Duration = Duration::from_millis(10);
 
 type Sum = (Key, NewValue, SumBase);
 
@@ -66,8 +68,7 @@ async fn commit_with_sums(
     if let Err(failure) = add_to_reads(&task.with_new_deadline(), &attempt.stored, &touched).await {
         return give_up(task, attempt, failure).await;
     }
-    let subjects = blind.iter().map(|(key, _)| Subject::Key(key.clone())).collect();
-    let turn = task.take_turn(subjects, last_round_at(task)).await;
+    let turn = take_turn(task, &attempt.stored, keys_of(&blind)).await;
     let yields_until = task.asked_at + task.shared.node.outcome_timeout / 3;
     let mut precedence = Precedence::new(yields_until);
     let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind, &mut precedence).await;
@@ -75,8 +76,24 @@ async fn commit_with_sums(
     if task.now().elapsed < last_round_at(task) {
         precedence.release(task).await;
     }
-    task.state().leave(turn);
+    turn.into_iter().for_each(|turn| task.state().leave(turn));
     verdict
+}
+
+/// Waits for the turn on the added keys. A commit that waits for favoured work goes without, or all additions would wait with it.
+async fn take_turn(task: &Task, txn: &AttemptId, keys: Vec<Key>) -> Option<Turn> {
+    let own = txn.clone();
+    let deadline = match task.consult(move |_, node| node.is_favoured(&own)).await {
+        true => task.now().elapsed + FAVOURED_WAIT_MAX,
+        false => last_round_at(task),
+    };
+    let turn = task.take_turn(keys.into_iter().map(Subject::Key).collect(), deadline).await;
+    let own = txn.clone();
+    if task.consult(move |now, node| node.would_hold(now, &own)).await {
+        task.state().leave(turn);
+        return None;
+    }
+    Some(turn)
 }
 
 /// Turns the additions of an attempt into ordinary increments, because only its writes can move to another node.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aft_api::v1::{self, Isolation, State, TransactRequest, TransactResponse, step::Step};
 
+use crate::additions::{add, value};
 use crate::driver::{Driver, alone, begin, commit, get, put};
 
 fn increment(id: &str) -> TransactRequest {
@@ -89,4 +90,27 @@ fn a_large_serializable_transaction_commits_beside_small_writers() {
         assert!(driver.in_flight.is_empty());
         assert!(driver.responses.values().all(|write| write.state() == State::Committed));
     }
+}
+
+#[test]
+fn a_commit_that_waits_for_favoured_work_holds_up_no_addition() {
+    let order = |begun: &TransactResponse| {
+        let mut request = commit(begun, put(["k"]));
+        request.steps.extend(alone(add("revenue", 30)).steps);
+        request
+    };
+    let mut driver = Driver::new();
+    for _ in 0..2 {
+        let begun = driver.ask(1, begin(Isolation::UpdateAtomic, get(["k"])));
+        (0..200).for_each(|_| driver.round());
+        driver.ask(9, alone(put(["k"])));
+        assert_eq!(driver.ask(1, order(&begun)).error.expect("a loss").code, "CONFLICT");
+    }
+    let young = driver.ask(2, begin(Isolation::UpdateAtomic, get(["k"])));
+    let favoured = driver.ask(1, begin(Isolation::UpdateAtomic, get(["k"])));
+    let held = driver.send(2, order(&young));
+    assert_eq!(driver.ask(3, alone(add("revenue", 1))).error, None);
+    assert_eq!(driver.ask(1, order(&favoured)).error, None);
+    assert_eq!(driver.response(held).error.expect("a loss").code, "CONFLICT");
+    assert_eq!(value(&mut driver, "revenue").as_deref(), Some("31"));
 }

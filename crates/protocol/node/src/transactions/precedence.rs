@@ -8,7 +8,7 @@ use super::Transactions;
 use super::commit::Draft;
 use crate::event::Isolation;
 use crate::peer::{PeerMessage, Precedence, Reliance};
-use crate::{Now, Timer, Turn};
+use crate::{Node, Now, Timer, Turn};
 use aft_core::timers::TimerId;
 use aft_core::{AttemptId, Key};
 
@@ -65,15 +65,38 @@ impl Precedences {
     }
 
     /// Whether older work relies on a key that this commit writes. `since_ns` is the age of a commit without precedence.
-    fn hinder(&self, attempt: &AttemptId, draft: &Draft, since_ns: u64) -> bool {
+    fn hinder<'a>(
+        &self,
+        attempt: &AttemptId,
+        mut written: impl Iterator<Item = &'a Key>,
+        since_ns: u64,
+    ) -> bool {
         // A later function commits in another attempt than the one that has got the precedence.
         let id = attempt.transaction_id();
         let is_own = |one: &&Precedence| one.attempt.transaction_id() == id;
         let all = self.granted.values().map(|granted| &granted.precedence);
         let own_ns = all.clone().filter(is_own).map(|own| own.since_ns).min();
         let age = (own_ns.unwrap_or(since_ns), attempt);
-        let mut older = all.filter(|one| !is_own(one) && (one.since_ns, &one.attempt) < age);
-        older.any(|one| draft.writes.iter().any(|(key, _)| one.reliance.covers(key)))
+        let older: Vec<_> =
+            all.filter(|one| !is_own(one) && (one.since_ns, &one.attempt) < age).collect();
+        !older.is_empty() && written.any(|key| older.iter().any(|one| one.reliance.covers(key)))
+    }
+}
+
+impl Node {
+    /// Whether the work of an attempt has precedence.
+    pub fn is_favoured(&self, txn: &AttemptId) -> bool {
+        let mut favoured = self.parts.transactions.precedences.granted.keys();
+        favoured.any(|attempt| attempt.transaction_id() == txn.transaction_id())
+    }
+
+    /// Whether a commit of an attempt's writes would now wait for older work.
+    pub fn would_hold(&self, now: Now, txn: &AttemptId) -> bool {
+        let Transactions { precedences, attempts, .. } = &self.parts.transactions;
+        !precedences.granted.is_empty()
+            && attempts
+                .get(txn)
+                .is_some_and(|attempt| precedences.hinder(txn, attempt.writes.keys(), now.wall_ns))
     }
 }
 
@@ -134,7 +157,8 @@ impl Transactions {
         }
         let Now { wall_ns, elapsed } = draft.held_since.unwrap_or(turn.now);
         let until = elapsed + PRECEDENCE_MAX.min(self.config.request_timeout * 3 / 4);
-        if turn.now.elapsed >= until || !self.precedences.hinder(txn, &draft, wall_ns) {
+        let written = draft.writes.iter().map(|(key, _)| key);
+        if turn.now.elapsed >= until || !self.precedences.hinder(txn, written, wall_ns) {
             return Some(draft);
         }
         draft.held_since = Some(Now { wall_ns, elapsed });
