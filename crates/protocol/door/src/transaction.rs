@@ -530,7 +530,8 @@ impl Request<'_> {
 
     /// Aborts an attempt after a failure, which stays the cause that the client learns.
     async fn give_up(&mut self, attempt: &Attempt) {
-        let is_aborted = matches!(self.task.abort(attempt).await, Ok(Verdict::Aborted(_)));
+        let is_aborted = !self.must_spare_id(attempt).await
+            && matches!(self.task.abort(attempt).await, Ok(Verdict::Aborted(_)));
         self.reply.set_state(if is_aborted { State::Aborted } else { State::None });
     }
 

@@ -133,6 +133,9 @@ impl Request<'_> {
         attempt: &Attempt,
         keeps_open: bool,
     ) -> Result<(), Failure> {
+        if self.must_spare_id(attempt).await {
+            return Ok(());
+        }
         let mut verdict = self.task.abort(attempt).await?;
         if !keeps_open && self.may_have_tokens(attempt) && matches!(verdict, Verdict::Aborted(_)) {
             let id = attempt.stored.transaction_id();
@@ -146,6 +149,16 @@ impl Request<'_> {
             Verdict::Aborted(_) => self.reply.set_state(State::Aborted),
         }
         Ok(())
+    }
+
+    /// Whether the client wants to keep its tokens, and nothing is left to abort but their id: the run has ended in a token
+    /// whose reply came too late, or with its sidecar.
+    pub(super) async fn must_spare_id(&self, attempt: &Attempt) -> bool {
+        if !matches!(self.plan.end, End::Abort { keeps_open: true }) {
+            return false;
+        }
+        let txn = attempt.stored.clone();
+        self.task.consult(move |_, node| node.abort_would_settle(&txn)).await
     }
 
     /// Whether tokens of the attempt's id may be under way. Those of an earlier try can outlast a first step.

@@ -152,3 +152,25 @@ fn a_token_beyond_the_memory_of_ids_does_not_say_that_nothing_took_effect() {
     let failure = driver.ask(1, last(&token)).error.unwrap();
     assert_eq!((&*failure.reason, failure.retry), ("token_expired", None));
 }
+
+#[test]
+fn a_step_that_fails_after_its_hand_over_or_a_restart_leaves_the_tokens_good() {
+    for (has_restarted, confirm) in [(false, false), (true, false), (true, true)] {
+        let mut driver = child();
+        let tokens = token_of(driver.ask(1, first("order", "reserve", put(["stock"]))));
+        let charge = sealing("charge", resuming(&tokens, put(["paid"])));
+        let begun = driver.ask(1, TransactRequest { end: None, seal: None, ..charge });
+        let running = TransactRequest { attempt: begun.attempt, ..TransactRequest::default() };
+        let hand_on = sealing("charge", running);
+        if has_restarted {
+            driver = driver.beside();
+        } else {
+            token_of(driver.ask(1, TransactRequest { function: None, ..hand_on.clone() }));
+        }
+        let end = Some(End::Abort(v1::Mark {}));
+        let mut abort = TransactRequest { end, seal: None, keep_open: true, confirm, ..hand_on };
+        abort.set_isolation(Isolation::UpdateAtomic);
+        assert_ne!(reason(&driver.ask(1, abort)), "request");
+        assert_eq!(driver.ask(1, last(&tokens)).error, None, "{has_restarted} {confirm}");
+    }
+}

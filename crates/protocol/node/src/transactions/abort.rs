@@ -5,8 +5,19 @@ use super::Transactions;
 use crate::attempts::{Decided, Phase, Wants};
 use crate::effect::ClientReply;
 use crate::event::RequestId;
-use crate::{Refusal, Turn};
+use crate::{Node, Refusal, Turn};
 use aft_core::AttemptId;
+
+impl Node {
+    /// Whether the abort of an attempt would let the store decide its id, because the attempt is not here and may go on elsewhere.
+    pub fn abort_would_settle(&self, txn: &AttemptId) -> bool {
+        let attempts = &self.parts.transactions.attempts;
+        attempts.get(txn).is_none()
+            && !attempts.outcomes.was_read_only(txn)
+            && attempts.outcomes.decided(&txn.transaction_id()).is_none()
+            && attempts.outcomes.why_without_effect(txn).is_none()
+    }
+}
 
 impl Transactions {
     pub(crate) fn abort(&mut self, turn: &mut Turn<'_>, request_id: RequestId, txn: &AttemptId) {
