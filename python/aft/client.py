@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, messages, nesting
+from aft._flows import autocommit, counters, messages, nesting
 from aft._flows.consumers import Loop
 from aft._flows.locks import LockStatus, lock_status
 from aft._flows.messages import GroupStatus, Message, Peeker
@@ -346,6 +346,7 @@ class Client(Runner[V]):
             Options(id, scope, deadline=deadline, remember=remember),
         )
         lifetime = lifetime_of(ttl, None, keep_ttl)
+        counters.check_increment(self._settings.codec)
         add = autocommit.increment(self._settings, transport, checked_key(key), by, lifetime, options)
         if transport.limits is not None:
             # This sidecar lets the increments of a key take turns.

@@ -14,6 +14,7 @@ from typing import Any, Generic, Literal, TypeVar, overload
 from aft import _telemetry
 from aft._flows import blocks, hand_over, maps, messages
 from aft._flows.attempt import Attempt
+from aft._flows.counters import check_addition, check_increment
 from aft._flows.messages import Message
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
@@ -247,6 +248,7 @@ class Transaction(Generic[V]):
 
         The sum is a read of the key. If you do not need the sum, `add` avoids the conflicts.
         """
+        check_increment(self._codec)
         return self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
 
     def add(
@@ -269,6 +271,7 @@ class Transaction(Generic[V]):
         ``ttl`` and ``keep_ttl`` are those of `increment`.
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
+        check_addition(self._codec)
         self._in_turn(self._attempt.add(key, by, at_least, at_most, lifetime))
 
     def update(

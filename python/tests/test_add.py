@@ -113,3 +113,12 @@ def test_a_bad_addition_is_refused_and_loses_nothing(options):
         with pytest.raises(aft.InvalidRequest, match=next(iter(options))):
             txn.add("bad", **options)
     assert fake.values == {"good": b"1"}
+
+
+def test_a_codec_that_misreads_counters_does_not_count_silently(caplog):
+    client = FakeAft().client(codec=aft.MSGPACK)
+    with pytest.raises(aft.InvalidRequest, match="with_codec"):
+        client.run(lambda txn: txn.add("sold", 5))
+    client.run(lambda txn: txn.with_codec(aft.JSON).add("sold", 5))
+    assert client.increment("sold") == 6
+    assert "MSGPACK" in caplog.text

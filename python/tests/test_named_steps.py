@@ -326,3 +326,19 @@ def test_run_dag_refuses_other_work_under_an_id_that_finish_has_committed(world)
     with pytest.raises(aft.IdReused):
         order("desk")
     assert client.get("paid") == b"30"
+
+
+@pytest.mark.parametrize("has_duplicate", [False, True])
+def test_run_dag_reports_the_replay_of_a_duplicate_but_not_of_its_own_commit(world, has_duplicate):
+    client = world.client
+
+    def functions(order):
+        token = first(client, charge, id=order)
+        if has_duplicate:
+            with elsewhere():
+                client.finish(token, lambda txn: "duplicate")
+        client.finish(token, lambda txn: "own")
+        return client.finish(token, nothing).value
+
+    result = client.run_dag(functions, id="order")
+    assert (result.replayed, result.value) == (has_duplicate, "duplicate" if has_duplicate else "own")

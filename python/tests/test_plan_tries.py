@@ -168,3 +168,12 @@ def test_branches_that_disagree_run_in_a_row_in_the_third_try():
         assert reads_after("moment", first, 1) == second_try
         assert reads_after(second_try, fractured, 2) == "row"
     assert reads_after("newest", aft.Conflict(""), 9) == "newest", "a row cures no conflict"
+
+
+@pytest.mark.parametrize("mistake", [lambda number: f"invoice/{number}", lambda number: number == 1])
+def test_a_branch_in_place_of_its_value_gets_a_warning(mistake, caplog):
+    def plan():
+        mistake(dag.call(add, "invoice", 1))
+
+    aft.dag.run(plan, client=FakeAft().client())
+    assert "result()" in caplog.text

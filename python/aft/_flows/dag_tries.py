@@ -6,9 +6,11 @@ import contextlib
 from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from typing import Any
 
 from aft._flows.session import Session
 from aft.policy import Level
+from aft.results import Result
 from aft.tokens import Token
 
 
@@ -33,6 +35,8 @@ class DagTry:
     """Whether the next try could run the functions in a row. Only a plan can do that."""
     fingerprint: bytes = b""
     """The digest of the fingerprint that the caller of `run_dag` has given."""
+    replays: dict[str, bool] = field(default_factory=dict)
+    """For each id that a `run` or `finish` of this try has ended: whether all of them were replays."""
 
     def note_beginning(self, attempt: str) -> None:
         """Take the attempt of a first step. It replaces an earlier attempt of this try."""
@@ -77,6 +81,17 @@ def with_id(id: str | None) -> list[DagTry]:  # noqa: A002
     """List the tries for which a function may begin an id. Only a thread of a pool can find several."""
     found = [dag for dag in of_dags.copy() if dag.id == id]
     return [dag for dag in found if dag is _current.get()] or found
+
+
+def note_result(result: Result[Any]) -> Result[Any]:
+    """Tell a try whether its function or a duplicate has committed. Returns the result."""
+    if of_dags:
+        own = _current.get()
+        found = with_id(result.id) if own is None else [own]
+        if len(found) == 1:
+            replays = found[0].replays
+            replays[result.id] = result.replayed and replays.get(result.id, True)
+    return result
 
 
 def of_attempt(attempt: str, id: str) -> DagTry | None:  # noqa: A002

@@ -31,6 +31,11 @@ from aft.policy import (
 from aft.results import Result, Uncommitted
 from aft.tokens import as_tuple, session_of_commit
 
+_NOT_COMMITTED = (
+    "the functions are done, and none of them has committed under the id that run_dag has passed; "
+    "a first step with another id or a scope begins another transaction, which may have taken effect"
+)
+
 
 def run_dag(
     settings: Settings, sidecar: Sidecar, call: Callable[[str], Any], options: Options
@@ -100,9 +105,10 @@ def run_dag(
         else:
             reply = yield from outcomes.find_replay(settings, once, until, needs_result=False)
             if reply is None:
-                refused = InvalidRequest("the functions are done, and none of them has committed", id)
+                refused = InvalidRequest(_NOT_COMMITTED, id)
                 raise _unknown_after(refused, id) if is_unknown else refused
-            return Result(reply.id or id, value, False, failures + 1, session_of_commit(reply.token))
+            is_replay = dag.replays.get(reply.id or id, False)
+            return Result(reply.id or id, value, is_replay, failures + 1, session_of_commit(reply.token))
         yield from retries.retry_after(settings, retry)
 
 

@@ -164,7 +164,7 @@ class Run:
             attempt, rest = begun or self._new_try()
             begun = None
             try:
-                return result_of(attempt, (yield from rest), self._failures + 1)
+                return dag_tries.note_result(result_of(attempt, (yield from rest), self._failures + 1))
             except GeneratorExit:
                 raise
             except BaseException as error:
@@ -174,7 +174,7 @@ class Run:
                     attempt, error, self._has_run, settings.clock() - self._began
                 )
             if isinstance(next_step, Result):
-                return next_step
+                return dag_tries.note_result(next_step)
             try:
                 yield from retries.retry_after(settings, next_step)
             except GeneratorExit:

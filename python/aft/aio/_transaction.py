@@ -15,6 +15,7 @@ from aft._flows import blocks, hand_over, messages
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
+from aft._flows.counters import check_addition, check_increment
 from aft._flows.messages import Message
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
@@ -250,6 +251,7 @@ class AsyncTransaction(Generic[V]):
 
         The sum is a read of the key. If you do not need the sum, `add` avoids the conflicts.
         """
+        check_increment(self._codec)
         return await self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
 
     async def add(
@@ -272,6 +274,7 @@ class AsyncTransaction(Generic[V]):
         ``ttl`` and ``keep_ttl`` are those of `increment`.
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
+        check_addition(self._codec)
         await self._in_turn(self._attempt.add(key, by, at_least, at_most, lifetime))
 
     async def update(

@@ -85,6 +85,22 @@ class Branch(Generic[T]):
     def __reduce__(self) -> NoReturn:
         raise WrongType("a branch is replaced by its value only in a plain list, tuple or dict")
 
+    def __str__(self) -> str:
+        self._warn_of_use("in a text")
+        return repr(self)
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, (int, float, str, bytes)):
+            self._warn_of_use("in a comparison")
+        return self is other
+
+    def __hash__(self) -> int:
+        return id(self)
+
+    def _warn_of_use(self, place: str) -> None:
+        # An error would break a plan that only prints its branches.
+        _telemetry.logger().warning("%r is used %s, and is not its value: use its result()", self, place)
+
     def __repr__(self) -> str:
         return f"<Branch {self._call.number} of {name_of(self._call.function)}>"
 
