@@ -51,6 +51,37 @@ def test_dead_letters_outlast_the_limit_that_has_made_them(world: World) -> None
     assert (ids_of(client), ids_of(client, dead_letters=True)) == (sent[:1], [])
 
 
+@ON_ONE_WAY
+@pytest.mark.parametrize("when", ["dead", "redriven", "held", "in its letter's job"])
+def test_a_cancellation_follows_its_message_through_the_dead_letters(world: World, when: str) -> None:
+    client = world.client
+    client.declare_group("orders", "mail", deliveries_max=1, dead_letter_topic="failed")
+    sent, other = (client.run(lambda txn: txn.emit("orders", b"1", delay=0.001)).value for _ in range(2))
+    with contextlib.closing(client.consume("orders", "mail", wait=30)) as messages:
+        for _ in range(2):
+            client.fail(next(messages))
+
+    def cancel(txn):
+        txn.cancel("orders", sent)
+
+    if when == "in its letter's job":
+        with contextlib.closing(client.consume("failed", "alerts")) as letters:
+            letter = next(letters)
+            client.run(lambda txn: (cancel(txn), txn.ack(letter)))
+    elif when == "dead":
+        client.run(cancel)
+    assert client.redrive("orders", "mail") == (2 if when in ("redriven", "held") else 1)
+    if when == "held":
+        with contextlib.closing(client.consume("orders", "mail")) as messages:
+            message = next(messages)
+            client.run(cancel)
+            with pytest.raises(aft.UnexpectedValue):
+                client.run(lambda txn: txn.ack(message))
+    elif when == "redriven":
+        client.run(cancel)
+    assert [message.id for message in client.consume("orders", "mail")] == [other]
+
+
 def test_the_history_is_bounded(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", pause=0.001, pause_max=0.001)

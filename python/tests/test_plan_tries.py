@@ -173,7 +173,9 @@ def test_branches_that_disagree_run_in_a_row_in_the_third_try():
 @pytest.mark.parametrize("mistake", [lambda number: f"invoice/{number}", lambda number: number == 1])
 def test_a_branch_in_place_of_its_value_gets_a_warning(mistake, caplog):
     def plan():
-        mistake(dag.call(add, "invoice", 1))
+        number = dag.call(add, "invoice", 1)
+        mistake(number)
+        return number
 
     aft.dag.run(plan, client=FakeAft().client())
     assert "result()" in caplog.text

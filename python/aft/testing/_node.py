@@ -324,7 +324,7 @@ class _Served:
                 self._node.locks.check(step.fence.name, step.fence.token, self._attempt)
                 view.fences.add((step.fence.name, step.fence.token))
             case "cancel":
-                self._put([self._node.outbox.cancellation(step.cancel)])
+                self._put(self._node.outbox.cancellation(step.cancel))
             case "ack":
                 with self._work("put"):
                     if self._node.outbox.acknowledged_by(step.ack) is None:

@@ -164,12 +164,17 @@ class Outbox:
         self._emitted[emit.topic].append(message)
         return message_id, v1.Change(key=_key_of(emit.topic, message_id), value=emit.payload)
 
-    def cancellation(self, cancel: v1.Cancel) -> v1.Change:
-        """Give the write that cancels a message."""
+    def cancellation(self, cancel: v1.Cancel) -> list[v1.Change]:
+        """Give the writes that cancel a message, also as a dead letter and after a redrive."""
         if not cancel.message_id.endswith(_DELAYED):
             raise Refusal("INVALID", "message_id", "only a message with a delay can be cancelled")
-        self._cancelled[cancel.topic].add(cancel.message_id)
-        return v1.Change(key=_key_of(cancel.topic, cancel.message_id), deletes=True)
+        places = {(cancel.topic, cancel.message_id)}
+        for topic in {cancel.topic, *(group.dead_letter_topic for group in self._living(cancel.topic))}:
+            stored = self._stored(topic).values()
+            places.update((topic, copy.id) for copy in stored if copy.first_id == cancel.message_id)
+        for topic, message_id in places:
+            self._cancelled[topic].add(message_id)
+        return [v1.Change(key=_key_of(*place), deletes=True) for place in sorted(places)]
 
     def _stored(self, topic: str) -> dict[str, _Message]:
         """Give the committed messages by their ids, in the order of their due times."""

@@ -2,7 +2,7 @@
 //!
 //! Everything is a [key](aft_storage::queue), so a message exists if and only if its transaction has committed.
 //!
-//! - `request` checks the steps of consumers and operators. `steps` has those of transactions.
+//! - `request` checks the steps of consumers and operators. `steps` and `cancel` have those of transactions.
 //! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves a `batch` of them in a `round`.
 //! - The round reads `records`, and takes candidates from the group's `source`. The `rules` decide, and the round commits one guarded
 //!   `change`. `idle` spares the rounds of consumers that only wait, and the `keeper` renews leases for local processes.
@@ -12,6 +12,7 @@
 
 mod access;
 mod batch;
+mod cancel;
 mod change;
 mod dead_letters;
 mod declare;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::NS_PER_MS;
 use super::access::{Context, Result, key, keys};
+use super::cancel::Cancel;
 use super::group::Receipt;
 use super::ids::{self, Tags};
 use crate::Caller;
@@ -22,7 +23,7 @@ const DELAY_MS_MAX: u64 = 366 * 86_400_000;
 pub(crate) enum Step {
     /// The topic is escaped, and the key is encoded.
     Emit(v1::Emit),
-    Cancel(Key),
+    Cancel(Cancel),
     Ack(Ack),
 }
 
@@ -46,11 +47,7 @@ impl Step {
     }
 
     pub(crate) fn cancel(cancel: &v1::Cancel, caller: &Caller) -> Result<Self> {
-        let (topic, id) = (caller.writable_topic(&cancel.topic)?, &cancel.message_id);
-        if !ids::is_delayed(id) || id.contains('/') {
-            return Err(invalid("message_id", "only a message with a delay can be cancelled"));
-        }
-        key(&message_key(&topic, id)).map(Self::Cancel)
+        Cancel::checked(cancel, caller).map(Self::Cancel)
     }
 
     pub(crate) fn ack(ack: &v1::Ack, caller: &Caller, guards: GuardSupport) -> Result<Self> {
@@ -68,7 +65,7 @@ impl Step {
     pub(crate) fn summary(&self) -> (&'static str, String) {
         match self {
             Self::Emit(emit) => ("a message below", messages_of(&emit.topic, "")),
-            Self::Cancel(key) => ("the cancellation of", key.to_string()),
+            Self::Cancel(cancel) => ("the cancellation of", cancel.key.to_string()),
             Self::Ack(ack) => ("the acknowledgement of", ack.receipt.id.clone()),
         }
     }
@@ -92,13 +89,9 @@ impl Step {
                 task.consult(move |_, node| node.note_new_key(new)).await;
                 writes.push((key, emit.payload.clone().into()));
             }
-            Self::Cancel(key) => {
-                // The deletion is sure to be newer than the message only if this node knows the message.
-                let may_lag = task.shared.node.shares_store;
-                if may_lag && task.get_one(None, key.clone()).await?.value.is_none() {
-                    task.refresh().await?;
-                }
-                writes.push((key.clone(), NewValue::DELETION));
+            Self::Cancel(cancel) => {
+                let keys = Box::pin(cancel.keys(task, txn)).await?;
+                writes.extend(keys.into_iter().map(|key| (key, NewValue::DELETION)));
             }
             Self::Ack(ack) => {
                 writes.extend(Box::pin(ack.take(task, txn.ok_or_else(mismatch)?)).await?);
@@ -156,6 +149,10 @@ impl Ack {
         if acknowledgement.value.is_some() {
             return acknowledgement.source == ValueSource::OwnWrite;
         }
-        message.value.is_some() && History::of(history.value.as_ref()).ended == self.receipt.number
+        // The job of a moved message may cancel the message itself. That step has read the key, so the commit guards it.
+        let is_own_cancel =
+            message.source == ValueSource::OwnWrite && !ids::is_delayed(&self.receipt.id);
+        (message.value.is_some() || is_own_cancel)
+            && History::of(history.value.as_ref()).ended == self.receipt.number
     }
 }
