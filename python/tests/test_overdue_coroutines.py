@@ -185,3 +185,30 @@ def test_the_next_job_waits_for_the_clean_up_of_gathered_tasks(start) -> None:
     emit(client, "pay", b"hangs", b"next")
     worker.drain()
     assert seen == [b"hangs", "cleaned", b"next"]
+
+
+def test_a_job_that_has_returned_is_done_although_its_loop_blocks_next(may_end) -> None:
+    client = FakeAft().client()
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay")
+    async def pay(message):
+        asyncio.get_running_loop().call_soon(may_end.wait, 2 * PATIENCE_S)
+
+    emit(client, "pay", b"1")
+    with running(worker):
+        until(lambda: client.groups("pay") and not status(client).backlog)
+        may_end.set()
+
+
+def test_a_coroutine_that_a_coroutine_returns_belongs_to_the_job() -> None:
+    client, seen = FakeAft().client(), []
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay")
+    async def pay(message):
+        return asyncio.to_thread(seen.append, message.payload)
+
+    emit(client, "pay", b"1")
+    worker.drain()
+    assert seen == [b"1"]

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Coroutine
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 
-from aft import _django
+from aft._worker import django_threads
 from aft._worker.executor_calls import ExecutorCalls
 
 PAUSE_WAIT_S = 1.0
@@ -81,10 +80,15 @@ class Job:
         self._timeout_s = timeout_s
         self._calls = ExecutorCalls()
         self._has_begun = False
+        self._queries = django_threads.of_this_thread()
+        #: Tells of a return in time at once. Another job may block the loop before the task has ended.
+        self._success: Future[BaseException | None] = Future()
 
     def failure_on(self, loop: asyncio.AbstractEventLoop) -> BaseException | None:
         """Wait in this thread until the job has ended. Gives its exception."""
-        failure = asyncio.run_coroutine_threadsafe(self._within_timeout(), loop).result()
+        ended = asyncio.run_coroutine_threadsafe(self._within_timeout(), loop)
+        wait([ended, self._success], return_when=FIRST_COMPLETED)
+        failure = None if self._success.done() else ended.result()
         # A job that ends in time may leave work in the background on purpose.
         if failure is not None and self._left_s() == 0:
             self._calls.wait()
@@ -115,7 +119,7 @@ class Job:
 
     async def _caught(self) -> BaseException | None:
         try:
-            await (_with_django(self._run) if _django.is_used() else self._run())
+            await (self._queries.run(self._run) if self._queries else self._run())
         except BaseException as error:
             # A `SystemExit` that left its task would end the loop, and with it all other jobs.
             return error
@@ -128,22 +132,15 @@ class Job:
         self._has_begun = True
         if self._timeout_s is not None:
             self._calls.follow_this_task()
-        await self._work
+        result = await self._work
+        # `return work()` lacks an `await`, and nothing else would ever run that work.
+        while isinstance(result, Coroutine):
+            result = await result
+        if self._left_s() != 0:
+            self._success.set_result(None)
 
     def _discard(self) -> None:
         if isinstance(self._work, Coroutine):
             self._work.close()
         elif asyncio.isfuture(self._work):
             self._work.cancel()
-
-
-async def _with_django(job: Callable[[], Awaitable[object]]) -> None:
-    """Check the connections of the one thread in which Django runs the queries of all coroutines."""
-    in_that_thread = sys.modules["asgiref.sync"].sync_to_async
-    check = asyncio.ensure_future(in_that_thread(_django.close_dead_connections)())
-    try:
-        # The job's queries line up behind the check. A job without queries need not wait for it.
-        await asyncio.sleep(0)
-        await job()
-    finally:
-        check.cancel()

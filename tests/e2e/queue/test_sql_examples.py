@@ -58,6 +58,21 @@ MORE_DJANGO_TESTS = """
         sql("SELECT aft.emit('plain', 1), aft.emit('async', 1)")
         self.worker.drain()
         self.assertEqual(Total.objects.count(), 4)
+
+    def test_the_queries_of_coroutines_do_not_wait_for_each_other(self):
+        import threading
+        from asgiref.sync import sync_to_async
+        from jobs import sql
+        together = threading.Barrier(2)
+
+        def meet(message):
+            together.wait(20)
+            Total.objects.create(sum=1)
+
+        self.worker.on("async", threads=2, tries=1)(sync_to_async(meet))
+        sql("SELECT aft.emit('async', 1), aft.emit('async', 2)")
+        self.worker.drain()
+        self.assertEqual(Total.objects.count(), 2)
 """
 #: Runs the shop with a short lease and short pauses, so that the test does not wait for them.
 QUICK_SHOP = """
@@ -123,7 +138,7 @@ def test_the_manual_with_django(server: Postgres, place: Path) -> None:
     done = subprocess.run(
         command, cwd=place, env=environment(server), capture_output=True, text=True, check=False
     )
-    assert (done.returncode, "Ran 3 tests" in done.stderr) == (0, True), done.stderr
+    assert (done.returncode, "Ran 4 tests" in done.stderr) == (0, True), done.stderr
     # The module's own client has opened the real database, and no test has used it.
     assert server.sql("SELECT count(*) FROM aft.versions") == "0"
 
