@@ -178,3 +178,37 @@ def test_data_without_the_row_of_the_store_is_refused(server, connect):
         aft.start(server.url)
     with pytest.raises(psycopg.Error, match="store has lost its row"):
         connect().execute("SELECT aft.emit('t', 'p')")
+
+
+@pytest.mark.parametrize("level", ["read committed", "serializable"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO lines SELECT id + 2 FROM lines WHERE {}",
+        "INSERT INTO lines VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = lines.id WHERE {}",
+        "UPDATE lines SET id = id WHERE {}",
+    ],
+)
+def test_one_text_for_several_rows_loses_none(connect, statement, level):
+    database = connect()
+    database.execute(f"SET default_transaction_isolation = '{level}'")
+    database.execute("CREATE TEMP TABLE lines (id int PRIMARY KEY); INSERT INTO lines VALUES (1), (2)")
+    with pytest.raises(psycopg.errors.CardinalityViolation):
+        database.execute(statement.format("aft.once('order:' || %s::varchar)"), ["17"])
+    assert database.execute(statement.format("(SELECT aft.once(%s))"), ["order:17"]).rowcount == 2
+
+
+def test_a_batch_may_have_one_text_twice(connect):
+    database = connect()
+    database.execute("CREATE TEMP TABLE seen (id text)")
+    batch = "INSERT INTO seen SELECT id FROM unnest('{a,a}'::text[]) AS id WHERE aft.once(id)"
+    assert database.execute(batch).rowcount == 1
+
+
+def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):
+    database, warnings = connect(), []
+    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    database.execute("SELECT aft.emit('t', id) FROM (SELECT generate_series(1, 3) id OFFSET 2) AS page")
+    assert warnings == []
+    database.execute("SELECT aft.emit('t', id) FROM generate_series(1, 3) AS id OFFSET 2")
+    assert ["OFFSET" in warning for warning in warnings] == [True]

@@ -305,6 +305,7 @@ BEGIN
         noted := CASE WHEN risk = 'visible' THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
         ignored := set_config(setting, noted::text, true);
     ELSIF cardinality(noted) = 1 THEN
+        ignored := aft.check_offset(routine, stack);
         risk := CASE WHEN aft.check_may_repeat(routine, stack) THEN 'hidden' ELSE 'none' END;
         ignored := set_config(setting, ARRAY[digest, 0]::text, true);
     END IF;
@@ -334,6 +335,47 @@ BEGIN
 END
 $$;
 
+-- Follows a call of once with a text that the same statement has just got true for. Fails if that text is the same for all rows:
+-- the statement would change only its first row. A text from a column is the duplicate in a batch.
+CREATE OR REPLACE FUNCTION aft.check_second_once() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 1000000;
+    own_frames CONSTANT integer := 2;
+    any_call CONSTANT text := $r$\monce"?\s*[(]$r$;
+    -- Literals are gone by then.
+    constant_part CONSTANT text := $r$(?:[^\w()]|\d|(?:::|\mas\M)\s*\w+|\m(?:cast|concat)\M)$r$;
+    constant_call CONSTANT text := format('%s(?:%s|[(]%2$s*[)])*[)]', any_call, constant_part);
+    code CONSTANT text := aft.check_bare(aft.check_statements('', characters_max));
+    stack text;
+BEGIN
+    GET DIAGNOSTICS stack = PG_CONTEXT;
+    -- A function may ask twice on purpose, as in a loop.
+    IF cardinality(string_to_array(stack, E'\n')) <= own_frames AND code ~* $r$\m(?:insert|update|delete|merge)\M$r$
+        AND cardinality(regexp_split_to_array(code, any_call, 'i')) = 2 AND code ~* constant_call
+    THEN
+        RAISE EXCEPTION 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true'
+            USING ERRCODE = 'cardinality_violation',
+                HINT = replace('Write (SELECT aft.once($1)), or call it in a statement of its own.', '"', '');
+    END IF;
+END
+$$;
+
+-- Warns if the server makes a call also for the rows that it then skips.
+CREATE OR REPLACE FUNCTION aft.check_offset(routine text, stack text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 100000;
+    call_before_offset CONSTANT text := $r$\u0001[^;]*(?<![."])\moffset\s+(?!0\M)$r$;
+    code CONSTANT text := aft.check_statements(stack, characters_max);
+BEGIN
+    IF code !~* $r$\moffset\M$r$ THEN
+        RETURN;
+    END IF;
+    IF aft.check_levels(code, format($r$\m%s"?\s*[(]$r$, routine), is_strict => false) ~* call_before_offset THEN
+        RAISE WARNING 'PostgreSQL calls % also for the rows that OFFSET skips', routine USING HINT = 'Choose the rows in a subquery.';
+    END IF;
+END
+$$;
+
 -- Some drivers spell bytes in hexadecimal digits, and give them no type. The server then takes them for a text.
 CREATE OR REPLACE FUNCTION aft.check_text_payload(payload text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -351,4 +393,4 @@ $$;
 
 GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_may_be_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers,
     aft.check_views_as_calls, aft.check_early_call, aft.check_statements, aft.check_may_repeat, aft.check_risk, aft.check_relations,
-    aft.check_call, aft.check_text_payload TO PUBLIC;
+    aft.check_call, aft.check_second_once, aft.check_offset, aft.check_text_payload TO PUBLIC;
