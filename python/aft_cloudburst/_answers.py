@@ -5,10 +5,11 @@ from typing import Callable, Optional
 
 from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
 from ._futures import may_be_plain
-from ._history import CONFLICT, History
+from ._history import CONFLICT
 from ._link import ABANDONED, GRANTED, YIELD, Intent, Link
 from ._plan import Plan
 from ._session import encode
+from ._siblings import SiblingNews
 from ._sidecar import Sidecar
 from ._transaction import Transaction
 from ._variants import Cloudburst
@@ -174,9 +175,10 @@ class Answers:
         if transaction.plan.hot_keys:
             self._link.tell_aside(transaction.plan.try_name)
 
-    def offer_members(self, plan: Plan, history: History) -> None:
-        """After a function of a branch: let a sibling get the held members, if it waits for them."""
-        self._link.tell_held(plan.try_name, history.held_members)
+    def tell_siblings(self, plan: Plan, news: SiblingNews) -> None:
+        """After a function: leave news for a parallel one that may wait for it."""
+        if plan.has_branches:
+            self._link.tell_news(plan.try_name, news)
 
     def run_watched(self, plan: Plan, work: Callable[..., None], *arguments: object) -> None:
         """After a death, let the schedulers know whether this try runs at the next one."""

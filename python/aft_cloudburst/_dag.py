@@ -9,10 +9,11 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._history import merged
+from ._history import PARALLEL_WRITES, merged, overlapping_set
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, STATES, Handover, Plan
 from ._repairs import BatchSize
 from ._session import decode, encode
+from ._siblings import SiblingNews
 from ._sidecar import Sidecar
 from ._sink import Sink, Step
 from ._transaction import Transaction
@@ -299,8 +300,8 @@ class DagCalls:
             schedule.id, part.name, () if is_sink else result
         )
         handover = part.transaction.hand_over()
-        if step.plan.has_branches and handover.history.held_members:
-            self._answers.offer_members(step.plan, handover.history)
+        if handover.history.held_members:
+            self._answers.tell_siblings(step.plan, SiblingNews(held=handover.history.held_members))
         if is_sink and step.plan.conditional:
             handover = handover._replace(text=encode(dump(result)))
         if step.plan.row:
@@ -312,6 +313,9 @@ class DagCalls:
         followers, name = _followers(step), step.schedule.target_function
         try:
             if followers:
+                # Among conditional branches, another one may still give the result.
+                if not step.plan.conditional:
+                    self._answers.tell_siblings(step.plan, SiblingNews(has_failed=True))
                 trigger = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=name)
                 self._send(step, trigger, failure, followers)
             else:
@@ -359,6 +363,10 @@ def _joined(branches: List[Handover]) -> Handover:
     history = merged([branch.history for branch in branches])
     if decisive.state != RUNNING:
         return decisive._replace(history=history)
+    overlap = overlapping_set([branch.history for branch in branches])
+    if overlap is not None:
+        why = f"parallel branches update the set {overlap!r}"
+        return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: overlap}))
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
     tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
     return Handover(

@@ -3,7 +3,6 @@
 import functools
 import heapq
 import itertools
-import json
 import logging
 import os
 import threading
@@ -111,7 +110,7 @@ class Dispatcher:
             if may_wait or placed.is_abandoned:
                 self._line_up(placed)
                 return
-            placed.start()
+            self._tries.start(placed)
             message = placed.call.start_message(placed, self._tokens())
         try:
             # The thread of Cloudburst's own sockets is awake, since it has sent the schedules.
@@ -237,6 +236,7 @@ class Dispatcher:
             # Before a call's first death, nothing tells whether it runs or stands in a queue.
             may_have_run = not placed.plan.deaths or placed.plan.try_name in were_running
             placed.is_suspect = placed.is_started and may_have_run
+            placed.news.has_failed = True
             for endpoint, trigger in placed.call.bypass(placed, died):
                 self._send(endpoint, trigger)
             # A living sink decides about a running try itself.
@@ -259,7 +259,7 @@ class Dispatcher:
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         decision = b""
         with self._lock:
-            needs_answer = kind in (link.COMMITTING, link.RUNS, link.WANTS_HELD)
+            needs_answer = kind in (link.COMMITTING, link.RUNS, link.WANTS_NEWS)
             if kind == link.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
                 decision = self._decide(name, link.Intent.decode(more[0])) if more else b""
@@ -279,12 +279,10 @@ class Dispatcher:
                 self.presence.note(name.decode(), None)
             elif kind == link.ENDED:
                 self._end_try(name.decode())
-            elif kind == link.MERGES:
-                self._tries.note_members(name.decode(), json.loads(more[0]))
-            elif kind == link.HOLDS:
-                self._tries.held_lines(name.decode()).add(more[0])
-            elif kind == link.WANTS_HELD:
-                decision = b"\n".join(self._tries.held_lines(more[0].decode()))
+            elif kind == link.NEWS:
+                self._tries.note_news(name.decode(), more[0])
+            elif kind == link.WANTS_NEWS:
+                decision = self._tries.news_of(more[0].decode()).encode()
             elif kind == link.ASIDE:
                 self._hot_keys.release(name.decode())
             elif kind == link.BLOCKED:
@@ -304,6 +302,7 @@ class Dispatcher:
         self._session.add(token)
         self._recent_writes.end(name, has_committed=bool(token))
         if ended_try:
+            self._tries.note_commit(ended_try.decode())
             self._end_try(ended_try.decode())
 
     def _note_report(self, location: str, sender: bytes) -> None:
@@ -351,7 +350,7 @@ class Dispatcher:
 
     def _push(self, placed: Try) -> None:
         if not placed.is_abandoned:
-            placed.start()
+            self._tries.start(placed)
             self._send(placed.endpoint, placed.call.start_message(placed, self._tokens()))
 
     def _send(self, endpoint: str, message: bytes) -> None:

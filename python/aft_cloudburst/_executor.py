@@ -36,7 +36,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
 
     sidecar.on_away, store.on_commit = on_away, link.tell_commit
     store.on_wait = link.tell_blocked
-    store.held_in = link.ask_for_held
+    sidecar.news_of = link.ask_for_news
     sidecar.on_merge = link.tell_merge
     store.follow_forks()
     if hasattr(server, "CloudburstUserLibrary"):

@@ -1,7 +1,7 @@
 """What the functions of one try have done. It reaches the last sink also after a failure."""
 
 import zlib
-from typing import FrozenSet, Mapping, NamedTuple, Sequence, Tuple
+from typing import FrozenSet, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 #: The sidecar's reasons of failures that change how the next try runs.
 CONFLICT = "conflict"
@@ -37,6 +37,10 @@ class History(NamedTuple):
     merged_members: Sequence[MemberDigest] = ()
     #: The digests of the keys that the try has read. At read-atomic: only of sets and missing keys.
     read: FrozenSet[int] = frozenset()
+    #: The members that earlier calls with the same id have merged without a commit.
+    left_by_duplicates: Sequence[MemberDigest] = ()
+    #: At update-atomic: each set that was read and then added to, with that function.
+    set_updates: Sequence[Tuple[str, str]] = ()
 
     @property
     def updated(self) -> FrozenSet[int]:
@@ -55,7 +59,21 @@ def merged(branches: Sequence[History]) -> History:
         held_members=tuple({member for branch in branches for member in branch.held_members}),
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
+        left_by_duplicates=branches[0].left_by_duplicates,
+        set_updates=tuple({update for branch in branches for update in branch.set_updates}),
     )
+
+
+def overlapping_set(branches: Sequence[History]) -> Optional[str]:
+    """Find a set that branches have updated without seeing each other's members."""
+    updates = {update for branch in branches for update in branch.set_updates}
+    # Branches that have waited for each other cannot run in a row.
+    shown = {key for branch in branches for key, _ in branch.merged_members}
+    for key in sorted({key for key, _ in updates} - shown):
+        of_key = {update for update in updates if update[0] == key}
+        if not any(of_key.issubset(branch.set_updates) for branch in branches):
+            return key
+    return None
 
 
 def digest_of(key: str) -> int:

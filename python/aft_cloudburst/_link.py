@@ -8,12 +8,12 @@ import logging
 import threading
 import time
 import uuid
-from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple
+from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence, Set
 
 import zmq
 
 from ._history import MemberDigest
-from ._session import decode, encode
+from ._siblings import SiblingNews
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
@@ -29,12 +29,10 @@ NOTED = b"noted"
 GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 #: To a scheduler, with the name of a try: the caller has its answer.
 ENDED = b"ended"
-#: To a scheduler, with the name of a try and the digests of members in JSON: the store may get them now.
-MERGES = b"merges"
-#: To a scheduler, with the name of a try and a line of JSON: a branch has ended, and holds members back.
-HOLDS = b"holds"
-#: To a scheduler, with a name and that of a try. The decision has the lines of `HOLDS`.
-WANTS_HELD = b"wants held"
+#: To a scheduler, with the name of a try and `SiblingNews`.
+NEWS = b"news"
+#: To a scheduler, with a name and that of a try. The decision has all `SiblingNews` of that try.
+WANTS_NEWS = b"wants news"
 #: To a scheduler, with the name of a try: it waits for a reference.
 ASIDE = b"aside"
 #: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
@@ -195,20 +193,21 @@ class Link:
 
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
         """Tell the schedulers which members a try would leave if its executor died."""
-        self._tell(MERGES, try_name.encode(), json.dumps(list(members)).encode())
+        self.tell_news(try_name, SiblingNews(merged=members))
 
-    def tell_held(self, try_name: str, members: Iterable[Tuple[str, bytes]]) -> None:
-        """Leave the held members of a branch with the schedulers, for a sibling that waits for them."""
-        line = json.dumps([(key, encode(member)) for key, member in members])
-        self._tell(HOLDS, try_name.encode(), line.encode())
+    def tell_news(self, try_name: str, news: SiblingNews) -> None:
+        """Leave news with the schedulers, for a sibling that waits."""
+        self._tell(NEWS, try_name.encode(), news.encode())
 
-    def ask_for_held(self, try_name: str) -> List[Tuple[str, bytes]]:
-        """List the members that `tell_held` has left for a try."""
+    def ask_for_news(self, try_name: str) -> SiblingNews:
+        """Give what all functions of a try have told so far."""
+        news = SiblingNews()
         with self._lock:
             name = self._next_name()
-            self._ask(WANTS_HELD, name, try_name.encode())
-            lines = [line for decision in self.wait_until_noted(name) for line in decision.splitlines()]
-        return [(key, decode(member)) for line in lines for key, member in json.loads(line)]
+            self._ask(WANTS_NEWS, name, try_name.encode())
+            for decision in self.wait_until_noted(name):
+                news.add(decision)
+        return news
 
     def tell_blocked(self) -> None:
         """Tell the schedulers that the running function waits for another one."""

@@ -24,24 +24,26 @@ class NewMembers:
         self._plan = plan
         self.merged: Set[MemberDigest] = set()
         #: What failed tries have left, and this one has not put yet. JSON has made lists of the pairs.
-        self._left = {(key, digest) for key, digest in plan.left_members} - set(before.merged_members)
+        self._left = {(key, digest) for key, digest in (*plan.left_members, *before.left_by_duplicates)}
+        self._left.difference_update(before.merged_members)
         self._last_reads: Dict[str, Any] = {}
 
     def read(self, key: str, entry: Any) -> Any:
         """Take note of the ``Entry`` of a set or a missing key, and give what the function may see."""
-        # A branch that asks again may wait for the put of a sibling, of which it cannot know.
-        may_wait = self._plan.has_branches and key in self._last_reads
-        if self._left and not may_wait:
+        if self._left and entry.lattice:
+            if self._plan.has_branches:
+                # The function may wait for a sibling to put the member again.
+                self._left -= self._sidecar.news_of(self._plan.try_name).merged
             entry = self._without_left(key, entry)
         # A part of a response would keep the whole response in memory.
         self._last_reads[key] = wire.Entry(lattice=entry.lattice, value=entry.value)
         return entry
 
-    def note_put(self, key: str, members: Set[bytes], has_read: bool) -> None:
+    def note_put(self, key: str, members: Set[bytes], may_be_read: bool) -> None:
         """Before a merge: let later tries know which of its members the set has lacked."""
         new = digests_of(key, members) & self._left if self._left else set()
-        if has_read:
-            # The read may have been that of an earlier function.
+        if may_be_read:
+            # The read may have been that of another function.
             stored = self._last_reads.get(key) or self._sidecar.get([key])[0]
             new |= digests_of(key, members - members_in(stored))
         if new:

@@ -6,7 +6,7 @@ import hashlib
 import json
 import pickle
 import time
-from typing import Any, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple
+from typing import Any, Dict, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from . import _messages as wire
 from ._errors import Refused
@@ -116,6 +116,11 @@ class Plan(NamedTuple):
         """Whether the call may go on from the token of an executor's copies, which other calls share."""
         return not (self.transaction_id or self.has_branches or self.failures)
 
+    @property
+    def follows_waits(self) -> bool:
+        """Whether a waiting function may keep a turn or members from others, or wait for a sibling."""
+        return self.asks_first or self.has_branches
+
     def encode(self) -> str:
         return _PLAN_PREFIX + json.dumps(self.set_fields())
 
@@ -134,7 +139,7 @@ class Plan(NamedTuple):
             pass
         return None
 
-    def leaving(self, members: Sequence[MemberDigest]) -> "Plan":
+    def leaving(self, members: Iterable[MemberDigest]) -> "Plan":
         """Add members that a failed try may have merged."""
         # JSON has made lists of the pairs.
         left = {(key, digest) for key, digest in (*self.left_members, *members)}

@@ -10,6 +10,7 @@ from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, Tempora
 from ._futures import add_change
 from ._history import MemberDigest
 from ._session import UNTOLD, decode
+from ._siblings import SiblingNews
 
 _PUT, _TRANSACT = 3, 8
 #: The sidecar answers within 4 s, and a commit within 10 s. A replay may take 4 s more.
@@ -52,6 +53,8 @@ class Sidecar:
         self.on_away: Callable[[], None] = lambda: None
         #: Called with the name of a try, before members that concern a later try go to the store.
         self.on_merge: Callable[[str, Iterable[MemberDigest]], None] = lambda *_: None
+        #: Gives the news of a try, among them what its other functions have merged.
+        self.news_of: Callable[[str], SiblingNews] = lambda _: SiblingNews()
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0
         self._level_until = 0.0

@@ -28,6 +28,7 @@ from ._members import HIDDEN_SET, is_set, merge_lattice
 from ._polling import Polling, Repeats
 from ._replicas import list_for_fill
 from ._retries import retry
+from ._siblings import SiblingNews
 from ._sidecar import Sidecar, has_value
 from ._transaction import Transaction
 
@@ -79,10 +80,8 @@ class Store:
         self._outside = outside
         #: Called with the session token of each put that a function makes outside of its transaction.
         self.on_commit: Callable[[bytes], None] = lambda _: None
-        #: At update-atomic: called from time to time while a function waits for another one.
+        #: Called from time to time while a function waits for another one.
         self.on_wait: Callable[[], None] = lambda: None
-        #: At update-atomic: gives the members that the ended functions of a try hold back.
-        self.held_in: Callable[[str], List[Tuple[str, bytes]]] = lambda _: []
         self._run: Optional[_Run] = None
         #: The ``txn_id`` of the last get that failed outside of a function.
         self._unread: Optional[str] = None
@@ -97,7 +96,7 @@ class Store:
         except (Exception, SystemExit):
             # Members stay after an error, unless the function runs again.
             if len(transactions) == 1 and not isinstance(run.failure, TemporaryError):
-                transactions[0].merge_members()
+                transactions[0].leave_members()
             raise
         finally:
             self._run = None
@@ -118,7 +117,7 @@ class Store:
             if missing or run.polling.has_misses:
                 present = [key for key in wanted if found[key] is not None]
                 self._in_run(TemporaryError, lambda run: self._follow_polling(run, missing, present))
-            if run.transactions[0].plan.asks_first:
+            if run.transactions[0].plan.follows_waits:
                 self._note_questions([key for key in wanted if self._can_change(run, key, found[key])])
             return {key: found[key] for key in wanted}
         try:
@@ -184,7 +183,7 @@ class Store:
 
         def recv(library: Any) -> Any:
             messages = original_recv(library)
-            if not messages and any(transaction.plan.asks_first for transaction in self.running()):
+            if not messages and any(transaction.plan.follows_waits for transaction in self.running()):
                 self._note_questions([_INBOX])
             return messages
 
@@ -208,7 +207,7 @@ class Store:
                 # The sockets to the schedulers belong to the parent.
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
                 self.on_wait = lambda: None
-                self.held_in = lambda _: []
+                self.sidecar.news_of = lambda _: SiblingNews()
                 self.sidecar.on_merge = lambda *_: None
             return pid
 
@@ -241,16 +240,9 @@ class Store:
         """Let a function that waits withhold nothing that the awaited function may need."""
         run = self._run
         if run and run.repeats.seems_to_wait(subjects, run.transactions[0].plan.losses):
-            self._take_members_of_siblings(run.transactions[0], subjects)
+            self._in_run(Exception, lambda run: run.transactions[0].wait_for_siblings(subjects))
             self._in_run(Exception, _merge_members)
             self.on_wait()
-
-    def _take_members_of_siblings(self, transaction: Transaction, keys: Sequence[str]) -> None:
-        """Let a branch merge what it waits for. The call cannot commit before the wait has ended."""
-        if transaction.plan.has_branches:
-            for key, member in self.held_in(transaction.plan.try_name):
-                if key in keys:
-                    transaction.put_members(key, {member})
 
     def _exists(self, key: str) -> bool:
         return has_value(self.sidecar.get([key])[0])

@@ -102,6 +102,7 @@ class Transaction:
         self._plain = self._inherited_values()
         self._members = Members(sidecar, plan.try_name, before.history)
         self._new_members = NewMembers(sidecar, plan, before.history)
+        self._set_updates: Set[str] = set()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
         #: The id of the commit, from `prepare` on.
@@ -121,6 +122,8 @@ class Transaction:
             held_members=[(key, member) for key, held in self._members.held.items() for member in held],
             merged_members=tuple(self._members.merged | self._new_members.merged),
             read=before.read | self._read_digests,
+            left_by_duplicates=before.left_by_duplicates,
+            set_updates=(*before.set_updates, *((key, self._function) for key in self._set_updates)),
         )
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
@@ -192,8 +195,7 @@ class Transaction:
             if self.plan.asks_first:
                 self._note_misses(found)
                 self._give_up_turns(self._members.note_get(found))
-                if self.plan.left_members:
-                    self._members.check_read(found, self.plan.left_members)
+                self._refuse_left_members(found)
             else:
                 self._hide_left_members(found)
             return found
@@ -221,9 +223,10 @@ class Transaction:
     def put_members(self, key: str, members: Set[bytes]) -> bool:
         """At update-atomic: add to a set. Returns whether a member is new to this try."""
         with self._lock:
-            # The put may rest on that read. But siblings cannot take turns, and must find each other.
-            if self._has_read(key) and not self.plan.has_branches:
+            # The put may rest on that read.
+            if self._has_read(key):
                 self._note_updated_sets([key])
+                self._set_updates.add(key)
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
@@ -232,7 +235,27 @@ class Transaction:
     def note_merge(self, key: str, members: Set[bytes]) -> None:
         """At read-atomic: take note of members that the store gets at once."""
         with self._lock:
-            self._new_members.note_put(key, members, self._has_read(key))
+            # A sibling may have read the set.
+            self._new_members.note_put(key, members, self._has_read(key) or self.plan.has_branches)
+
+    def wait_for_siblings(self, keys: Sequence[str]) -> None:
+        """Take over the held members of polled sets. Raises if the awaited function may have failed."""
+        if self._is_last or not self.plan.has_branches:
+            return
+        news = self._sidecar.news_of(self.plan.try_name)
+        if news.has_failed:
+            raise TemporaryError("a parallel branch has failed")
+        with self._lock:
+            for key, member in news.held:
+                if key in keys:
+                    self._members.hold(key, {member})
+
+    def leave_members(self) -> None:
+        """After an error: merge the members, but for those that would make the work look done."""
+        with self._lock:
+            for key, _ in self.history().set_updates:
+                self._members.held.pop(key, None)
+            self.merge_members()
 
     @property
     def held_sets(self) -> Collection[str]:
@@ -339,7 +362,8 @@ class Transaction:
         with self._lock:
             # A parallel function may wait for the members, and no write of this branch can lose.
             has_read = self._read_digests or self._before.history.read
-            if self.plan.has_branches and not (self.has_written and has_read):
+            can_lose = has_read and (self.has_written or self.history().updated)
+            if self.plan.has_branches and not can_lose:
                 self._members.merge()
             # Branches can be joined only if they go on from one token.
             needs_token = self.plan.has_branches or self.plan.transaction_id
@@ -431,6 +455,11 @@ class Transaction:
     def _has_read(self, key: str) -> bool:
         digest = digest_of(key)
         return digest in self._read_digests or digest in self._before.history.read
+
+    def _refuse_left_members(self, entries: Dict[str, Any]) -> None:
+        left = [*self.plan.left_members, *self._before.history.left_by_duplicates]
+        if left:
+            self._members.check_read(entries, left)
 
     def _hide_left_members(self, entries: Dict[str, Any]) -> None:
         for key, entry in entries.items():

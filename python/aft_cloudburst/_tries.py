@@ -5,13 +5,16 @@ ALGORITHM.md has the argument in "Calls of Cloudburst".
 
 import time
 from collections import OrderedDict
-from typing import Any, Dict, List, Mapping, Optional, Set
+from typing import Any, Dict, List, Mapping, Optional, Set, Tuple
 
 from ._history import MemberDigest
 from ._plan import Plan
+from ._siblings import SiblingNews
 
 #: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
 _ABANDONED_MAX = 100_000
+#: Most ids without a commit whose members are remembered.
+_IDS_MAX = 10_000
 
 
 class Try:
@@ -37,15 +40,9 @@ class Try:
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
-        #: The members that the try has merged. Its own history dies with an executor.
-        self.members: List[MemberDigest] = []
-        #: The members that its ended branches hold back, as the link has brought them.
-        self.held_lines: Set[bytes] = set()
-
-    def start(self) -> None:
-        """Take note that the try has got its session tokens."""
-        self.is_started = True
-        self.started_at = time.monotonic()
+        self.news = SiblingNews()
+        #: The members that earlier calls with the same id have merged without a commit.
+        self.left_by_duplicates: Tuple[MemberDigest, ...] = ()
 
     def plan_of_successor(self) -> Optional[Plan]:
         """Plan a try that cannot take effect beside this one. ``None`` if there is no such plan."""
@@ -62,7 +59,7 @@ class Try:
         # This sink does not wait for the scheduler, so its commit may have outrun its announcement.
         if not (commit_id or self.call.has_future or plan.asks_first):
             return None
-        return plan.leaving(self.members)._replace(
+        return plan.leaving(self.news.merged)._replace(
             transaction_id=commit_id or plan.successor_id,
             is_in_doubt=plan.is_in_doubt or bool(commit_id),
             unsent_result=plan.unsent_result or self.response,
@@ -77,6 +74,7 @@ class Tries:
     def __init__(self) -> None:
         self.running: Dict[str, Try] = {}
         self._abandoned: Dict[str, None] = OrderedDict()
+        self._members_of_ids: Dict[str, Set[MemberDigest]] = OrderedDict()
 
     def on(self, locations: Set[str]) -> List[Try]:
         """List the tries that need one of these executors."""
@@ -91,14 +89,32 @@ class Tries:
         if len(self._abandoned) > _ABANDONED_MAX:
             del self._abandoned[next(iter(self._abandoned))]
 
-    def note_members(self, try_name: str, members: List[MemberDigest]) -> None:
-        """Take note of a merge, if this scheduler has placed the try."""
-        if try_name in self.running:
-            self.running[try_name].members += members
+    def start(self, placed: Try) -> None:
+        """Take note that a try gets its session tokens."""
+        placed.is_started = True
+        placed.started_at = time.monotonic()
+        placed.left_by_duplicates = tuple(self._members_of_ids.get(placed.plan.transaction_id, ()))
 
-    def held_lines(self, try_name: str) -> Set[bytes]:
-        """Give that field of a try. Only the scheduler that has placed the try keeps what is added."""
-        return self.running[try_name].held_lines if try_name in self.running else set()
+    def note_news(self, try_name: str, frame: bytes) -> None:
+        """Keep the news of a function, if this scheduler has placed its try."""
+        placed = self.running.get(try_name)
+        if placed is None:
+            return
+        merged = placed.news.add(frame)
+        if merged and placed.plan.fingerprint:
+            self._members_of_ids.setdefault(placed.plan.transaction_id, set()).update(merged)
+            if len(self._members_of_ids) > _IDS_MAX:
+                del self._members_of_ids[next(iter(self._members_of_ids))]
+
+    def news_of(self, try_name: str) -> SiblingNews:
+        """Answer a branch that asks about its siblings."""
+        placed = self.running.get(try_name)
+        return placed.news if placed else SiblingNews(has_failed=self.is_abandoned(try_name))
+
+    def note_commit(self, try_name: str) -> None:
+        """Forget the members of an id that has taken effect."""
+        if try_name in self.running:
+            self._members_of_ids.pop(self.running[try_name].plan.transaction_id, None)
 
     def is_abandoned(self, try_name: str) -> bool:
         """Whether a try must neither commit nor answer."""
@@ -112,4 +128,4 @@ class Tries:
         if failed is None:
             # Before its restart, this scheduler may have given the try a successor.
             return plan._replace(transaction_id=plan.transaction_id or plan.successor_id)
-        return plan.leaving(failed.members)
+        return plan.leaving(failed.news.merged)

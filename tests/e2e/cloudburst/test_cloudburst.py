@@ -257,6 +257,20 @@ def test_sets_are_merged_outside_of_the_transaction(cloudburst: Cloudburst, pref
     assert sorted(cloudburst.result(cloudburst.single([], Reference(prefix)))["inputs"][0]) == [1, 2, 3]
 
 
+def test_a_repeated_id_does_not_find_the_member_of_its_failed_call(cloudburst, prefix):
+    dag = cloudburst.dag("ac bc")
+    steps = {"b": [["get", prefix], ["end at", prefix, [1]], ["put", prefix, {1}], ["raise", "no luck"]]}
+    for _ in range(2):
+        assert "no luck" in error_of(cloudburst.run(dag.call(steps, client_id="order")))
+
+
+def test_a_branch_stops_polling_a_set_when_its_sibling_has_failed(cloudburst, prefix):
+    cloudburst.result(cloudburst.single([["put", prefix, {0}]]))
+    # The first source runs first, also on a shared executor.
+    steps = {"a": [["raise", "no luck"]], "c": [["poll member", prefix, 1]]}
+    assert "no luck" in error_of(cloudburst.run(cloudburst.dag("ad bc cd").call(steps)))
+
+
 def test_a_child_of_a_function_writes_in_its_transaction(cloudburst: Cloudburst, prefix: str) -> None:
     call = cloudburst.dag("ab").call({"a": [["put in child", prefix, 1]]})
     assert isinstance(cloudburst.run_directly(call), dict)

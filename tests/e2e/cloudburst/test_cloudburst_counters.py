@@ -144,6 +144,27 @@ def test_a_branch_that_polls_a_set_gets_the_members_of_a_sibling_that_updates(cl
     assert cloudburst.result(prefix + "done") == 1
 
 
+def test_of_two_branches_that_claim_a_member_one_gets_it(cloudburst, prefix):
+    steps = {
+        name: [["end at", prefix, [1]], ["put", prefix, {1}], ["put", prefix + name, 1]] for name in "ab"
+    }
+    assert cloudburst.run(cloudburst.dag("ac bc").call(steps))["inputs"].count("ended") == 1
+
+
+def test_a_branch_that_marks_its_call_outlasts_the_loss_of_its_sibling(cloudburst, prefix):
+    dag, futures = cloudburst.dag("ac bc"), []
+    for own in range(4):
+        mark = [["get", prefix + "set"], ["put", prefix + "set", {own}]]
+        futures.append(cloudburst.submit(dag.call({"a": mark, "b": [["count", prefix]]})))
+    assert all(isinstance(cloudburst.result(future), dict) for future in futures)
+    assert cloudburst.result(prefix) == 4
+
+
+def test_an_error_leaves_no_mark_in_a_set_that_was_checked(cloudburst, prefix):
+    error_of(cloudburst.result(cloudburst.single([["get", prefix], ["put", prefix, {1}], ["exit"]])))
+    assert cloudburst.store.get(prefix).error
+
+
 def test_a_value_over_a_set_is_logged(cloudburst, prefix):
     cloudburst.result(cloudburst.single([["put", prefix, {1}]]))
     cloudburst.result(cloudburst.single([["get", prefix], ["put", prefix, [1, 2]]]))
