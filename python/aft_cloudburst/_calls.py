@@ -5,7 +5,7 @@ import types
 import uuid
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set, Tuple
 
-from ._history import EXECUTOR_DIED, History, MemberDigest
+from ._history import EXECUTOR_DIED, History
 from ._placement import pin_elsewhere
 from ._plan import BEGIN, RETRY, Handover, Note, Plan
 from ._presence import Presence
@@ -138,8 +138,7 @@ class DagCall:
 
     def start_message(self, placed: Try, after: Sequence[str]) -> bytes:
         """Give the message that starts a try with these session tokens."""
-        trigger_class = self.tools.cloudburst.messages.DagTrigger
-        return placed.message + _first_handover(trigger_class, placed.left_by_duplicates, *after)
+        return placed.message + _first_handover(self.tools.cloudburst.messages.DagTrigger, *after)
 
     def bypass(self, placed: Try, dead: Set[str]) -> List[Message]:
         """Make the triggers by which the functions of dead executors would report a failure.
@@ -175,9 +174,9 @@ class DagCall:
 
 
 @functools.lru_cache(maxsize=1)
-def _first_handover(trigger_class: Any, left: Tuple[MemberDigest, ...], *after: str) -> bytes:
+def _first_handover(trigger_class: Any, *after: str) -> bytes:
     """Give the bytes that add the first handover to a serialized trigger."""
     trigger = trigger_class()
-    Handover(after=after, history=History(left_by_duplicates=left)).append_to(trigger)
+    Handover(after=after).append_to(trigger)
     encoded: bytes = trigger.SerializeToString()
     return encoded

@@ -9,7 +9,7 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._history import PARALLEL_WRITES, merged, overlapping_set
+from ._history import PARALLEL_WRITES, merged, overlaps
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, STATES, Handover, Plan
 from ._repairs import BatchSize
 from ._session import decode, encode
@@ -47,7 +47,7 @@ class _Part:
         self.triggers = triggers
         #: The triggers that make Cloudburst bring this part again.
         self.reminders = triggers
-        self.before = before = _joined([Handover.of(trigger) for trigger in triggers])
+        self.before = before = _joined([Handover.of(trigger) for trigger in triggers], step.plan)
         self.followers = _followers(step)
         self.transaction = Transaction(
             sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
@@ -313,8 +313,7 @@ class DagCalls:
         followers, name = _followers(step), step.schedule.target_function
         try:
             if followers:
-                # Among conditional branches, another one may still give the result.
-                if not step.plan.conditional:
+                if failure.state != SKIPPED:
                     self._answers.tell_siblings(step.plan, SiblingNews(has_failed=True))
                 trigger = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=name)
                 self._send(step, trigger, failure, followers)
@@ -356,17 +355,20 @@ def _followers(step: Step) -> List[str]:
     return [link.sink for link in step.schedule.dag.connections if link.source == name]
 
 
-def _joined(branches: List[Handover]) -> Handover:
+def _joined(branches: List[Handover], plan: Plan) -> Handover:
     if len(branches) == 1:
         return branches[0]
     decisive = max(branches, key=lambda branch: STATES.index(branch.state))
     history = merged([branch.history for branch in branches])
     if decisive.state != RUNNING:
         return decisive._replace(history=history)
-    overlap = overlapping_set([branch.history for branch in branches])
-    if overlap is not None:
-        why = f"parallel branches update the set {overlap!r}"
-        return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: overlap}))
+    can_take_row = not (history.has_side_effects or plan.conditional)
+    for key, has_common_member in sorted(overlaps([branch.history for branch in branches]).items()):
+        why = f"parallel branches update the set {key!r}"
+        # Branches that have waited for each other cannot run in a row. Only a double claim fails them.
+        if can_take_row or has_common_member:
+            return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: key}))
+        _log.warning("%s, and may have missed each other's members", why)
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
     tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
     return Handover(

@@ -110,7 +110,7 @@ class Dispatcher:
             if may_wait or placed.is_abandoned:
                 self._line_up(placed)
                 return
-            self._tries.start(placed)
+            placed.start()
             message = placed.call.start_message(placed, self._tokens())
         try:
             # The thread of Cloudburst's own sockets is awake, since it has sent the schedules.
@@ -245,9 +245,9 @@ class Dispatcher:
                 self._hot_keys.release(placed.plan.try_name)
                 self._main_loop.add(functools.partial(self._take_over, placed))
 
-    def _end_try(self, try_name: str) -> None:
+    def _end_try(self, try_name: str, has_committed: bool = False) -> None:
         self._hot_keys.release(try_name)
-        placed = self._tries.running.pop(try_name, None)
+        placed = self._tries.end(try_name, has_committed)
         if placed is not None and placed.plan.fingerprint:
             self._duplicates.ended(placed.plan.transaction_id, placed.call.call_id)
 
@@ -302,8 +302,7 @@ class Dispatcher:
         self._session.add(token)
         self._recent_writes.end(name, has_committed=bool(token))
         if ended_try:
-            self._tries.note_commit(ended_try.decode())
-            self._end_try(ended_try.decode())
+            self._end_try(ended_try.decode(), has_committed=True)
 
     def _note_report(self, location: str, sender: bytes) -> None:
         if self._deaths.note(location, sender):
@@ -350,7 +349,7 @@ class Dispatcher:
 
     def _push(self, placed: Try) -> None:
         if not placed.is_abandoned:
-            self._tries.start(placed)
+            placed.start()
             self._send(placed.endpoint, placed.call.start_message(placed, self._tokens()))
 
     def _send(self, endpoint: str, message: bytes) -> None:

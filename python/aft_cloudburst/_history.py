@@ -1,7 +1,7 @@
 """What the functions of one try have done. It reaches the last sink also after a failure."""
 
 import zlib
-from typing import FrozenSet, Mapping, NamedTuple, Optional, Sequence, Tuple
+from typing import Dict, FrozenSet, Mapping, NamedTuple, Optional, Sequence, Set, Tuple
 
 #: The sidecar's reasons of failures that change how the next try runs.
 CONFLICT = "conflict"
@@ -17,6 +17,8 @@ UNKNOWN_KEYS = -1
 
 #: The key of a set, and the digest of one member.
 MemberDigest = Tuple[str, int]
+#: The key of a set, the digest of a new member or ``None`` for the set as a whole, and the function.
+SetUpdate = Tuple[str, Optional[int], str]
 
 
 class History(NamedTuple):
@@ -37,10 +39,9 @@ class History(NamedTuple):
     merged_members: Sequence[MemberDigest] = ()
     #: The digests of the keys that the try has read. At read-atomic: only of sets and missing keys.
     read: FrozenSet[int] = frozenset()
-    #: The members that earlier calls with the same id have merged without a commit.
-    left_by_duplicates: Sequence[MemberDigest] = ()
-    #: At update-atomic: each set that was read and then added to, with that function.
-    set_updates: Sequence[Tuple[str, str]] = ()
+    #: At update-atomic: the updates of sets, and the sets through which branches have waited.
+    set_updates: Sequence[SetUpdate] = ()
+    polled_sets: Sequence[str] = ()
 
     @property
     def updated(self) -> FrozenSet[int]:
@@ -59,21 +60,22 @@ def merged(branches: Sequence[History]) -> History:
         held_members=tuple({member for branch in branches for member in branch.held_members}),
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
-        left_by_duplicates=branches[0].left_by_duplicates,
+        polled_sets=tuple({key for branch in branches for key in branch.polled_sets}),
         set_updates=tuple({update for branch in branches for update in branch.set_updates}),
     )
 
 
-def overlapping_set(branches: Sequence[History]) -> Optional[str]:
-    """Find a set that branches have updated without seeing each other's members."""
-    updates = {update for branch in branches for update in branch.set_updates}
-    # Branches that have waited for each other cannot run in a row.
-    shown = {key for branch in branches for key, _ in branch.merged_members}
-    for key in sorted({key for key, _ in updates} - shown):
-        of_key = {update for update in updates if update[0] == key}
-        if not any(of_key.issubset(branch.set_updates) for branch in branches):
-            return key
-    return None
+def overlaps(branches: Sequence[History]) -> Dict[str, bool]:
+    """Find the sets that parallel functions have updated. ``True``: two have claimed one member."""
+    by_subject: Dict[Tuple[str, Optional[int]], Set[SetUpdate]] = {}
+    known = [set(branch.set_updates) for branch in branches]
+    for key, member, function in (update for updates in known for update in updates):
+        by_subject.setdefault((key, member), set()).add((key, member, function))
+    found: Dict[str, bool] = {}
+    for (key, member), updates in by_subject.items():
+        if not any(updates <= of_branch for of_branch in known):
+            found[key] = found.get(key, False) or member is not None
+    return found
 
 
 def digest_of(key: str) -> int:

@@ -51,6 +51,10 @@ class Members:
         merged = {key for key, _ in self.merged} & entries.keys() & self._first_reads.keys()
         return [key for key in merged if self._has_grown(key, entries[key])]
 
+    def new_among(self, key: str, members: Set[bytes]) -> Set[MemberDigest]:
+        """Leave out the members that this function has read, and only puts back."""
+        return digests_of(key, members - members_in(self._first_reads.get(key) or wire.Entry()))
+
     def _has_grown(self, key: str, entry: Any) -> bool:
         appeared = members_in(entry) - members_in(self._first_reads[key])
         return bool(self._not_put(digests_of(key, appeared)))

@@ -22,18 +22,16 @@ class NewMembers:
     def __init__(self, sidecar: Sidecar, plan: Plan, before: History) -> None:
         self._sidecar = sidecar
         self._plan = plan
-        self.merged: Set[MemberDigest] = set()
+        self.merged: Set[MemberDigest] = set(before.merged_members)
         #: What failed tries have left, and this one has not put yet. JSON has made lists of the pairs.
-        self._left = {(key, digest) for key, digest in (*plan.left_members, *before.left_by_duplicates)}
-        self._left.difference_update(before.merged_members)
+        self._left = {(key, digest) for key, digest in plan.left_members}
+        self._left -= self.merged
         self._last_reads: Dict[str, Any] = {}
 
     def read(self, key: str, entry: Any) -> Any:
         """Take note of the ``Entry`` of a set or a missing key, and give what the function may see."""
-        if self._left and entry.lattice:
-            if self._plan.has_branches:
-                # The function may wait for a sibling to put the member again.
-                self._left -= self._sidecar.news_of(self._plan.try_name).merged
+        if entry.lattice and self._plan.may_follow_a_try:
+            self._update_left()
             entry = self._without_left(key, entry)
         # A part of a response would keep the whole response in memory.
         self._last_reads[key] = wire.Entry(lattice=entry.lattice, value=entry.value)
@@ -41,10 +39,12 @@ class NewMembers:
 
     def note_put(self, key: str, members: Set[bytes], may_be_read: bool) -> None:
         """Before a merge: let later tries know which of its members the set has lacked."""
+        # The read may have been that of another function.
+        stored = (self._last_reads.get(key) or self._sidecar.get([key])[0]) if may_be_read else None
+        if self._plan.may_follow_a_try:
+            self._update_left()
         new = digests_of(key, members) & self._left if self._left else set()
-        if may_be_read:
-            # The read may have been that of another function.
-            stored = self._last_reads.get(key) or self._sidecar.get([key])[0]
+        if stored is not None:
             new |= digests_of(key, members - members_in(stored))
         if new:
             self._left -= new
@@ -56,7 +56,14 @@ class NewMembers:
         for key in sorted({key for key, _ in self._left}):
             _log.warning("the set %r keeps a member that only a failed try has put", key)
 
+    def _update_left(self) -> None:
+        """Ask each time: a replaced try may still add members, and a sibling may put them again."""
+        news = self._sidecar.news_of(self._plan.try_name)
+        self._left = (self._left | news.left) - news.merged - self.merged
+
     def _without_left(self, key: str, entry: Any) -> Any:
+        if not self._left:
+            return entry
         members = members_in(entry)
         shown = {member for member in members if self._left.isdisjoint(digests_of(key, [member]))}
         return entry if shown == members else entry_of(key, shown)

@@ -121,6 +121,11 @@ class Plan(NamedTuple):
         """Whether a waiting function may keep a turn or members from others, or wait for a sibling."""
         return self.asks_first or self.has_branches
 
+    @property
+    def may_follow_a_try(self) -> bool:
+        """Whether another try of the call, or a call with the same id, may have run."""
+        return bool(self.failures or self.fingerprint)
+
     def encode(self) -> str:
         return _PLAN_PREFIX + json.dumps(self.set_fields())
 

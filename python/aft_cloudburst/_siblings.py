@@ -22,16 +22,19 @@ class SiblingNews:
         self.merged: Set[MemberDigest] = set(merged)
         #: Whether a branch has failed, so that a wait for it would have no end.
         self.has_failed = has_failed
+        #: From a scheduler: what the other tries of the call or its id have merged. Some may still run.
+        self.left: Set[MemberDigest] = set()
 
     def encode(self) -> bytes:
         held = [(key, encode(member)) for key, member in self.held]
-        return json.dumps([held, list(self.merged), self.has_failed]).encode()
+        return json.dumps([held, list(self.merged), self.has_failed, list(self.left)]).encode()
 
     def add(self, frame: bytes) -> List[MemberDigest]:
         """Add encoded news. Returns their merged members."""
-        held, pairs, has_failed = json.loads(frame)
+        held, pairs, has_failed, left = json.loads(frame)
         merged = [(key, digest) for key, digest in pairs]
         self.held.update((key, decode(member)) for key, member in held)
         self.merged.update(merged)
         self.has_failed = self.has_failed or has_failed
+        self.left.update((key, digest) for key, digest in left)
         return merged

@@ -4,6 +4,7 @@ import contextlib
 import logging
 import os
 import sys
+import time
 import types
 import uuid
 from importlib import import_module
@@ -57,6 +58,9 @@ class _Run:
         self.transactions = transactions
         self.polling = polling
         self.repeats = Repeats()
+        #: These count on beside puts, since a function that waits for a sibling may show that it lives.
+        self.repeats_in_branch = Repeats()
+        self.began_at = time.monotonic()
         #: The keys under which the function has read a set.
         self.sets: Set[str] = set()
         #: The first error after which the call must not commit.
@@ -80,7 +84,7 @@ class Store:
         self._outside = outside
         #: Called with the session token of each put that a function makes outside of its transaction.
         self.on_commit: Callable[[bytes], None] = lambda _: None
-        #: Called from time to time while a function waits for another one.
+        #: At update-atomic: called from time to time while a function waits for another one.
         self.on_wait: Callable[[], None] = lambda: None
         self._run: Optional[_Run] = None
         #: The ``txn_id`` of the last get that failed outside of a function.
@@ -239,10 +243,21 @@ class Store:
     def _note_questions(self, subjects: Sequence[str]) -> None:
         """Let a function that waits withhold nothing that the awaited function may need."""
         run = self._run
-        if run and run.repeats.seems_to_wait(subjects, run.transactions[0].plan.losses):
-            self._in_run(Exception, lambda run: run.transactions[0].wait_for_siblings(subjects))
+        if run is None:
+            return
+        plan = run.transactions[0].plan
+        if plan.has_branches and run.repeats_in_branch.seems_to_wait(subjects, plan.losses):
+            self._in_run(Exception, lambda run: self._wait_for_siblings(run, subjects))
+        if plan.asks_first and run.repeats.seems_to_wait(subjects, plan.losses):
             self._in_run(Exception, _merge_members)
             self.on_wait()
+
+    def _wait_for_siblings(self, run: _Run, keys: Sequence[str]) -> None:
+        transaction = run.transactions[0]
+        # A conditional branch may give the result although another one has failed.
+        may_go_on = transaction.plan.conditional and time.monotonic() < run.began_at + self.deadline_s
+        if transaction.wait_for_siblings(keys) and not may_go_on:
+            raise TemporaryError("a parallel branch has failed")
 
     def _exists(self, key: str) -> bool:
         return has_value(self.sidecar.get([key])[0])
@@ -287,6 +302,7 @@ class Store:
             if is_inside_set and self.sidecar.has_isolation():
                 if transaction.put_members(key, lattice.reveal()):
                     run.repeats.note_progress()
+                    run.repeats_in_branch.forget(key)
             elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
                 if is_inside_set:

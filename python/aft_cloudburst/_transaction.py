@@ -22,7 +22,7 @@ from ._errors import (
     TemporaryError,
 )
 from ._futures import add_change
-from ._history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
+from ._history import OTHER_ID, UNKNOWN_KEYS, History, SetUpdate, digest_of
 from ._members import Members
 from ._new_members import NewMembers
 from ._plain_values import PlainValues
@@ -102,7 +102,7 @@ class Transaction:
         self._plain = self._inherited_values()
         self._members = Members(sidecar, plan.try_name, before.history)
         self._new_members = NewMembers(sidecar, plan, before.history)
-        self._set_updates: Set[str] = set()
+        self._set_updates: Set[SetUpdate] = set()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
         #: The id of the commit, from `prepare` on.
@@ -112,9 +112,9 @@ class Transaction:
     def history(self, error: Optional[BaseException] = None) -> History:
         """Say what the try has done so far, and why it has failed."""
         before = self._before.history
-        polled = set(map(_held_set_digest, self._members.polled))
+        polled = self._members.polled.union(before.polled_sets)
         return History(
-            written=(before.written | self._written) - polled,
+            written=(before.written | self._written).difference(map(_held_set_digest, polled)),
             has_side_effects=self.has_side_effects or bool(self._members.merged),
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
@@ -122,8 +122,8 @@ class Transaction:
             held_members=[(key, member) for key, held in self._members.held.items() for member in held],
             merged_members=tuple(self._members.merged | self._new_members.merged),
             read=before.read | self._read_digests,
-            left_by_duplicates=before.left_by_duplicates,
-            set_updates=(*before.set_updates, *((key, self._function) for key in self._set_updates)),
+            set_updates=(*before.set_updates, *self._set_updates),
+            polled_sets=tuple(polled) if self.plan.has_branches else (),
         )
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
@@ -226,7 +226,8 @@ class Transaction:
             # The put may rest on that read.
             if self._has_read(key):
                 self._note_updated_sets([key])
-                self._set_updates.add(key)
+                claimed = self._members.new_among(key, members) if self.plan.has_branches else ()
+                self._set_updates.update((key, member, self._function) for _, member in claimed)
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
@@ -238,22 +239,25 @@ class Transaction:
             # A sibling may have read the set.
             self._new_members.note_put(key, members, self._has_read(key) or self.plan.has_branches)
 
-    def wait_for_siblings(self, keys: Sequence[str]) -> None:
-        """Take over the held members of polled sets. Raises if the awaited function may have failed."""
-        if self._is_last or not self.plan.has_branches:
-            return
+    def wait_for_siblings(self, keys: Sequence[str]) -> bool:
+        """Merge the members that siblings hold for polled sets. Returns whether a sibling has failed."""
+        if self._is_last:
+            return False
         news = self._sidecar.news_of(self.plan.try_name)
-        if news.has_failed:
-            raise TemporaryError("a parallel branch has failed")
         with self._lock:
-            for key, member in news.held:
-                if key in keys:
-                    self._members.hold(key, {member})
+            taken = {
+                key for key, member in news.held if key in keys and self._members.hold(key, {member})
+            }
+            for key in taken:
+                self._note_polled(key)
+            if taken and not news.has_failed:
+                self.merge_members()
+        return news.has_failed
 
     def leave_members(self) -> None:
         """After an error: merge the members, but for those that would make the work look done."""
         with self._lock:
-            for key, _ in self.history().set_updates:
+            for key, _, _ in self.history().set_updates:
                 self._members.held.pop(key, None)
             self.merge_members()
 
@@ -457,9 +461,9 @@ class Transaction:
         return digest in self._read_digests or digest in self._before.history.read
 
     def _refuse_left_members(self, entries: Dict[str, Any]) -> None:
-        left = [*self.plan.left_members, *self._before.history.left_by_duplicates]
-        if left:
-            self._members.check_read(entries, left)
+        if self.plan.may_follow_a_try and any(entry.lattice for entry in entries.values()):
+            news = self._sidecar.news_of(self.plan.try_name)
+            self._members.check_read(entries, [*self.plan.left_members, *news.left])
 
     def _hide_left_members(self, entries: Dict[str, Any]) -> None:
         for key, entry in entries.items():
@@ -474,13 +478,16 @@ class Transaction:
         """Let functions that have waited for each other's members both commit."""
         for key in grown:
             if _held_set_digest(key) in self.history().written:
-                self._members.polled.add(key)
-                _log.warning(
-                    "a function polls the set %r, so its reads of that set are not guarded", key
-                )
+                self._note_polled(key)
+
+    def _note_polled(self, key: str) -> None:
+        if key not in self._members.polled:
+            self._members.polled.add(key)
+            _log.warning("a function polls the set %r, so its reads of that set are not guarded", key)
 
     def _note_updated_sets(self, keys: Sequence[str]) -> None:
         """Let the schedulers treat sets as updated keys."""
+        self._set_updates.update((key, None, self._function) for key in keys)
         self._written.update(map(_held_set_digest, keys))
         self._read_digests.update(map(_held_set_digest, keys))
 

@@ -5,7 +5,7 @@ ALGORITHM.md has the argument in "Calls of Cloudburst".
 
 import time
 from collections import OrderedDict
-from typing import Any, Dict, List, Mapping, Optional, Set, Tuple
+from typing import Any, Dict, List, Mapping, Optional, Set
 
 from ._history import MemberDigest
 from ._plan import Plan
@@ -13,8 +13,8 @@ from ._siblings import SiblingNews
 
 #: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
 _ABANDONED_MAX = 100_000
-#: Most ids without a commit whose members are remembered.
-_IDS_MAX = 10_000
+#: Most calls and ids without a commit whose members are remembered.
+_UNFINISHED_MAX = 10_000
 
 
 class Try:
@@ -41,8 +41,16 @@ class Try:
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
         self.news = SiblingNews()
-        #: The members that earlier calls with the same id have merged without a commit.
-        self.left_by_duplicates: Tuple[MemberDigest, ...] = ()
+
+    @property
+    def work(self) -> str:
+        """The name that all tries of the call have, and all calls with its caller's id."""
+        return self.plan.transaction_id if self.plan.fingerprint else str(self.call.call_id)
+
+    def start(self) -> None:
+        """Take note that the try has got its session tokens."""
+        self.is_started = True
+        self.started_at = time.monotonic()
 
     def plan_of_successor(self) -> Optional[Plan]:
         """Plan a try that cannot take effect beside this one. ``None`` if there is no such plan."""
@@ -73,8 +81,9 @@ class Tries:
 
     def __init__(self) -> None:
         self.running: Dict[str, Try] = {}
-        self._abandoned: Dict[str, None] = OrderedDict()
-        self._members_of_ids: Dict[str, Set[MemberDigest]] = OrderedDict()
+        #: The `Try.work` of each abandoned try.
+        self._abandoned: Dict[str, str] = OrderedDict()
+        self._members_of_work: Dict[str, Set[MemberDigest]] = OrderedDict()
 
     def on(self, locations: Set[str]) -> List[Try]:
         """List the tries that need one of these executors."""
@@ -85,36 +94,34 @@ class Tries:
         """Take the call away from a try. The try may still be alive, behind a broken network."""
         placed.is_abandoned = True
         del self.running[placed.plan.try_name]
-        self._abandoned[placed.plan.try_name] = None
+        self._abandoned[placed.plan.try_name] = placed.work
         if len(self._abandoned) > _ABANDONED_MAX:
             del self._abandoned[next(iter(self._abandoned))]
-
-    def start(self, placed: Try) -> None:
-        """Take note that a try gets its session tokens."""
-        placed.is_started = True
-        placed.started_at = time.monotonic()
-        placed.left_by_duplicates = tuple(self._members_of_ids.get(placed.plan.transaction_id, ()))
 
     def note_news(self, try_name: str, frame: bytes) -> None:
         """Keep the news of a function, if this scheduler has placed its try."""
         placed = self.running.get(try_name)
-        if placed is None:
-            return
-        merged = placed.news.add(frame)
-        if merged and placed.plan.fingerprint:
-            self._members_of_ids.setdefault(placed.plan.transaction_id, set()).update(merged)
-            if len(self._members_of_ids) > _IDS_MAX:
-                del self._members_of_ids[next(iter(self._members_of_ids))]
+        merged = (placed.news if placed else SiblingNews()).add(frame)
+        work = placed.work if placed else self._abandoned.get(try_name)
+        if merged and work:
+            self._members_of_work.setdefault(work, set()).update(merged)
+            if len(self._members_of_work) > _UNFINISHED_MAX:
+                del self._members_of_work[next(iter(self._members_of_work))]
 
     def news_of(self, try_name: str) -> SiblingNews:
-        """Answer a branch that asks about its siblings."""
+        """Answer a function that asks about its siblings, and about other tries."""
         placed = self.running.get(try_name)
-        return placed.news if placed else SiblingNews(has_failed=self.is_abandoned(try_name))
+        if placed is None:
+            return SiblingNews(has_failed=self.is_abandoned(try_name))
+        placed.news.left = self._members_of_work.get(placed.work, set()) - placed.news.merged
+        return placed.news
 
-    def note_commit(self, try_name: str) -> None:
-        """Forget the members of an id that has taken effect."""
-        if try_name in self.running:
-            self._members_of_ids.pop(self.running[try_name].plan.transaction_id, None)
+    def end(self, try_name: str, has_committed: bool) -> Optional[Try]:
+        """Forget a try that has answered. After an error, its caller may use the id again."""
+        placed = self.running.pop(try_name, None)
+        if placed is not None and (has_committed or not placed.plan.fingerprint):
+            self._members_of_work.pop(placed.work, None)
+        return placed
 
     def is_abandoned(self, try_name: str) -> bool:
         """Whether a try must neither commit nor answer."""

@@ -151,6 +151,19 @@ def test_of_two_branches_that_claim_a_member_one_gets_it(cloudburst, prefix):
     assert cloudburst.run(cloudburst.dag("ac bc").call(steps))["inputs"].count("ended") == 1
 
 
+@pytest.mark.parametrize("claims", [(1, 1), (1, 2)])
+def test_branches_that_cannot_take_a_row_fail_only_on_a_double_claim(cloudburst, prefix, claims):
+    a, b = ([["send"], ["get", prefix], ["put", prefix, {member}]] for member in claims)
+    result = cloudburst.run(cloudburst.dag("ac bc").call({"a": a, "b": b}))
+    assert prefix in error_of(result) if claims == (1, 1) else members(cloudburst, prefix) == {1, 2}
+
+
+def test_the_last_branch_to_join_a_set_sees_all_members(cloudburst, prefix):
+    steps = {name: [["count", prefix + name], ["put", prefix, {name}], ["get", prefix]] for name in "ab"}
+    result = cloudburst.run(cloudburst.dag("ac bc").call(steps))
+    assert [len(branch["read"][prefix]) for branch in result["inputs"]] == [1, 2]
+
+
 def test_a_branch_that_marks_its_call_outlasts_the_loss_of_its_sibling(cloudburst, prefix):
     dag, futures = cloudburst.dag("ac bc"), []
     for own in range(4):
