@@ -42,6 +42,8 @@ class History(NamedTuple):
     #: At update-atomic: the updates of sets, and the sets through which branches have waited.
     set_updates: Sequence[SetUpdate] = ()
     polled_sets: Sequence[str] = ()
+    #: With branches: when the sidecar chose the versions that they prefer, on the wall clock.
+    began_at: float = 0.0
 
     @property
     def updated(self) -> FrozenSet[int]:
@@ -60,6 +62,7 @@ def merged(branches: Sequence[History]) -> History:
         held_members=tuple({member for branch in branches for member in branch.held_members}),
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
+        began_at=max(branch.began_at for branch in branches),
         polled_sets=tuple({key for branch in branches for key in branch.polled_sets}),
         set_updates=tuple({update for branch in branches for update in branch.set_updates}),
     )

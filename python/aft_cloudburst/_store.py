@@ -116,7 +116,10 @@ class Store:
         """Read one key or a list of keys. ``None`` stands for a missing key."""
         wanted, run = _as_list(keys), self._run
         if run is not None:
-            found = {key: lattice_of(entry) for key, entry in self.entries(wanted, {}).items()}
+            entries = self.entries(wanted, {})
+            if run.transactions[0].plan.has_branches:
+                self._in_run(TemporaryError, lambda run: _only(run).follow_new_keys(entries))
+            found = {key: lattice_of(entry) for key, entry in entries.items()}
             missing = [key for key in wanted if found[key] is None]
             if missing or run.polling.has_misses:
                 present = [key for key in wanted if found[key] is not None]

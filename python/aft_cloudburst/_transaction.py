@@ -99,6 +99,7 @@ class Transaction:
         self._read_digests: Set[int] = set()
         self.has_side_effects = before.history.has_side_effects
         self._has_waited = before.history.has_waited
+        self._began_at = before.history.began_at
         self._plain = self._inherited_values()
         self._members = Members(sidecar, plan.try_name, before.history)
         self._new_members = NewMembers(sidecar, plan, before.history)
@@ -124,17 +125,24 @@ class Transaction:
             read=before.read | self._read_digests,
             set_updates=(*before.set_updates, *self._set_updates),
             polled_sets=tuple(polled) if self.plan.has_branches else (),
+            began_at=self._began_at,
         )
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
         """Whether this function prefers old versions, but has got one that is younger than its try."""
+        return self._has_version_after(self.placed_at, entries)
+
+    def follow_new_keys(self, entries: Dict[str, Any]) -> None:
+        """Let a branch read on as if it had polled a key, if the key has appeared during the try."""
+        if self._before.history.began_at and self._has_version_after(self._began_at, entries):
+            self.catch_up()
+
+    def _has_version_after(self, moment: float, entries: Dict[str, Any]) -> bool:
         is_branch = self.plan.has_branches and not self._is_last
         # After a disagreement, the branches must stay with the same versions.
         if not is_branch or self._has_waited or self.plan.unstable_keys:
             return False
-        return any(
-            entries[key].timestamp_ns > self.placed_at * 1e9 for key in self._unwritten(list(entries))
-        )
+        return any(entries[key].timestamp_ns > moment * 1e9 for key in self._unwritten(list(entries)))
 
     def catch_up(self) -> None:
         """Let this function and the later ones read all that was committed until now."""
@@ -558,6 +566,8 @@ class Transaction:
 
     def _ask(self, request: Any, *timeout_s: float) -> Any:
         response = self._sidecar.ask(request, *timeout_s)
+        if self.plan.has_branches and not self._began_at:
+            self._began_at = time.time()
         if response.replayed:
             if response.result.value.startswith(_FORWARD):
                 other_id = response.result.value[len(_FORWARD) :].decode()

@@ -26,7 +26,7 @@ from aft._flows.waiting import LAST_WORD_S, Line, check_is_open
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
-from aft._worker import coroutines, django_threads
+from aft._worker import coroutines
 from aft._worker.consumers import DrainingConsumer, WorkerConsumer
 from aft._worker.gate import Gate
 from aft._worker.schedules import Schedule, Scheduler
@@ -201,7 +201,7 @@ class Crew:
 
     def _run_slot(self, slot: _Slot) -> None:
         self._guarded(self._consume, slot)
-        self._guarded(django_threads.close_connections)
+        self._guarded(_django.close_connections)
         slot.is_running = False
         self._wake_ups.put(None)
 

@@ -51,17 +51,17 @@ def test_a_call_with_side_effects_names_the_key_instead(cloudburst, prefix, tmp_
 
 
 @pytest.mark.parametrize("reader", "cd")
-@pytest.mark.parametrize("how", ["reference", "poll", "late reference"])
+@pytest.mark.parametrize("how", ["reference", "poll", "late reference", "late poll"])
 def test_a_branch_reads_what_was_committed_during_its_wait(cloudburst, prefix, tmp_path, how, reader):
     verdict = prefix + "verdict"
     cloudburst.result(cloudburst.single([["put", prefix, "old"]]))
     dag = cloudburst.dag("ab bc cd df ae ef")
-    steps = {"b": gate(tmp_path), "c": [["poll", verdict]] if how == "poll" else [], "d": []}
+    steps = {"b": gate(tmp_path), "c": [["poll", verdict]] if "poll" in how else [], "d": []}
     steps[reader].append(["get", prefix])
     call = dag.call(steps)
-    if how != "poll":
+    if "reference" in how:
         call.function_args[dag.name + "c"].values.append(dump(Reference(verdict)))
-    if how != "late reference":
+    if "late" not in how:
         (tmp_path / "open").touch()
     future = cloudburst.submit(call)
     until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
