@@ -15,6 +15,12 @@ def is_used() -> bool:
     )
 
 
+def uses_sqlite() -> bool:
+    """Whether one of the program's databases is SQLite."""
+    databases = sys.modules["django.conf"].settings.DATABASES.values()
+    return any(database.get("ENGINE", "").endswith(("sqlite3", "spatialite")) for database in databases)
+
+
 def _connections() -> list[Any]:
     """List the connections of this thread, one for each database."""
     return list(sys.modules["django.db"].connections.all()) if is_used() else []

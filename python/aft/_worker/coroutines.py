@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Awaitable, Coroutine
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 
+from aft import _django
 from aft._worker import django_threads
 from aft._worker.executor_calls import ExecutorCalls
 
@@ -80,7 +81,6 @@ class Job:
         self._timeout_s = timeout_s
         self._calls = ExecutorCalls()
         self._has_begun = False
-        self._queries = django_threads.of_this_thread()
         #: Tells of a return in time at once. Another job may block the loop before the task has ended.
         self._success: Future[BaseException | None] = Future()
 
@@ -119,7 +119,7 @@ class Job:
 
     async def _caught(self) -> BaseException | None:
         try:
-            await (self._queries.run(self._run) if self._queries else self._run())
+            await (django_threads.run(self._run, self._left_s()) if _django.is_used() else self._run())
         except BaseException as error:
             # A `SystemExit` that left its task would end the loop, and with it all other jobs.
             return error

@@ -1,6 +1,7 @@
-"""Gives the coroutines of each of a worker's threads a thread of their own for Django's queries.
+"""Chooses the thread for the queries of a coroutine's job.
 
-Django would run the queries of all coroutines in one thread, where one that waits holds up all jobs.
+Django runs the queries of all coroutines in one thread, where one that waits would hold up all jobs.
+A thread for each job would use up the database's connections. So only a stall leads to further threads.
 """
 
 from __future__ import annotations
@@ -12,43 +13,53 @@ from collections.abc import Awaitable, Callable
 
 from aft import _django
 
-_of_thread = threading.local()
+STALL_S = 0.1
+"""A job that has waited for Django's thread for this long takes a spare one."""
+
+_spare_threads = threading.Semaphore(8)
 
 
-class QueryThread:
-    """It lasts from job to job, and so do its connections."""
-
-    def __init__(self) -> None:
-        self._asgiref = sys.modules["asgiref.sync"]
-        self._context = self._asgiref.ThreadSensitiveContext()
-
-    async def run(self, job: Callable[[], Awaitable[object]]) -> None:
-        """Run a job in a task of its own, after a check of the connections."""
-        # To leave the context would end the thread. The entry concerns only this task and its children.
-        await self._context.__aenter__()
-        check = asyncio.ensure_future(self._asgiref.sync_to_async(_django.close_dead_connections)())
-        try:
-            # The job's queries line up behind the check. A job without queries need not wait for it.
-            await asyncio.sleep(0)
+async def run(job: Callable[[], Awaitable[object]], left_s: float | None) -> None:
+    """Run a job after a check of its connections. ``left_s`` is the time until its time-out."""
+    check = asyncio.ensure_future(_in_query_thread(_django.close_dead_connections))
+    try:
+        patience_s = _patience_s(left_s)
+        await asyncio.wait([check], timeout=patience_s)
+        if patience_s and not check.done() and _spare_threads.acquire(blocking=False):
+            await _run_with_spare_thread(job)
+        else:
+            # The job's queries line up behind the check.
             await job()
-        finally:
-            check.cancel()
-
-    async def end(self) -> None:
-        """Close the connections, and end the thread."""
-        async with self._context:
-            await self._asgiref.sync_to_async(_django.close_connections)()
+    finally:
+        check.cancel()
 
 
-def of_this_thread() -> QueryThread | None:
-    """Give the thread for this thread's jobs. ``None`` in a program without Django."""
-    if not hasattr(_of_thread, "queries") and _django.is_used():
-        _of_thread.queries = QueryThread()
-    return getattr(_of_thread, "queries", None)
+def _patience_s(left_s: float | None) -> float:
+    # SQLite would fail a second writer.
+    if _django.uses_sqlite():
+        return 0
+    return STALL_S if left_s is None else min(STALL_S, left_s / 4)
 
 
-def close_connections() -> None:
-    """Close all connections that this thread's jobs have opened."""
-    _django.close_connections()
-    if hasattr(_of_thread, "queries"):
-        asyncio.run(_of_thread.queries.end())
+async def _run_with_spare_thread(job: Callable[[], Awaitable[object]]) -> None:
+    try:
+        async with sys.modules["asgiref.sync"].ThreadSensitiveContext():
+            try:
+                await job()
+            finally:
+                await _outlast_queries()
+    finally:
+        _spare_threads.release()
+
+
+async def _outlast_queries() -> None:
+    """Close the connections, also after a time-out. The end of a busy thread would block the loop."""
+    closed = asyncio.ensure_future(_in_query_thread(_django.close_connections))
+    try:
+        await asyncio.shield(closed)
+    finally:
+        await closed
+
+
+async def _in_query_thread(function: Callable[[], None]) -> None:
+    await sys.modules["asgiref.sync"].sync_to_async(function)()

@@ -66,12 +66,18 @@ MORE_DJANGO_TESTS = """
         together = threading.Barrier(2)
 
         def meet(message):
-            together.wait(20)
+            if message.payload == b"1":
+                sql("SELECT aft.emit('async', 2)")
+            try:
+                together.wait(60)
+            finally:
+                self.worker.stop()
             Total.objects.create(sum=1)
+            connection.close()
 
         self.worker.on("async", threads=2, tries=1)(sync_to_async(meet))
-        sql("SELECT aft.emit('async', 1), aft.emit('async', 2)")
-        self.worker.drain()
+        sql("SELECT aft.emit('async', 1)")
+        self.worker.run()
         self.assertEqual(Total.objects.count(), 2)
 """
 #: Runs the shop with a short lease and short pauses, so that the test does not wait for them.
