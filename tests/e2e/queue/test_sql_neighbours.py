@@ -193,9 +193,19 @@ def test_one_text_for_several_rows_loses_none(connect, statement, level):
     database = connect()
     database.execute(f"SET default_transaction_isolation = '{level}'")
     database.execute("CREATE TEMP TABLE lines (id int PRIMARY KEY); INSERT INTO lines VALUES (1), (2)")
-    with pytest.raises(psycopg.errors.CardinalityViolation):
-        database.execute(statement.format("aft.once('order:' || %s::varchar)"), ["17"])
+    for text in "'order:' || %s::character varying", "id => md5(CAST(%s AS varchar(99)))":
+        with pytest.raises(psycopg.errors.CardinalityViolation):
+            database.execute(statement.format(f"aft.once({text})"), ["17"])
     assert database.execute(statement.format("(SELECT aft.once(%s))"), ["order:17"]).rowcount == 2
+
+
+def test_one_text_for_several_rows_in_a_function_gets_a_warning(connect):
+    database, warnings = connect(), []
+    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    database.execute("DO $$ BEGIN FOR n IN 1..2 LOOP IF aft.once('a') THEN END IF; END LOOP; END $$")
+    assert warnings == []
+    database.execute("DO $$ BEGIN PERFORM FROM generate_series(1, 2) WHERE aft.once('b'); END $$")
+    assert ["one text" in warning for warning in warnings] == [True]
 
 
 def test_a_batch_may_have_one_text_twice(connect):

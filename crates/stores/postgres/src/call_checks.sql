@@ -340,22 +340,33 @@ $$;
 CREATE OR REPLACE FUNCTION aft.check_second_once() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     characters_max CONSTANT integer := 1000000;
-    own_frames CONSTANT integer := 2;
     any_call CONSTANT text := $r$\monce"?\s*[(]$r$;
-    -- Literals are gone by then.
-    constant_part CONSTANT text := $r$(?:[^\w()]|\d|(?:::|\mas\M)\s*\w+|\m(?:cast|concat)\M)$r$;
-    constant_call CONSTANT text := format('%s(?:%s|[(]%2$s*[)])*[)]', any_call, constant_part);
-    code CONSTANT text := aft.check_bare(aft.check_statements('', characters_max));
+    -- The names of functions, arguments and types. Literals are gone by then.
+    no_column CONSTANT text := $r$[\w.]+\s*(?=[(]|=>|:=)|(?:::|\mas\M)\s*\w+(?:\s+varying)?|\mcurrent_\w+|\m\d+$r$;
+    wordless_group CONSTANT text := $r$[(][^\w()]*[)]$r$;
+    -- A function may ask twice on purpose, as in a loop or a trigger.
+    single_question CONSTANT text := $r$ at (?:IF|CASE|assignment|RETURN|PERFORM)$|^SQL (?:expression|assignment)|^SQL statement "SELECT\s+\S*once\M$r$;
+    problem CONSTANT text := 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true';
+    advice CONSTANT text := replace('Write (SELECT aft.once($1)), or call it in a statement of its own.', '"', '');
+    around CONSTANT text[] := regexp_split_to_array(aft.check_bare(aft.check_statements('', characters_max)), any_call, 'i');
+    arguments text := regexp_replace(around[2], no_column, ' ', 'gi');
     stack text;
+    caller text;
 BEGIN
     GET DIAGNOSTICS stack = PG_CONTEXT;
-    -- A function may ask twice on purpose, as in a loop.
-    IF cardinality(string_to_array(stack, E'\n')) <= own_frames AND code ~* $r$\m(?:insert|update|delete|merge)\M$r$
-        AND cardinality(regexp_split_to_array(code, any_call, 'i')) = 2 AND code ~* constant_call
-    THEN
-        RAISE EXCEPTION 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true'
-            USING ERRCODE = 'cardinality_violation',
-                HINT = replace('Write (SELECT aft.once($1)), or call it in a statement of its own.', '"', '');
+    caller := split_part(stack, E'\n', 3);
+    IF caller <> '' THEN
+        -- There, the text does not tell a variable from a column.
+        IF caller !~* single_question THEN
+            RAISE WARNING USING MESSAGE = problem, HINT = advice;
+        END IF;
+        RETURN;
+    END IF;
+    WHILE arguments ~ wordless_group LOOP
+        arguments := regexp_replace(arguments, wordless_group, ' ', 'g');
+    END LOOP;
+    IF cardinality(around) = 2 AND arguments ~ $r$^[^\w(]*[)]$r$ AND around::text ~* $r$\m(?:insert|update|delete|merge|emit)\M$r$ THEN
+        RAISE EXCEPTION USING MESSAGE = problem, HINT = advice, ERRCODE = 'cardinality_violation';
     END IF;
 END
 $$;
