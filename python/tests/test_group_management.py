@@ -82,6 +82,26 @@ def test_a_cancellation_follows_its_message_through_the_dead_letters(world: Worl
     assert [message.id for message in client.consume("orders", "mail")] == [other]
 
 
+@ON_ONE_WAY
+@pytest.mark.parametrize("is_redriven", [False, True])
+def test_a_message_that_moves_before_its_cancellation_commits_has_no_effect(world, is_redriven) -> None:
+    client = world.client
+    client.declare_group("orders", "mail", deliveries_max=1, dead_letter_topic="failed")
+    sent = client.run(lambda txn: txn.emit("orders", b"1", delay=0.001)).value
+    with client.step(id="payment", name="pay") as payment:
+        payment.cancel("orders", sent)
+    with contextlib.closing(client.consume("orders", "mail", wait=30)) as messages:
+        client.fail(next(messages))
+        assert not is_redriven or client.redrive("orders", "mail") == 1
+        client.finish(payment.token, lambda txn: None)
+        if is_redriven:
+            message = next(messages)
+            with pytest.raises(aft.UnexpectedValue):
+                client.run(lambda txn: txn.ack(message))
+            client.fail(message)
+    assert (client.redrive("orders", "mail"), ids_of(client, dead_letters=True)) == (0, [])
+
+
 def test_the_history_is_bounded(world: World) -> None:
     client = world.client
     client.declare_group("orders", "mail", pause=0.001, pause_max=0.001)

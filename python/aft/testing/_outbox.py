@@ -176,6 +176,10 @@ class Outbox:
             self._cancelled[topic].add(message_id)
         return [v1.Change(key=_key_of(*place), deletes=True) for place in sorted(places)]
 
+    def _is_cancelled(self, topic: str, copy: _Message) -> bool:
+        """Whether the cancellation of a message has committed after this copy was made."""
+        return self._cluster.versions.latest(_key_of(topic, copy.first_id)) == Stored(None)
+
     def _stored(self, topic: str) -> dict[str, _Message]:
         """Give the committed messages by their ids, in the order of their due times."""
 
@@ -528,7 +532,7 @@ class Outbox:
         message = None if group is None else self._delivered(group, ack.receipt)
         if group is None or message is None or message.id not in group.holders:
             return None
-        return group.acknowledged, message.id
+        return None if self._is_cancelled(ack.topic, message) else (group.acknowledged, message.id)
 
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group
@@ -583,6 +587,8 @@ class Outbox:
             for dead in self._dead_letters(group):
                 if not redrive.message_ids or dead.first_id in redrive.message_ids:
                     self._remove(group.dead_letter_topic, dead)
+                    if self._is_cancelled(redrive.topic, dead):
+                        continue
                     again = self._add_copy(redrive.topic, dead)
                     again.only_for = redrive.group
                     again.own_keys = dead.own_keys[:-1]

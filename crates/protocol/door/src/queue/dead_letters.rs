@@ -8,7 +8,7 @@ use super::access::{Context, Listed, Result, key, list, read, record_in, value_o
 use super::change::{Change, Tries};
 use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, Tags};
-use super::{MESSAGES_MAX, removal};
+use super::{MESSAGES_MAX, cancel, removal};
 use crate::failure::{invalid, refused};
 use crate::records::{Declaration, History};
 use crate::task::Task;
@@ -263,6 +263,10 @@ impl<'a> DeadLetters<'a> {
             }
             looked_at += 1;
             let Some(payload) = payload.filter(|_| unhandled.contains(id)) else { continue };
+            if cancel::is_cancelled(task, group, id).await? {
+                change.delete([message_key(topic, id), causes_key(topic, id)]);
+                continue;
+            }
             let (only_for, moved_from) = (Some(&*group.digest), Some(&**id));
             let ordering_key = ids::ordering_key(id);
             let tags = Tags {

@@ -33,6 +33,14 @@ pub(crate) fn refuses_receipt(failure: &Failure) -> bool {
 }
 
 impl Receipt {
+    pub(super) fn lost(&self) -> Failure {
+        let id = abbreviated(&self.id);
+        let why = format!(
+            "the consumer has lost the message {id}: it is taken over, handled or cancelled"
+        );
+        Failure::new(ErrorCode::PreconditionFailed, MESSAGE_LOST, why)
+    }
+
     fn digest(&self) -> u32 {
         (xxh3_64(format!("{}.{}", self.number, self.id).as_bytes()) >> 32) as u32
     }
@@ -68,9 +76,7 @@ impl Context<'_> {
     /// The failure of an Ack with an outdated receipt.
     pub(super) async fn refusal_of(self, receipt: &Receipt) -> Result<Failure> {
         self.check_unacknowledged(std::slice::from_ref(receipt)).await?;
-        let (id, fate) = (abbreviated(&receipt.id), "it is taken over, handled or cancelled");
-        let why = format!("the consumer has lost the message {id}: {fate}");
-        Ok(Failure::new(ErrorCode::PreconditionFailed, MESSAGE_LOST, why))
+        Ok(receipt.lost())
     }
 
     /// Fails if a consumer has acknowledged one of these deliveries, and has let it go.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::NS_PER_MS;
 use super::access::{Context, Result, key, keys};
-use super::cancel::Cancel;
+use super::cancel::{Cancel, mark_of};
 use super::group::Receipt;
 use super::ids::{self, Tags};
 use crate::Caller;
@@ -89,10 +89,7 @@ impl Step {
                 task.consult(move |_, node| node.note_new_key(new)).await;
                 writes.push((key, emit.payload.clone().into()));
             }
-            Self::Cancel(cancel) => {
-                let keys = Box::pin(cancel.keys(task, txn)).await?;
-                writes.extend(keys.into_iter().map(|key| (key, NewValue::DELETION)));
-            }
+            Self::Cancel(cancel) => writes.extend(Box::pin(cancel.writes(task, txn)).await?),
             Self::Ack(ack) => {
                 writes.extend(Box::pin(ack.take(task, txn.ok_or_else(mismatch)?)).await?);
             }
@@ -129,19 +126,38 @@ impl Ack {
             keys(&[group.acknowledgement_key(id), group.history_key(id), group.message_key(id)])?;
         let [acknowledgement, history, message] =
             keys.clone().try_into().map_err(|_| mismatch())?;
-        if !self.is_held(&task.get(Some(txn), keys.clone()).await?) {
+        let reads = task.get(Some(txn), keys.clone()).await?;
+        if !self.is_held(&reads) {
             // Another node may have made the delivery, or earlier reads may bind the attempt to older versions.
             task.refresh().await?;
             return Err(match self.is_held(&task.get(None, keys).await?) {
+                true if reads.last().is_some_and(|read| read.source == ValueSource::OwnWrite) => {
+                    invalid(
+                        "receipt",
+                        "this transaction has cancelled the message: call ack before cancel",
+                    )
+                }
                 true => refused(&Refusal::Conflict(message)),
                 false => Context { task, group }.refusal_of(&self.receipt).await?,
             });
         }
         // A cancellation writes only the message. And once a handled message has left the store, the other two keys are missing again.
-        let (txn, guarded) = (txn.clone(), [message].into());
+        let guarded = std::iter::once(message).chain(self.missing_mark(task, txn).await?).collect();
+        let txn = txn.clone();
         let demands = Demands { guarded, ..Demands::default() };
         task.consult(move |_, node| drop(node.demand(&txn, demands))).await;
         Ok([(acknowledgement, Bytes::new().into()), (history, NewValue::DELETION)])
+    }
+
+    /// The key of the mark that the cancellation of a moved message would write. Fails if another transaction has written it.
+    async fn missing_mark(&self, task: &Task, txn: &AttemptId) -> Result<Option<Key>> {
+        let Some(mark) = mark_of(&self.group, &self.receipt.id) else { return Ok(None) };
+        let mark = key(&mark)?;
+        match task.get_one(Some(txn), mark.clone()).await? {
+            ReadValue { source: ValueSource::OwnWrite, .. } => Ok(None),
+            ReadValue { value: None, .. } => Ok(Some(mark)),
+            _ => Err(self.receipt.lost()),
+        }
     }
 
     fn is_held(&self, reads: &[ReadValue]) -> bool {
