@@ -47,7 +47,7 @@ class _Part:
         self.triggers = triggers
         #: The triggers that make Cloudburst bring this part again.
         self.reminders = triggers
-        self.before = before = _joined([Handover.of(trigger) for trigger in triggers], step.plan)
+        self.before = before = _joined([Handover.of(trigger) for trigger in triggers])
         self.followers = _followers(step)
         self.transaction = Transaction(
             sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
@@ -355,20 +355,18 @@ def _followers(step: Step) -> List[str]:
     return [link.sink for link in step.schedule.dag.connections if link.source == name]
 
 
-def _joined(branches: List[Handover], plan: Plan) -> Handover:
+def _joined(branches: List[Handover]) -> Handover:
     if len(branches) == 1:
         return branches[0]
     decisive = max(branches, key=lambda branch: STATES.index(branch.state))
     history = merged([branch.history for branch in branches])
     if decisive.state != RUNNING:
         return decisive._replace(history=history)
-    can_take_row = not (history.has_side_effects or plan.conditional)
     for key, has_common_member in sorted(overlaps([branch.history for branch in branches]).items()):
         why = f"parallel branches update the set {key!r}"
-        # Branches that have waited for each other cannot run in a row. Only a double claim fails them.
-        if can_take_row or has_common_member:
+        # Branches that meet in a set cannot run in a row. Only a double claim fails them.
+        if has_common_member or key not in history.polled_sets:
             return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: key}))
-        _log.warning("%s, and may have missed each other's members", why)
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
     tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
     return Handover(

@@ -38,7 +38,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     store.on_wait = link.tell_blocked
     sidecar.news_of = link.ask_for_news
     sidecar.on_merge = link.tell_merge
-    store.follow_forks()
+    store.follow_forks(schedulers)
     if hasattr(server, "CloudburstUserLibrary"):
         store.follow_messages(server.CloudburstUserLibrary)
         spare_empty_inboxes(server.CloudburstUserLibrary)

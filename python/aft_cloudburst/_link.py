@@ -135,8 +135,8 @@ class Pushers:
 class Link:
     """The sockets by which the calls of an executor reach the schedulers."""
 
-    def __init__(self, schedulers: Sequence[str], location: str) -> None:
-        self._context: Any = zmq.Context.instance()
+    def __init__(self, schedulers: Sequence[str], location: str, context: Any = None) -> None:
+        self._context: Any = context or zmq.Context.instance()
         self._sockets = {ip: connect(self._context, ip) for ip in schedulers}
         self._location = location.encode()
         #: The schedulers that have missed an answer. No call waits for them until they answer again.
@@ -253,6 +253,28 @@ class Link:
         if self._silent:
             self._silent = {ip for ip in self._silent if not list(receive(self._sockets[ip]))}
         self._tell(kind, name, *more)
+
+
+class ChildLink:
+    """The link of a function's forked child. It connects only if the child uses a set."""
+
+    def __init__(self, schedulers: Sequence[str]) -> None:
+        self._schedulers = schedulers
+        self._link: Optional[Link] = None
+
+    def ask_for_news(self, try_name: str) -> SiblingNews:
+        """See `Link.ask_for_news`."""
+        return self._connected().ask_for_news(try_name)
+
+    def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
+        """Return when the schedulers know the members. The child's exit would drop an unsent message."""
+        self._connected().tell_merge(try_name, members)
+        self.ask_for_news(try_name)
+
+    def _connected(self) -> Link:
+        # The threads of the parent's context do not exist here.
+        self._link = self._link or Link(self._schedulers, "", zmq.Context())
+        return self._link
 
 
 def _answer(socket: Any, name: bytes, until: float, at: int) -> List[bytes]:

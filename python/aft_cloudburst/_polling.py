@@ -36,10 +36,6 @@ class Repeats:
         """Begin the count again, because the function has done something new."""
         self._asked.clear()
 
-    def forget(self, subject: str) -> None:
-        """Begin the count of one subject again."""
-        self._asked.pop(subject, None)
-
     def seems_to_wait(self, subjects: Sequence[str], losses: int) -> bool:
         """Count questions whose answers can change. After ``True``, the count begins again."""
         now = time.monotonic()

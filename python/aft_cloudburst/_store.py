@@ -25,11 +25,11 @@ from typing import (
 from . import _messages as wire
 from ._errors import MissingReferences, Refused, TemporaryError
 from ._futures import is_generated
+from ._link import ChildLink
 from ._members import HIDDEN_SET, is_set, merge_lattice
 from ._polling import Polling, Repeats
 from ._replicas import list_for_fill
 from ._retries import retry
-from ._siblings import SiblingNews
 from ._sidecar import Sidecar, has_value
 from ._transaction import Transaction
 
@@ -199,7 +199,7 @@ class Store:
             original_recv = library_class.recv
             library_class.recv = recv
 
-    def follow_forks(self) -> None:
+    def follow_forks(self, schedulers: Sequence[str]) -> None:
         """Let the children of functions use their library. Python 3.6 has no hook for a fork."""
         original = os.fork
 
@@ -214,8 +214,9 @@ class Store:
                 # The sockets to the schedulers belong to the parent.
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
                 self.on_wait = lambda: None
-                self.sidecar.news_of = lambda _: SiblingNews()
-                self.sidecar.on_merge = lambda *_: None
+                link = ChildLink(schedulers)
+                self.sidecar.news_of = link.ask_for_news
+                self.sidecar.on_merge = link.tell_merge
             return pid
 
         os.fork = fork
@@ -305,7 +306,6 @@ class Store:
             if is_inside_set and self.sidecar.has_isolation():
                 if transaction.put_members(key, lattice.reveal()):
                     run.repeats.note_progress()
-                    run.repeats_in_branch.forget(key)
             elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
                 if is_inside_set:

@@ -234,8 +234,8 @@ class Transaction:
             # The put may rest on that read.
             if self._has_read(key):
                 self._note_updated_sets([key])
-                claimed = self._members.new_among(key, members) if self.plan.has_branches else ()
-                self._set_updates.update((key, member, self._function) for _, member in claimed)
+                if self.plan.has_branches:
+                    self._note_claims(key, members)
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
@@ -498,6 +498,15 @@ class Transaction:
         self._set_updates.update((key, None, self._function) for key in keys)
         self._written.update(map(_held_set_digest, keys))
         self._read_digests.update(map(_held_set_digest, keys))
+
+    def _note_claims(self, key: str, members: Set[bytes]) -> None:
+        """Guard each new member by itself, too: a sibling that polls ends the guard of the whole set."""
+        for _, member in self._members.new_among(key, members):
+            self._set_updates.add((key, member, self._function))
+            if len(self._read_digests) < _DIGESTS_MAX // 2:
+                digest = _held_set_digest(f"{key}/{member}")
+                self._written.add(digest)
+                self._read_digests.add(digest)
 
     def _read_held_sets(self, keys: Sequence[str]) -> Dict[str, Any]:
         held = [key for key in keys if key in self._members.held]

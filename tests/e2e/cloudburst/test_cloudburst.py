@@ -257,9 +257,10 @@ def test_sets_are_merged_outside_of_the_transaction(cloudburst: Cloudburst, pref
     assert sorted(cloudburst.result(cloudburst.single([], Reference(prefix)))["inputs"][0]) == [1, 2, 3]
 
 
-def test_a_repeated_id_does_not_find_the_member_of_its_failed_call(cloudburst, prefix):
+@pytest.mark.parametrize("verb", ["put", "put in child"])
+def test_a_repeated_id_does_not_find_the_member_of_its_failed_call(cloudburst, prefix, verb):
     dag = cloudburst.dag("ac bc")
-    steps = {"b": [["get", prefix], ["end at", prefix, [1]], ["put", prefix, {1}], ["raise", "no luck"]]}
+    steps = {"b": [["get", prefix], ["end at", prefix, [1]], [verb, prefix, {1}], ["raise", "no luck"]]}
     for _ in range(2):
         assert "no luck" in error_of(cloudburst.run(dag.call(steps, client_id="order")))
 

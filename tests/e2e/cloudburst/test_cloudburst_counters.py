@@ -152,10 +152,10 @@ def test_of_two_branches_that_claim_a_member_one_gets_it(cloudburst, prefix):
 
 
 @pytest.mark.parametrize("claims", [(1, 1), (1, 2)])
-def test_branches_that_cannot_take_a_row_fail_only_on_a_double_claim(cloudburst, prefix, claims):
+def test_branches_that_cannot_take_a_row_name_their_set(cloudburst, prefix, claims):
     a, b = ([["send"], ["get", prefix], ["put", prefix, {member}]] for member in claims)
     result = cloudburst.run(cloudburst.dag("ac bc").call({"a": a, "b": b}))
-    assert prefix in error_of(result) if claims == (1, 1) else members(cloudburst, prefix) == {1, 2}
+    assert prefix in error_of(result)
 
 
 def test_the_last_branch_to_join_a_set_sees_all_members(cloudburst, prefix):
