@@ -61,6 +61,7 @@ class _Run:
         #: These count on beside puts, since a function that waits for a sibling may show that it lives.
         self.repeats_in_branch = Repeats()
         self.began_at = time.monotonic()
+        self.is_in_child = False
         #: The keys under which the function has read a set.
         self.sets: Set[str] = set()
         #: The first error after which the call must not commit.
@@ -97,7 +98,9 @@ class Store:
             return work()
         except MissingReferences:
             raise
-        except (Exception, SystemExit):
+        except (Exception, SystemExit) as error:
+            if run.is_in_child:
+                _end_child(error)
             # Members stay after an error, unless the function runs again.
             if len(transactions) == 1 and not isinstance(run.failure, TemporaryError):
                 transactions[0].leave_members()
@@ -210,6 +213,7 @@ class Store:
                 self._in_run(Exception, lambda run: _only(run).before_fork())
             pid = original()
             if pid == 0 and run is not None:
+                run.is_in_child = True
                 run.transactions[0].in_child()
                 # The sockets to the schedulers belong to the parent.
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
@@ -353,6 +357,14 @@ def lattice_of(entry: Any) -> Any:
         return sys.modules["anna.lattices"].LWWPairLattice(entry.timestamp_ns, entry.value)
     stored = wire.KeyTuple(lattice_type=entry.lattice, payload=entry.value)
     return import_module("anna.base_client").BaseAnnaClient._deserialize(None, stored)
+
+
+def _end_child(error: BaseException) -> None:
+    """End a forked child whose exception has left the function. It would go on as a second executor."""
+    if isinstance(error, SystemExit) and isinstance(error.code or 0, int):
+        os._exit(int(error.code or 0))
+    _log.error("the child of a function has failed", exc_info=error)
+    os._exit(1)
 
 
 def _only(run: _Run) -> Transaction:

@@ -234,8 +234,7 @@ class Transaction:
             # The put may rest on that read.
             if self._has_read(key):
                 self._note_updated_sets([key])
-                if self.plan.has_branches:
-                    self._note_claims(key, members)
+                self._note_claims(key, members)
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
@@ -297,8 +296,8 @@ class Transaction:
 
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
-        if self.plan.left_members and self.plan.asks_first:
-            self._members.require(self.plan.left_members)
+        if self.plan.may_follow_a_try and self.plan.asks_first:
+            self._require_left_members()
         elif self.plan.left_members:
             self._new_members.warn_of_left()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
@@ -468,6 +467,15 @@ class Transaction:
         digest = digest_of(key)
         return digest in self._read_digests or digest in self._before.history.read
 
+    def _require_left_members(self) -> None:
+        left = list(self.plan.left_members)
+        if UNKNOWN_KEYS in self.history().read:
+            # Only the scheduler knows what a forked child has put, or has left out after an error.
+            news = self._sidecar.news_of(self.plan.try_name)
+            self._members.merged |= news.merged
+            left += news.left
+        self._members.require(left)
+
     def _refuse_left_members(self, entries: Dict[str, Any]) -> None:
         if self.plan.may_follow_a_try and any(entry.lattice for entry in entries.values()):
             news = self._sidecar.news_of(self.plan.try_name)
@@ -502,7 +510,8 @@ class Transaction:
     def _note_claims(self, key: str, members: Set[bytes]) -> None:
         """Guard each new member by itself, too: a sibling that polls ends the guard of the whole set."""
         for _, member in self._members.new_among(key, members):
-            self._set_updates.add((key, member, self._function))
+            if self.plan.has_branches:
+                self._set_updates.add((key, member, self._function))
             if len(self._read_digests) < _DIGESTS_MAX // 2:
                 digest = _held_set_digest(f"{key}/{member}")
                 self._written.add(digest)

@@ -164,6 +164,13 @@ def test_the_last_branch_to_join_a_set_sees_all_members(cloudburst, prefix):
     assert [len(branch["read"][prefix]) for branch in result["inputs"]] == [1, 2]
 
 
+def test_a_loser_whose_child_adds_a_member_runs_again(cloudburst, prefix, tmp_path):
+    steps = [["count", prefix], ["put in child", prefix + "set", {1}], *gate(tmp_path)]
+    future, _ = overtaken(cloudburst, tmp_path, steps, [["count", prefix]])
+    assert isinstance(result := cloudburst.result(future), dict), result
+    assert (cloudburst.result(prefix), members(cloudburst, prefix + "set")) == (2, {1})
+
+
 def test_a_branch_that_marks_its_call_outlasts_the_loss_of_its_sibling(cloudburst, prefix):
     dag, futures = cloudburst.dag("ac bc"), []
     for own in range(4):
