@@ -208,11 +208,16 @@ def test_one_text_for_several_rows_in_a_function_gets_a_warning(connect):
     assert ["one text" in warning for warning in warnings] == [True]
 
 
-def test_a_batch_may_have_one_text_twice(connect):
-    database = connect()
+@pytest.mark.parametrize(
+    ("text", "is_doubtful"), [("current_event", False), ("'a' || extract(year FROM now())", True)]
+)
+def test_a_batch_may_have_one_text_twice(connect, text, is_doubtful):
+    database, warnings = connect(), []
+    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
     database.execute("CREATE TEMP TABLE seen (id text)")
-    batch = "INSERT INTO seen SELECT id FROM unnest('{a,a}'::text[]) AS id WHERE aft.once(id)"
-    assert database.execute(batch).rowcount == 1
+    batch = "INSERT INTO seen SELECT * FROM unnest('{a,a}'::text[]) AS current_event"
+    assert database.execute(f"{batch} WHERE aft.once({text})").rowcount == 1
+    assert len(warnings) == is_doubtful
 
 
 def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):

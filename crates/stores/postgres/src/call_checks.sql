@@ -335,38 +335,47 @@ BEGIN
 END
 $$;
 
--- Follows a call of once with a text that the same statement has just got true for. Fails if that text is the same for all rows:
--- the statement would change only its first row. A text from a column is the duplicate in a batch.
+-- Follows a call of once with a text that the same statement has just got true for. If that text is the same for all rows, the
+-- statement changes only its first row. This fails where that is certain, is silent for the duplicate in a batch, and otherwise warns.
 CREATE OR REPLACE FUNCTION aft.check_second_once() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     characters_max CONSTANT integer := 1000000;
-    any_call CONSTANT text := $r$\monce"?\s*[(]$r$;
-    -- The names of functions, arguments and types. Literals are gone by then.
-    no_column CONSTANT text := $r$[\w.]+\s*(?=[(]|=>|:=)|(?:::|\mas\M)\s*\w+(?:\s+varying)?|\mcurrent_\w+|\m\d+$r$;
+    any_call CONSTANT text := $r$(?:"?\w+"?[.]"?)?\monce"?\s*[(]$r$;
+    -- Parameters, and the names of arguments, of types and of functions that give one value. Literals are gone by then.
+    no_column CONSTANT text :=
+        $r$\m(?:cast|concat|concat_ws|format|md5)\s*(?=[(])|\w+\s*(?:=>|:=)|(?:::|\mas\M)\s*[\w.]+(?:\s+varying)?|(?<!")\m\d+$r$;
     wordless_group CONSTANT text := $r$[(][^\w()]*[)]$r$;
+    one_column CONSTANT text := $r$^[^\w()]*(?!(?:date|time|timestamp|interval|user|current_date|current_user)\M)\w[\w."]*[^\w()]*[)]$r$;
     -- A function may ask twice on purpose, as in a loop or a trigger.
     single_question CONSTANT text := $r$ at (?:IF|CASE|assignment|RETURN|PERFORM)$|^SQL (?:expression|assignment)|^SQL statement "SELECT\s+\S*once\M$r$;
     problem CONSTANT text := 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true';
-    advice CONSTANT text := replace('Write (SELECT aft.once($1)), or call it in a statement of its own.', '"', '');
-    around CONSTANT text[] := regexp_split_to_array(aft.check_bare(aft.check_statements('', characters_max)), any_call, 'i');
+    advice CONSTANT text := replace('Unless the rows are duplicates, write (SELECT aft.once($1)), or a statement of its own.', '"', '');
+    code CONSTANT text := aft.check_bare(aft.check_statements('', characters_max));
+    around CONSTANT text[] := regexp_split_to_array(code, any_call, 'i');
     arguments text := regexp_replace(around[2], no_column, ' ', 'gi');
     stack text;
     caller text;
 BEGIN
     GET DIAGNOSTICS stack = PG_CONTEXT;
     caller := split_part(stack, E'\n', 3);
-    IF caller <> '' THEN
-        -- There, the text does not tell a variable from a column.
-        IF caller !~* single_question THEN
-            RAISE WARNING USING MESSAGE = problem, HINT = advice;
-        END IF;
-        RETURN;
-    END IF;
     WHILE arguments ~ wordless_group LOOP
         arguments := regexp_replace(arguments, wordless_group, ' ', 'g');
     END LOOP;
-    IF cardinality(around) = 2 AND arguments ~ $r$^[^\w(]*[)]$r$ AND around::text ~* $r$\m(?:insert|update|delete|merge|emit)\M$r$ THEN
+    IF caller <> '' THEN
+        -- There, the text does not tell a variable from a column. A statement can call the function for each row, too.
+        IF caller ~* single_question AND (pg_trigger_depth() > 0 OR code || stack !~* $r$\m(?:where|from)\M$r$) THEN
+            RETURN;
+        END IF;
+    ELSIF arguments ~* one_column THEN
+        RETURN;
+    ELSIF cardinality(around) = 2 AND arguments ~ $r$^[^\w(]*[)]$r$ AND around[1] !~* $r$\mselect\s*(?:where\s*)?\Z$r$
+        AND code ~* $r$\m(?:insert|update|delete|merge|emit)\M$r$
+    THEN
         RAISE EXCEPTION USING MESSAGE = problem, HINT = advice, ERRCODE = 'cardinality_violation';
+    END IF;
+    -- After its own warning, check_call has noted more than two numbers.
+    IF coalesce(cardinality(nullif(current_setting('aft_call.once', true), '')::bigint[]), 0) <= 2 THEN
+        RAISE WARNING USING MESSAGE = problem, HINT = advice;
     END IF;
 END
 $$;
