@@ -98,7 +98,14 @@ def test_a_message_that_moves_before_its_cancellation_commits_has_no_effect(worl
             message = next(messages)
             with pytest.raises(aft.UnexpectedValue):
                 client.run(lambda txn: txn.ack(message))
+            with pytest.raises(aft.UnexpectedValue):
+                client.run(lambda txn: (txn.cancel("orders", sent), txn.ack(message)))
             client.fail(message)
+    with contextlib.closing(client.consume("failed", "alerts")) as letters:
+        letter = next(letters)
+        with pytest.raises(aft.UnexpectedValue):
+            client.run(lambda txn: txn.ack(letter))
+        client.fail(letter)
     assert (client.redrive("orders", "mail"), ids_of(client, dead_letters=True)) == (0, [])
 
 

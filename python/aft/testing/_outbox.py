@@ -176,9 +176,12 @@ class Outbox:
             self._cancelled[topic].add(message_id)
         return [v1.Change(key=_key_of(*place), deletes=True) for place in sorted(places)]
 
-    def _is_cancelled(self, topic: str, copy: _Message) -> bool:
+    def _is_cancelled(self, copy: _Message) -> bool:
         """Whether the cancellation of a message has committed after this copy was made."""
-        return self._cluster.versions.latest(_key_of(topic, copy.first_id)) == Stored(None)
+        first_keys = (_key_of(topic, copy.first_id) for topic in self._groups)
+        return copy.id != copy.first_id and Stored(None) in map(
+            self._cluster.versions.latest, first_keys
+        )
 
     def _stored(self, topic: str) -> dict[str, _Message]:
         """Give the committed messages by their ids, in the order of their due times."""
@@ -532,7 +535,7 @@ class Outbox:
         message = None if group is None else self._delivered(group, ack.receipt)
         if group is None or message is None or message.id not in group.holders:
             return None
-        return None if self._is_cancelled(ack.topic, message) else (group.acknowledged, message.id)
+        return None if self._is_cancelled(message) else (group.acknowledged, message.id)
 
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group
@@ -587,7 +590,7 @@ class Outbox:
             for dead in self._dead_letters(group):
                 if not redrive.message_ids or dead.first_id in redrive.message_ids:
                     self._remove(group.dead_letter_topic, dead)
-                    if self._is_cancelled(redrive.topic, dead):
+                    if self._is_cancelled(dead):
                         continue
                     again = self._add_copy(redrive.topic, dead)
                     again.only_for = redrive.group

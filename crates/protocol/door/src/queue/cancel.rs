@@ -3,7 +3,6 @@
 //! A cancellation deletes the copies that it finds. The message can move again before that commits, so the cancellation also leaves
 //! a mark, which stops a redrive and an acknowledgement.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use crate::Caller;
 use crate::failure::invalid;
 use crate::records::Declaration;
 use crate::task::Task;
-use aft_api::reserved::TOKENS;
+use aft_api::reserved::{MESSAGES, TOKENS};
 use aft_api::v1;
 use aft_core::{AttemptId, Key};
 use aft_node::{Lifetime, NewValue};
@@ -23,19 +22,19 @@ use aft_storage::queue::{Group, causes_key, message_key, messages_of};
 
 const MARK_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 
-fn mark_key(topic: &str, id: &str) -> String {
-    format!("{TOKENS}cancelled/{topic}/{id}")
+fn mark_key(id: &str) -> String {
+    format!("{TOKENS}cancelled/{id}")
 }
 
-/// The key of the mark for a moved message of a group. `None` if the message has had no delay, or has not moved.
-pub(super) fn mark_of(group: &Group, id: &str) -> Option<String> {
+/// The key of the mark for a stored message. `None` if the message has had no delay, or has not moved.
+pub(super) fn mark_of(id: &str) -> Option<String> {
     let origin = ids::origin(id);
-    (origin != id && ids::is_delayed(&origin)).then(|| mark_key(&group.topic, &origin))
+    (origin != id && ids::is_delayed(&origin)).then(|| mark_key(&origin))
 }
 
-/// Whether a moved message of a group has been cancelled.
-pub(super) async fn is_cancelled(task: &Task, group: &Group, id: &str) -> Result<bool> {
-    let Some(mark) = mark_of(group, id) else { return Ok(false) };
+/// Whether the cancellation of a moved message has committed.
+pub(super) async fn is_cancelled(task: &Task, id: &str) -> Result<bool> {
+    let Some(mark) = mark_of(id) else { return Ok(false) };
     Ok(read(task, vec![mark]).await?.pop().flatten().is_some())
 }
 
@@ -74,19 +73,30 @@ impl Cancel {
             return Ok(writes);
         }
         let topics = self.topics_of_copies(task).await?;
-        if !topics.is_empty() {
+        let can_move = topics.len() > 1;
+        let mut moved = Vec::new();
+        if can_move && due_in.is_zero() {
+            moved = keys(&self.moved_keys(task, topics).await?)?;
+        }
+        if !moved.is_empty() && txn.is_some() {
+            // The job of a copy may cancel and then acknowledge it. That commit must guard the copy.
+            task.get(txn, moved.clone()).await?;
+        }
+        if !moved.is_empty() || self.needs_mark(task, can_move, due_in.is_zero()).await? {
             let mark = NewValue { value: Bytes::new(), lifetime: Lifetime::For(MARK_LIFETIME) };
-            writes.push((key(&mark_key(&self.topic, &self.id))?, mark));
+            writes.push((key(&mark_key(&self.id))?, mark));
         }
-        if due_in.is_zero() {
-            let moved = keys(&self.moved_keys(task, topics).await?)?;
-            if !moved.is_empty() && txn.is_some() {
-                // The job of a copy may cancel and then acknowledge it. That commit must guard the copy.
-                task.get(txn, moved.clone()).await?;
-            }
-            writes.extend(moved.into_iter().map(|key| (key, NewValue::DELETION)));
-        }
+        writes.extend(moved.into_iter().map(|key| (key, NewValue::DELETION)));
         Ok(writes)
+    }
+
+    /// For a message of which no copy was found. A due one can also move by a group that is only now declared.
+    async fn needs_mark(&self, task: &Task, can_move: bool, is_due: bool) -> Result<bool> {
+        // A mark names no topic. So a caller with rights to only some topics must show that the message is of one.
+        if can_move && task.caller.may_write(MESSAGES).is_ok() {
+            return Ok(true);
+        }
+        Ok((can_move || is_due) && task.get_one(None, self.key.clone()).await?.value.is_some())
     }
 
     /// No index leads from an id to its copies. They are younger than the message's time, which bounds the search.
@@ -95,7 +105,8 @@ impl Cancel {
             u64::try_from(2 * task.shared.node.clock_bound.as_nanos()).unwrap_or(u64::MAX);
         let after = ids::position(ids::due_ns(&self.id).saturating_sub(skew_ns));
         let mut found = Vec::new();
-        for topic in topics {
+        // A redrive during the search moves the message towards its own topic.
+        for topic in topics.into_iter().rev() {
             let add = |id: &str| {
                 if ids::origin(id) == self.id {
                     found.push(message_key(&topic, id));
@@ -114,16 +125,20 @@ impl Cancel {
         Ok(found)
     }
 
-    /// The dead-letter topics come first: a redrive during the search moves the message to the last one.
+    /// The message's topic, and behind it those in which the message or its letter can become a dead letter.
     async fn topics_of_copies(&self, task: &Task) -> Result<Vec<String>> {
-        let groups = removal::groups(task, &self.topic).await?;
-        let declared = read(task, groups.iter().map(Group::declaration_key).collect()).await?;
-        let topics: BTreeSet<_> = declared
-            .iter()
-            .map(|record| record_in::<Declaration>(record.as_ref()).dead_letter_topic)
-            .filter(|topic| !topic.is_empty())
-            .collect();
-        let own = (!topics.is_empty()).then(|| self.topic.clone());
-        Ok(topics.into_iter().chain(own).collect())
+        let mut topics = vec![self.topic.clone()];
+        let mut visited = 0;
+        while let Some(topic) = topics.get(visited) {
+            let groups = removal::groups(task, topic).await?;
+            for record in read(task, groups.iter().map(Group::declaration_key).collect()).await? {
+                let next = record_in::<Declaration>(record.as_ref()).dead_letter_topic;
+                if !next.is_empty() && !topics.contains(&next) {
+                    topics.push(next);
+                }
+            }
+            visited += 1;
+        }
+        Ok(topics)
     }
 }

@@ -87,6 +87,10 @@ pub(super) struct DeadLetters<'a> {
 }
 
 pub(super) async fn redrive(cx: Context<'_>, redrive: &v1::Redrive) -> Result<StepResult> {
+    if cx.task.shared.node.shares_store {
+        // Another node may just have cancelled or dropped a letter, and not each store guards the move.
+        cx.task.refresh().await?;
+    }
     let Some(letters) = DeadLetters::writable(cx).await? else { return Ok(StepResult::default()) };
     let (end, after) = match redrive.start_after.split_once('.') {
         Some((end, after)) => (end.to_owned(), after),
@@ -263,7 +267,7 @@ impl<'a> DeadLetters<'a> {
             }
             looked_at += 1;
             let Some(payload) = payload.filter(|_| unhandled.contains(id)) else { continue };
-            if cancel::is_cancelled(task, group, id).await? {
+            if cancel::is_cancelled(task, id).await? {
                 change.delete([message_key(topic, id), causes_key(topic, id)]);
                 continue;
             }

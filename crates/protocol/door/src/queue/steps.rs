@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::NS_PER_MS;
 use super::access::{Context, Result, key, keys};
-use super::cancel::{Cancel, mark_of};
+use super::cancel::{Cancel, is_cancelled, mark_of};
 use super::group::Receipt;
 use super::ids::{self, Tags};
 use crate::Caller;
@@ -151,10 +151,14 @@ impl Ack {
 
     /// The key of the mark that the cancellation of a moved message would write. Fails if another transaction has written it.
     async fn missing_mark(&self, task: &Task, txn: &AttemptId) -> Result<Option<Key>> {
-        let Some(mark) = mark_of(&self.group, &self.receipt.id) else { return Ok(None) };
+        let Some(mark) = mark_of(&self.receipt.id) else { return Ok(None) };
         let mark = key(&mark)?;
         match task.get_one(Some(txn), mark.clone()).await? {
-            ReadValue { source: ValueSource::OwnWrite, .. } => Ok(None),
+            ReadValue { source: ValueSource::OwnWrite, .. }
+                if !is_cancelled(task, &self.receipt.id).await? =>
+            {
+                Ok(None)
+            }
             ReadValue { value: None, .. } => Ok(Some(mark)),
             _ => Err(self.receipt.lost()),
         }
