@@ -95,7 +95,10 @@ class Store:
         """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
         run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
         try:
-            return work()
+            result = work()
+            if run.is_in_child:
+                sys.exit(0)
+            return result
         except MissingReferences:
             raise
         except (Exception, SystemExit) as error:
@@ -360,7 +363,7 @@ def lattice_of(entry: Any) -> Any:
 
 
 def _end_child(error: BaseException) -> None:
-    """End a forked child whose exception has left the function. It would go on as a second executor."""
+    """End a forked child that has left the function. It would go on as a second executor."""
     if isinstance(error, SystemExit) and isinstance(error.code or 0, int):
         os._exit(int(error.code or 0))
     _log.error("the child of a function has failed", exc_info=error)

@@ -22,7 +22,7 @@ from ._errors import (
     TemporaryError,
 )
 from ._futures import add_change
-from ._history import OTHER_ID, UNKNOWN_KEYS, History, SetUpdate, digest_of
+from ._history import OTHER_ID, UNKNOWN_KEYS, History, MemberDigest, SetUpdate, digest_of
 from ._members import Members
 from ._new_members import NewMembers
 from ._plain_values import PlainValues
@@ -103,6 +103,8 @@ class Transaction:
         self._plain = self._inherited_values()
         self._members = Members(sidecar, plan.try_name, before.history)
         self._new_members = NewMembers(sidecar, plan, before.history)
+        #: The digests of the members that count as updated keys.
+        self._claims: Set[int] = set()
         self._set_updates: Set[SetUpdate] = set()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
@@ -115,14 +117,16 @@ class Transaction:
         before = self._before.history
         polled = self._members.polled.union(before.polled_sets)
         return History(
-            written=(before.written | self._written).difference(map(_held_set_digest, polled)),
+            written=(before.written | self._written | self._claims).difference(
+                map(_held_set_digest, polled)
+            ),
             has_side_effects=self.has_side_effects or bool(self._members.merged),
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
             held_members=[(key, member) for key, held in self._members.held.items() for member in held],
             merged_members=tuple(self._members.merged | self._new_members.merged),
-            read=before.read | self._read_digests,
+            read=before.read | self._read_digests | self._claims,
             set_updates=(*before.set_updates, *self._set_updates),
             polled_sets=tuple(polled) if self.plan.has_branches else (),
             began_at=self._began_at,
@@ -234,7 +238,7 @@ class Transaction:
             # The put may rest on that read.
             if self._has_read(key):
                 self._note_updated_sets([key])
-                self._note_claims(key, members)
+                self._note_claims(self._members.new_among(key, members))
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
@@ -296,8 +300,8 @@ class Transaction:
 
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
-        if self.plan.may_follow_a_try and self.plan.asks_first:
-            self._require_left_members()
+        if self.plan.asks_first:
+            self._check_merged_members()
         elif self.plan.left_members:
             self._new_members.warn_of_left()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
@@ -465,16 +469,24 @@ class Transaction:
 
     def _has_read(self, key: str) -> bool:
         digest = digest_of(key)
-        return digest in self._read_digests or digest in self._before.history.read
+        is_known = digest in self._read_digests or digest in self._before.history.read
+        return is_known or self._has_unknown_reads()
 
-    def _require_left_members(self) -> None:
+    def _has_unknown_reads(self) -> bool:
+        return UNKNOWN_KEYS in self._read_digests or UNKNOWN_KEYS in self._before.history.read
+
+    def _check_merged_members(self) -> None:
         left = list(self.plan.left_members)
-        if UNKNOWN_KEYS in self.history().read:
+        if self._has_unknown_reads():
             # Only the scheduler knows what a forked child has put, or has left out after an error.
             news = self._sidecar.news_of(self.plan.try_name)
-            self._members.merged |= news.merged
+            of_children = news.merged - self._members.merged
+            self._note_updated_sets(list({key for key, _ in of_children}))
+            self._note_claims(of_children)
+            self._members.merged |= of_children
             left += news.left
-        self._members.require(left)
+        if left:
+            self._members.require(left)
 
     def _refuse_left_members(self, entries: Dict[str, Any]) -> None:
         if self.plan.may_follow_a_try and any(entry.lattice for entry in entries.values()):
@@ -507,15 +519,12 @@ class Transaction:
         self._written.update(map(_held_set_digest, keys))
         self._read_digests.update(map(_held_set_digest, keys))
 
-    def _note_claims(self, key: str, members: Set[bytes]) -> None:
+    def _note_claims(self, members: Set[MemberDigest]) -> None:
         """Guard each new member by itself, too: a sibling that polls ends the guard of the whole set."""
-        for _, member in self._members.new_among(key, members):
+        for key, member in members:
             if self.plan.has_branches:
                 self._set_updates.add((key, member, self._function))
-            if len(self._read_digests) < _DIGESTS_MAX // 2:
-                digest = _held_set_digest(f"{key}/{member}")
-                self._written.add(digest)
-                self._read_digests.add(digest)
+            self._claims.add(_held_set_digest(f"{key}/{member}"))
 
     def _read_held_sets(self, keys: Sequence[str]) -> Dict[str, Any]:
         held = [key for key in keys if key in self._members.held]

@@ -171,6 +171,12 @@ def test_a_loser_whose_child_adds_a_member_runs_again(cloudburst, prefix, tmp_pa
     assert (cloudburst.result(prefix), members(cloudburst, prefix + "set")) == (2, {1})
 
 
+def test_a_member_that_a_child_claims_is_guarded(cloudburst, prefix, tmp_path):
+    slow = [["end at", prefix, [1]], *gate(tmp_path), ["put in child", prefix, {1}]]
+    future, _ = overtaken(cloudburst, tmp_path, slow, [["get", prefix], ["put", prefix, {1}]])
+    assert prefix in error_of(cloudburst.result(future))
+
+
 def test_a_branch_that_marks_its_call_outlasts_the_loss_of_its_sibling(cloudburst, prefix):
     dag, futures = cloudburst.dag("ac bc"), []
     for own in range(4):
