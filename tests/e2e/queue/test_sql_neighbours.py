@@ -209,7 +209,19 @@ def test_one_text_for_several_rows_in_a_function_gets_a_warning(connect):
 
 
 @pytest.mark.parametrize(
-    ("text", "is_doubtful"), [("current_event", False), ("'a' || extract(year FROM now())", True)]
+    ("text", "is_doubtful"),
+    [
+        ("current_event", False),
+        *(
+            (text, True)
+            for text in (
+                "lower('A')",
+                "text 'a'",
+                "session_user::text",
+                "'a') AND aft.once(random()::text",
+            )
+        ),
+    ],
 )
 def test_a_batch_may_have_one_text_twice(connect, text, is_doubtful):
     database, warnings = connect(), []

@@ -335,7 +335,7 @@ BEGIN
 END
 $$;
 
--- Follows a call of once with a text that the same statement has just got true for. If that text is the same for all rows, the
+-- Follows a call of once with a text that the same statement has got true for. If that text is the same for all rows, the
 -- statement changes only its first row. This fails where that is certain, is silent for the duplicate in a batch, and otherwise warns.
 CREATE OR REPLACE FUNCTION aft.check_second_once() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -343,30 +343,45 @@ DECLARE
     any_call CONSTANT text := $r$(?:"?\w+"?[.]"?)?\monce"?\s*[(]$r$;
     -- Parameters, and the names of arguments, of types and of functions that give one value. Literals are gone by then.
     no_column CONSTANT text :=
-        $r$\m(?:cast|concat|concat_ws|format|md5)\s*(?=[(])|\w+\s*(?:=>|:=)|(?:::|\mas\M)\s*[\w.]+(?:\s+varying)?|(?<!")\m\d+$r$;
+        $r$\m(?:cast|concat|concat_ws|format|md5)\s*(?=[(])|\w+\s*(?:=>|:=)|(?:::|\mas\M)\s*[\w."]+(?:\s+(?:varying|precision))?|(?<!")\m\d+$r$;
     wordless_group CONSTANT text := $r$[(][^\w()]*[)]$r$;
-    one_column CONSTANT text := $r$^[^\w()]*(?!(?:date|time|timestamp|interval|user|current_date|current_user)\M)\w[\w."]*[^\w()]*[)]$r$;
+    one_name CONSTANT text := $r$^[^\w()]*(?:\w+"?[.]"?)*(\w+)[^\w()]*[)]$r$;
     -- A function may ask twice on purpose, as in a loop or a trigger.
     single_question CONSTANT text := $r$ at (?:IF|CASE|assignment|RETURN|PERFORM)$|^SQL (?:expression|assignment)|^SQL statement "SELECT\s+\S*once\M$r$;
     problem CONSTANT text := 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true';
     advice CONSTANT text := replace('Unless the rows are duplicates, write (SELECT aft.once($1)), or a statement of its own.', '"', '');
-    code CONSTANT text := aft.check_bare(aft.check_statements('', characters_max));
-    around CONSTANT text[] := regexp_split_to_array(code, any_call, 'i');
-    arguments text := regexp_replace(around[2], no_column, ' ', 'gi');
+    code text;
+    around text[];
+    arguments text;
+    only_name text;
     stack text;
+    place text;
     caller text;
 BEGIN
     GET DIAGNOSTICS stack = PG_CONTEXT;
+    -- A long batch can have many duplicates.
+    place := md5(stack || statement_timestamp());
+    IF current_setting('aft_call.second', true) = place THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('aft_call.second', place, true);
+    code := aft.check_bare(aft.check_statements('', characters_max));
+    around := regexp_split_to_array(code, any_call, 'i');
+    arguments := regexp_replace(around[2], no_column, ' ', 'gi');
+    only_name := substring(arguments FROM one_name);
     caller := split_part(stack, E'\n', 3);
     WHILE arguments ~ wordless_group LOOP
         arguments := regexp_replace(arguments, wordless_group, ' ', 'g');
     END LOOP;
     IF caller <> '' THEN
         -- There, the text does not tell a variable from a column. A statement can call the function for each row, too.
-        IF caller ~* single_question AND (pg_trigger_depth() > 0 OR code || stack !~* $r$\m(?:where|from)\M$r$) THEN
+        IF caller ~* single_question AND concat(CASE pg_trigger_depth() WHEN 0 THEN code END, ' ', stack) !~* $r$\m(?:where|from)\M$r$ THEN
             RETURN;
         END IF;
-    ELSIF arguments ~* one_column THEN
+    -- A name is no column if it is a reserved word, or the type in front of a literal.
+    ELSIF cardinality(around) = 2 AND current_query() !~ ($r$\m$r$ || only_name || $r$\s*&?'[^']*'\s*[)|:]$r$)
+        AND NOT EXISTS (SELECT FROM pg_get_keywords() WHERE word = lower(only_name) AND catcode IN ('R', 'T'))
+    THEN
         RETURN;
     ELSIF cardinality(around) = 2 AND arguments ~ $r$^[^\w(]*[)]$r$ AND around[1] !~* $r$\mselect\s*(?:where\s*)?\Z$r$
         AND code ~* $r$\m(?:insert|update|delete|merge|emit)\M$r$

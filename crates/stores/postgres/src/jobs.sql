@@ -394,18 +394,20 @@ $$;
 CREATE OR REPLACE FUNCTION aft.once(id text) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     ignored text := aft.check_call('once');
-    text_in_statement CONSTANT text := hashtextextended(id, (date_part('epoch', statement_timestamp()) * 1000000)::bigint);
+    statement CONSTANT text := (date_part('epoch', statement_timestamp()) * 1000000)::bigint;
 BEGIN
     IF (octet_length(id) BETWEEN 1 AND 32768) IS NOT TRUE THEN
         RAISE EXCEPTION 'the id must not be empty or NULL, and has at most 32768 bytes' USING ERRCODE = 'invalid_parameter_value';
     END IF;
     INSERT INTO aft.marks VALUES (sha256(convert_to(id, 'UTF8')), clock_timestamp(), aft.id_stems(id));
-    ignored := set_config('aft_call.granted', text_in_statement, true);
+    ignored := set_config('aft_call.granted', statement, true);
     RETURN true;
 -- Above read committed, ON CONFLICT would abort the caller if the mark is newer than its snapshot.
 EXCEPTION WHEN unique_violation THEN
-    IF current_setting('aft_call.granted', true) = text_in_statement THEN
-        ignored := aft.check_second_once();
+    IF current_setting('aft_call.granted', true) = statement THEN
+        IF (SELECT kept_since FROM aft.marks WHERE digest = sha256(convert_to(once.id, 'UTF8'))) >= statement_timestamp() THEN
+            ignored := aft.check_second_once();
+        END IF;
     END IF;
     RETURN false;
 END
