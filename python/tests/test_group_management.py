@@ -83,8 +83,8 @@ def test_a_cancellation_follows_its_message_through_the_dead_letters(world: Worl
 
 
 @ON_ONE_WAY
-@pytest.mark.parametrize("is_redriven", [False, True])
-def test_a_message_that_moves_before_its_cancellation_commits_has_no_effect(world, is_redriven) -> None:
+@pytest.mark.parametrize("end", ["redrive", "ack", "cancel and ack", "ack of the letter"])
+def test_a_message_that_moves_before_its_cancellation_commits_has_no_effect(world, end) -> None:
     client = world.client
     client.declare_group("orders", "mail", deliveries_max=1, dead_letter_topic="failed")
     sent = client.run(lambda txn: txn.emit("orders", b"1", delay=0.001)).value
@@ -92,21 +92,18 @@ def test_a_message_that_moves_before_its_cancellation_commits_has_no_effect(worl
         payment.cancel("orders", sent)
     with contextlib.closing(client.consume("orders", "mail", wait=30)) as messages:
         client.fail(next(messages))
-        assert not is_redriven or client.redrive("orders", "mail") == 1
-        client.finish(payment.token, lambda txn: None)
-        if is_redriven:
-            message = next(messages)
+    assert not end.endswith("ack") or client.redrive("orders", "mail") == 1
+    client.finish(payment.token, lambda txn: None)
+    if end == "redrive":
+        assert client.redrive("orders", "mail") == 0
+    else:
+        with contextlib.closing(
+            client.consume("failed" if "letter" in end else "orders", "mail")
+        ) as copies:
+            copy = next(copies)
             with pytest.raises(aft.UnexpectedValue):
-                client.run(lambda txn: txn.ack(message))
-            with pytest.raises(aft.UnexpectedValue):
-                client.run(lambda txn: (txn.cancel("orders", sent), txn.ack(message)))
-            client.fail(message)
-    with contextlib.closing(client.consume("failed", "alerts")) as letters:
-        letter = next(letters)
-        with pytest.raises(aft.UnexpectedValue):
-            client.run(lambda txn: txn.ack(letter))
-        client.fail(letter)
-    assert (client.redrive("orders", "mail"), ids_of(client, dead_letters=True)) == (0, [])
+                client.run(lambda txn: ("cancel" in end and txn.cancel("orders", sent), txn.ack(copy)))
+    assert (ids_of(client), ids_of(client, dead_letters=True)) == ([], [])
 
 
 def test_the_history_is_bounded(world: World) -> None:

@@ -535,7 +535,10 @@ class Outbox:
         message = None if group is None else self._delivered(group, ack.receipt)
         if group is None or message is None or message.id not in group.holders:
             return None
-        return None if self._is_cancelled(message) else (group.acknowledged, message.id)
+        if self._is_cancelled(message):
+            self._remove(ack.topic, message)
+            return None
+        return group.acknowledged, message.id
 
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::NS_PER_MS;
-use super::access::{Context, Result, key, keys};
+use super::access::{Context, Result, delete, key, keys};
 use super::cancel::{Cancel, is_cancelled, mark_of};
 use super::group::Receipt;
 use super::ids::{self, Tags};
@@ -15,7 +15,7 @@ use aft_api::v1::{self, StepResult};
 use aft_core::{AttemptId, Key};
 use aft_node::{Demands, NewValue, ReadValue, Refusal, ValueSource};
 use aft_storage::GuardSupport;
-use aft_storage::queue::{Group, message_key, messages_of};
+use aft_storage::queue::{Group, causes_key, message_key, messages_of};
 
 const EMIT_KEY_BYTES_MAX: usize = 128;
 const DELAY_MS_MAX: u64 = 366 * 86_400_000;
@@ -160,7 +160,13 @@ impl Ack {
                 Ok(None)
             }
             ReadValue { value: None, .. } => Ok(Some(mark)),
-            _ => Err(self.receipt.lost()),
+            _ => {
+                // The copy would come again, and hold up the later messages of its key.
+                let id = &self.receipt.id;
+                delete(task, vec![self.group.message_key(id), causes_key(&self.group.topic, id)])
+                    .await?;
+                Err(self.receipt.lost())
+            }
         }
     }
 
