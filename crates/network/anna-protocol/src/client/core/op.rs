@@ -147,6 +147,18 @@ impl PendingOperation {
         self.replicas.iter().any(has_responded) && self.replicas.iter().all(is_over)
     }
 
+    /// Takes note of a new look-up. A read that now does without a replica asks the others again: one that was empty after its
+    /// restart may have been filled between its answer and the death of that replica.
+    pub(super) fn note_route(&mut self, peers: &Peers, replicas: &Addrs) {
+        let awaited = if self.responded.is_empty() { Addrs::new() } else { self.awaited(peers) };
+        self.routed_in = peers.epoch();
+        let is_left_out =
+            |addr: &Addr| !replicas.contains(addr) || self.tolerates_silence(peers, addr);
+        if self.operation.kind() == Kind::Get && awaited.iter().any(is_left_out) {
+            self.responded.clear();
+        }
+    }
+
     fn tolerates_silence(&self, peers: &Peers, addr: &Addr) -> bool {
         self.operation.tolerates_silence() && peers.is_given_up_since(addr, self.routed_in)
     }

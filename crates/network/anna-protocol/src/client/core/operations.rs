@@ -90,7 +90,7 @@ impl Core {
         effects: &mut Vec<Effect>,
     ) {
         if let Some(op) = self.ops.get_mut(&id) {
-            op.routed_in = self.peers.epoch();
+            op.note_route(&self.peers, &replicas);
         }
         self.send_to_replicas(now, id, replicas, effects);
     }

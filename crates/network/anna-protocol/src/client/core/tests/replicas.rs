@@ -101,6 +101,8 @@ fn a_read_waits_if_all_replicas_are_given_up() {
 #[test]
 fn a_silent_replica_is_asked_now_and_then_and_counts_as_soon_as_it_answers() {
     let mut bench = given_up();
+    // The read that has given B up has also probed it.
+    bench.pass(TRY);
     let mut probes = Vec::new();
     let begun = bench.now;
     while bench.now < begun + 10 * TRY {
@@ -165,12 +167,27 @@ fn an_operation_looks_its_key_up_again_before_it_skips_a_replica() {
         assert_eq!(bench.core.counters().replicas_given_up, 1);
         assert!(bench.done.is_empty(), "C has not answered");
         bench.route(&[A, C]);
-        let to_c = bench.request();
-        assert_eq!(to_c.to, C);
-        bench.answer(&to_c, vec![answer()]);
+        let requests = std::mem::take(&mut bench.key_requests);
+        let asked: Vec<_> = requests.iter().map(|request| request.to.as_str()).collect();
+        assert_eq!(asked, if is_put { vec![C] } else { vec![A, C] });
+        requests.iter().for_each(|request| bench.answer(request, vec![answer()]));
         assert_eq!(bench.result(), Ok(None));
         bench.assert_clean();
     }
+}
+
+#[test]
+fn a_read_finds_what_a_fill_has_brought_before_the_other_replica_died() {
+    let mut bench = Bench::new();
+    bench.connected = false;
+    bench.start(&[("k", NEWEST)]);
+    for answer in [failed("k", AnnaError::KeyDne), value("k", "v")] {
+        bench.route(&[A, B]);
+        let to_a = std::mem::take(&mut bench.key_requests).into_iter().find(|sent| sent.to == A);
+        bench.answer(&to_a.expect("a request to A"), vec![answer]);
+        bench.pass(TRY);
+    }
+    assert_eq!(bench.result(), Ok(Some(lww("v"))));
 }
 
 #[test]
