@@ -24,6 +24,8 @@ _REPORTS_PAUSE_S = 1.0
 _REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
 #: How long a silent replica comes last, and how long an unanswered report is not asked for.
 _AVOIDED_S = 30.0
+#: Cloudburst polls for a future without a pause, and keeps Anna from the commit that it waits for.
+_POLL_PAUSE_S = 0.001
 _FUNCTIONS = "funcs/index-allfuncs"
 #: The set in which `aft anna-fill` finds the keys that no sidecar has seen: DAGs, and uploaded sets.
 FILL_LIST = "aft-cloudburst/dags"
@@ -57,13 +59,19 @@ class Replicas:
         self._silent_at: Dict[str, float] = {}
         #: For each key of the running request: the replicas to ask, the current one first.
         self._asking: Dict[str, List[str]] = {}
+        #: The keys of the last get, if it has found none of them.
+        self._missed: Any = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._client, name)
 
     def get(self, keys: Any) -> Dict[str, Any]:
         """Read one key or a list of keys. ``None`` stands for a key that no living replica has."""
-        return self._get(keys, _for_ever())
+        if keys == self._missed:
+            time.sleep(_POLL_PAUSE_S)
+        found = self._get(keys, _for_ever())
+        self._missed = keys if all(value is None for value in found.values()) else None
+        return found
 
     def put(self, keys: Any, values: Any) -> Any:
         """Write one lattice value or a list of them."""
