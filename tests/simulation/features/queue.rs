@@ -3,6 +3,7 @@
 use aft_sim::{Feature, Flaw, Options, StoreKind};
 
 use super::{assert_caught, assert_flaw_is_caught, assert_happens, on};
+use crate::simulation::{RARE_CANARY_SEEDS, assert_caught_within};
 
 fn assert_flaw_is_caught_on(store: StoreKind, flaw: Flaw, promise: &str) {
     assert_caught(promise, &Options { flaw: Some(flaw), ..on(store, Feature::Queue) });
@@ -161,7 +162,9 @@ fn a_ready_list_that_does_not_heal_is_caught() {
 
 #[test]
 fn an_order_by_the_clocks_of_nodes_is_caught() {
-    assert_flaw_is_caught_on(StoreKind::Postgres, Flaw::OrdersByIds, "messages come in order");
+    let options =
+        Options { flaw: Some(Flaw::OrdersByIds), ..on(StoreKind::Postgres, Feature::Queue) };
+    assert_caught_within(RARE_CANARY_SEEDS, "messages come in order", &options);
 }
 
 #[test]
