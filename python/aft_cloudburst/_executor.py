@@ -8,7 +8,6 @@ from ._copies import Copies
 from ._dag import DagCalls
 from ._functions import Functions
 from ._link import Link, Pushers
-from ._loop_log import LoopLog
 from ._repairs import repair_empty_receives, spare_empty_inboxes
 from ._sidecar import Sidecar
 from ._single import SingleCalls
@@ -54,7 +53,6 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     sink = Sink(cloudburst, store, answers)
     dags, pushers = DagCalls(cloudburst, sidecar, copies, functions, sink, answers, waiting), Pushers()
     server.exec_dag_function = dags.execute
-    server.logging = LoopLog()
     cloudburst.executor_utils.generate_error_response = lambda schedule, *_: dags.decline(
         schedule, pushers, schedulers
     )
