@@ -11,6 +11,7 @@ import time
 from typing import Any, Collection, Dict, List, Optional, Sequence, Set
 
 from . import _messages as wire
+from ._child_notes import ChildNotes
 from ._copies import Copies, versions_after
 from ._errors import (
     Abandoned,
@@ -94,7 +95,8 @@ class Transaction:
         self._is_over = False
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
-        self._is_forked = False
+        self._is_forked = self._is_in_child = False
+        self._child_notes: Optional[ChildNotes] = None
         self._written: Set[int] = set()
         self._read_digests: Set[int] = set()
         self.has_side_effects = before.history.has_side_effects
@@ -210,6 +212,11 @@ class Transaction:
                 self._refuse_left_members(found)
             else:
                 self._hide_left_members(found)
+            if self._is_in_child and self._child_notes:
+                for key in (
+                    key for key, entry in found.items() if entry.lattice or not has_value(entry)
+                ):
+                    self._child_notes.add(key)
             return found
 
     def put(self, key: str, value: bytes) -> None:
@@ -235,10 +242,13 @@ class Transaction:
     def put_members(self, key: str, members: Set[bytes]) -> bool:
         """At update-atomic: add to a set. Returns whether a member is new to this try."""
         with self._lock:
+            self._follow_children()
             # The put may rest on that read.
             if self._has_read(key):
-                self._note_updated_sets([key])
-                self._note_claims(self._members.new_among(key, members))
+                claimed = self._members.new_among(key, members)
+                self._note_claims(key, claimed)
+                if self._is_in_child and self._child_notes:
+                    self._child_notes.add(key, (digest for _, digest in claimed))
             is_new = self._members.hold(key, members)
             if self._is_forked:
                 self._members.merge()
@@ -247,6 +257,7 @@ class Transaction:
     def note_merge(self, key: str, members: Set[bytes]) -> None:
         """At read-atomic: take note of members that the store gets at once."""
         with self._lock:
+            self._follow_children()
             # A sibling may have read the set.
             self._new_members.note_put(key, members, self._has_read(key) or self.plan.has_branches)
 
@@ -300,6 +311,7 @@ class Transaction:
 
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
+        self._follow_children()
         if self.plan.asks_first:
             self._check_merged_members()
         elif self.plan.left_members:
@@ -357,10 +369,13 @@ class Transaction:
             self._versions = None
             self._written.add(UNKNOWN_KEYS)
             self._read_digests.add(UNKNOWN_KEYS)
+            if self._child_notes is None:
+                self._child_notes = ChildNotes()
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
         self._lock = threading.RLock()
+        self._is_in_child = True
 
     def keep_alive(self) -> None:
         """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
@@ -375,6 +390,7 @@ class Transaction:
     def hand_over(self) -> Handover:
         """End this part, and say how the next function goes on."""
         with self._lock:
+            self._follow_children()
             # A parallel function may wait for the members, and no write of this branch can lose.
             has_read = self._read_digests or self._before.history.read
             can_lose = has_read and (self.has_written or self.history().updated)
@@ -469,8 +485,15 @@ class Transaction:
 
     def _has_read(self, key: str) -> bool:
         digest = digest_of(key)
-        is_known = digest in self._read_digests or digest in self._before.history.read
-        return is_known or self._has_unknown_reads()
+        return digest in self._read_digests or digest in self._before.history.read
+
+    def _follow_children(self) -> None:
+        """Take the gets and claims of forked children for those of this function."""
+        for key, digests in self._child_notes.take() if self._child_notes else ():
+            self._note_reads([key])
+            if digests is not None:
+                self.has_side_effects = True
+                self._note_claims(key, {(key, digest) for digest in digests})
 
     def _has_unknown_reads(self) -> bool:
         return UNKNOWN_KEYS in self._read_digests or UNKNOWN_KEYS in self._before.history.read
@@ -480,10 +503,7 @@ class Transaction:
         if self._has_unknown_reads():
             # Only the scheduler knows what a forked child has put, or has left out after an error.
             news = self._sidecar.news_of(self.plan.try_name)
-            of_children = news.merged - self._members.merged
-            self._note_updated_sets(list({key for key, _ in of_children}))
-            self._note_claims(of_children)
-            self._members.merged |= of_children
+            self._members.merged |= news.merged
             left += news.left
         if left:
             self._members.require(left)
@@ -519,9 +539,10 @@ class Transaction:
         self._written.update(map(_held_set_digest, keys))
         self._read_digests.update(map(_held_set_digest, keys))
 
-    def _note_claims(self, members: Set[MemberDigest]) -> None:
-        """Guard each new member by itself, too: a sibling that polls ends the guard of the whole set."""
-        for key, member in members:
+    def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
+        """Guard a set, and each new member: a sibling that polls ends the guard of the whole set."""
+        self._note_updated_sets([key])
+        for _, member in members:
             if self.plan.has_branches:
                 self._set_updates.add((key, member, self._function))
             self._claims.add(_held_set_digest(f"{key}/{member}"))

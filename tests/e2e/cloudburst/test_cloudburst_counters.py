@@ -177,6 +177,14 @@ def test_a_member_that_a_child_claims_is_guarded(cloudburst, prefix, tmp_path):
     assert prefix in error_of(cloudburst.result(future))
 
 
+def test_branches_that_fork_overlap_only_in_a_set_that_they_have_read(cloudburst, prefix):
+    dag = cloudburst.dag("ac bc")
+    blind = {name: [["put in child", prefix + name, 1], ["put", prefix, {name}]] for name in "ab"}
+    assert isinstance(result := cloudburst.run(dag.call(blind)), dict), result
+    claims = {name: [["get", prefix], ["put in child", prefix, {name * 2}]] for name in "ab"}
+    assert prefix in error_of(cloudburst.run(dag.call(claims)))
+
+
 def test_a_branch_that_marks_its_call_outlasts_the_loss_of_its_sibling(cloudburst, prefix):
     dag, futures = cloudburst.dag("ac bc"), []
     for own in range(4):

@@ -1,0 +1,35 @@
+"""Tells a function what its forked children have done to sets. They share no memory with it."""
+
+import json
+import os
+import tempfile
+import weakref
+from typing import Iterable, List, Optional, Tuple
+
+_MEMORY = "/dev/shm"
+#: The key of a set, and the digests of the new members of a put. ``None`` stands for a get.
+Note = Tuple[str, Optional[List[int]]]
+
+
+class ChildNotes:
+    """A file without a name, to which each process appends whole lines."""
+
+    def __init__(self) -> None:
+        # A container may have a read-only file system, but `multiprocessing` needs this folder, too.
+        folder = _MEMORY if os.access(_MEMORY, os.W_OK) else None
+        with tempfile.NamedTemporaryFile(dir=folder) as named:
+            self._file = os.open(named.name, os.O_RDWR | os.O_APPEND)
+        weakref.finalize(self, os.close, self._file)
+        self._taken_bytes = 0
+
+    def add(self, key: str, digests: Optional[Iterable[int]] = None) -> None:
+        """In a child: note a get or a put."""
+        line = json.dumps([key, None if digests is None else list(digests)])
+        os.write(self._file, f"{line}\n".encode())
+
+    def take(self) -> List[Note]:
+        """List the notes since this process has last asked."""
+        new = os.pread(self._file, os.fstat(self._file).st_size - self._taken_bytes, self._taken_bytes)
+        whole = new[: new.rfind(b"\n") + 1]
+        self._taken_bytes += len(whole)
+        return [(key, digests) for key, digests in map(json.loads, whole.splitlines())]
