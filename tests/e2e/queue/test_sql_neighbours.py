@@ -199,6 +199,14 @@ def test_one_text_for_several_rows_loses_none(connect, statement, level):
     assert database.execute(statement.format("(SELECT aft.once(%s))"), ["order:17"]).rowcount == 2
 
 
+def test_one_text_in_an_inlined_function_beside_a_batch_gets_a_warning(connect):
+    database, warnings = connect(), []
+    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    database.execute("CREATE FUNCTION is_fresh(text) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1)'")
+    database.execute("SELECT FROM unnest('{a,b}'::text[]) AS id WHERE aft.once(id) AND is_fresh('c')")
+    assert ["one text" in warning for warning in warnings] == [True]
+
+
 def test_one_text_for_several_rows_in_a_function_gets_a_warning(connect):
     database, warnings = connect(), []
     database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))

@@ -343,7 +343,7 @@ DECLARE
     any_call CONSTANT text := $r$(?:"?\w+"?[.]"?)?\monce"?\s*[(]$r$;
     -- Parameters, and the names of arguments, of types and of functions that give one value. Literals are gone by then.
     no_column CONSTANT text :=
-        $r$\m(?:cast|concat|concat_ws|format|md5)\s*(?=[(])|\w+\s*(?:=>|:=)|(?:::|\mas\M)\s*[\w."]+(?:\s+(?:varying|precision))?|(?<!")\m\d+$r$;
+        $r$\m(?:cast|concat|concat_ws|format|md5)\s*(?=[(])|\w+\s*(?:=>|:=)|(?:::|\mas\M)\s*[\w."]+(?:\s+(?:varying|precision))?|(?<!")\m\d\w*$r$;
     wordless_group CONSTANT text := $r$[(][^\w()]*[)]$r$;
     one_name CONSTANT text := $r$^[^\w()]*(?:\w+"?[.]"?)*(\w+)[^\w()]*[)]$r$;
     -- A function may ask twice on purpose, as in a loop or a trigger.
@@ -375,12 +375,13 @@ BEGIN
     END LOOP;
     IF caller <> '' THEN
         -- There, the text does not tell a variable from a column. A statement can call the function for each row, too.
-        IF caller ~* single_question AND concat(CASE pg_trigger_depth() WHEN 0 THEN code END, ' ', stack) !~* $r$\m(?:where|from)\M$r$ THEN
+        IF caller ~* single_question AND concat(CASE pg_trigger_depth() WHEN 0 THEN code END, ' ', stack) !~* $r$\m(?:where|from|values)\M$r$ THEN
             RETURN;
         END IF;
-    -- A name is no column if it is a reserved word, or the type in front of a literal.
+    -- A name is no column if it is a reserved word, or the type in front of a literal. An inlined function hides a call.
     ELSIF cardinality(around) = 2 AND current_query() !~ ($r$\m$r$ || only_name || $r$\s*&?'[^']*'\s*[)|:]$r$)
-        AND NOT EXISTS (SELECT FROM pg_get_keywords() WHERE word = lower(only_name) AND catcode IN ('R', 'T'))
+        AND NOT EXISTS (SELECT FROM pg_get_keywords() WHERE word = lower(only_name) AND catcode IN ('R', 'T') AND arguments !~ ('"' || only_name))
+        AND aft.check_wrappers('once', code) = 'once'
     THEN
         RETURN;
     ELSIF cardinality(around) = 2 AND arguments ~ $r$^[^\w(]*[)]$r$ AND around[1] !~* $r$\mselect\s*(?:where\s*)?\Z$r$
