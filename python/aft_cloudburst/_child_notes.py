@@ -1,4 +1,4 @@
-"""Tells a function what its forked children have done to sets. They share no memory with it."""
+"""What a function and its forked children tell each other about sets. They share no memory."""
 
 import json
 import os
@@ -23,7 +23,7 @@ class ChildNotes:
         self._taken_bytes = 0
 
     def add(self, key: str, digests: Optional[Iterable[int]] = None) -> None:
-        """In a child: note a get or a put."""
+        """Note a get or a put."""
         line = json.dumps([key, None if digests is None else list(digests)])
         os.write(self._file, f"{line}\n".encode())
 

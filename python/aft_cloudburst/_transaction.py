@@ -60,6 +60,8 @@ _FORWARD = b"\0aft forward "
 _NAME_CHARACTERS_MAX = 45
 #: A loser reserves at most this many keys for each function.
 _DIGESTS_MAX = 10_000
+#: Among the reads of a try, this says that it has read too many keys to list them.
+_ANY_KEY = -2
 #: Among the reads of a try, a key with this prefix says that the key was missing.
 _MISSED = f"{_RESERVED}.missed/"
 #: More than the time for which a sidecar remembers that Anna lacks a key.
@@ -95,7 +97,7 @@ class Transaction:
         self._is_over = False
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
-        self._is_forked = self._is_in_child = False
+        self._is_forked = False
         self._child_notes: Optional[ChildNotes] = None
         self._written: Set[int] = set()
         self._read_digests: Set[int] = set()
@@ -212,7 +214,7 @@ class Transaction:
                 self._refuse_left_members(found)
             else:
                 self._hide_left_members(found)
-            if self._is_in_child and self._child_notes:
+            if self._child_notes:
                 for key in (
                     key for key, entry in found.items() if entry.lattice or not has_value(entry)
                 ):
@@ -247,7 +249,7 @@ class Transaction:
             if self._has_read(key):
                 claimed = self._members.new_among(key, members)
                 self._note_claims(key, claimed)
-                if self._is_in_child and self._child_notes:
+                if self._child_notes:
                     self._child_notes.add(key, (digest for _, digest in claimed))
             is_new = self._members.hold(key, members)
             if self._is_forked:
@@ -375,7 +377,6 @@ class Transaction:
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
         self._lock = threading.RLock()
-        self._is_in_child = True
 
     def keep_alive(self) -> None:
         """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
@@ -481,14 +482,14 @@ class Transaction:
 
     def _note_reads(self, keys: Sequence[str]) -> None:
         has_room = len(self._read_digests) + len(keys) <= _DIGESTS_MAX
-        self._read_digests.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS])
+        self._read_digests.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS, _ANY_KEY])
 
     def _has_read(self, key: str) -> bool:
-        digest = digest_of(key)
-        return digest in self._read_digests or digest in self._before.history.read
+        digests = {digest_of(key), _ANY_KEY}
+        return bool(digests & self._read_digests or digests & self._before.history.read)
 
     def _follow_children(self) -> None:
-        """Take the gets and claims of forked children for those of this function."""
+        """After a fork: take the gets and claims of all processes for those of this one."""
         for key, digests in self._child_notes.take() if self._child_notes else ():
             self._note_reads([key])
             if digests is not None:

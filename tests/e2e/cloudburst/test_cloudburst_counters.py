@@ -144,6 +144,13 @@ def test_a_branch_that_polls_a_set_gets_the_members_of_a_sibling_that_updates(cl
     assert cloudburst.result(prefix + "done") == 1
 
 
+def test_a_set_among_very_many_reads_is_guarded(cloudburst, prefix, tmp_path):
+    slow = [["get many", [prefix] * 10_001], *gate(tmp_path), ["put", prefix, {1}]]
+    future, _ = overtaken(cloudburst, tmp_path, slow, [["get", prefix], ["put", prefix, {2}]])
+    cloudburst.result(future)
+    assert runs(tmp_path / "arrived") == 2
+
+
 def test_of_two_branches_that_claim_a_member_one_gets_it(cloudburst, prefix):
     steps = {
         name: [["end at", prefix, [1]], ["put", prefix, {1}], ["put", prefix + name, 1]] for name in "ab"
