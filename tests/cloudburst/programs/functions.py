@@ -51,7 +51,7 @@ def _take_step(library, read, verb, words):
     elif verb == "get":
         read[words[0]] = library.get(words[0])
     elif verb == "get many":
-        library.anna_client.get(words[0])
+        library.get(words[0])
     elif verb == "poll":
         while read.get(words[0]) is None:
             read[words[0]] = library.get(words[0])

@@ -51,8 +51,11 @@ class CloudburstUserLibrary:
         self._options = {"txn_id": tag.id}
 
     def get(self, key):
-        found = self._kvs.get([key], **self._options)[key]
-        return found and Serializer().load_lattice(found)
+        found = self._kvs.get(key if isinstance(key, list) else [key], **self._options)
+        values = {
+            name: lattice and Serializer().load_lattice(lattice) for name, lattice in found.items()
+        }
+        return values if isinstance(key, list) else values[key]
 
     def put(self, key, value):
         return self._kvs.put(key, Serializer().dump_lattice(value), **self._options)
