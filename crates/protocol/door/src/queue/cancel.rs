@@ -107,8 +107,17 @@ impl Cancel {
         let mut found = Vec::new();
         // A redrive during the search moves the message towards its own topic.
         for topic in topics.into_iter().rev() {
+            // Topics can share a dead-letter topic. Without a right to that one, only the letters of the own topic count.
+            let own_groups = match task.caller.may_write(&messages_of(&topic, "")) {
+                Ok(()) => None,
+                Err(_) => Some(removal::groups(task, &self.topic).await?),
+            };
+            let is_permitted = |id: &str| {
+                let has_failed_in = |group: &Group| ids::failed_in(id) == Some(&*group.digest);
+                own_groups.as_ref().is_none_or(|groups| groups.iter().any(has_failed_in))
+            };
             let add = |id: &str| {
-                if ids::origin(id) == self.id {
+                if ids::origin(id) == self.id && is_permitted(id) {
                     found.push(message_key(&topic, id));
                     found.extend(ids::failed_in(id).map(|_| causes_key(&topic, id)));
                 }

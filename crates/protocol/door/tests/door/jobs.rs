@@ -9,6 +9,7 @@ use crate::queue::{
     GROUP, TOPIC, ack, consumer, declare, drain, emit, failed, handled, message, next, pass,
     shared, status, take, text,
 };
+use crate::workers::ask_with;
 
 fn action(action: Action) -> v1::Manage {
     v1::Manage {
@@ -181,5 +182,23 @@ fn the_door_renews_a_lease_only_while_the_process_runs_and_wants_it() {
         (0..30).for_each(|_| pass(&mut driver, 1));
         let taken = next(&mut driver, consumer("bob"));
         assert_eq!(taken.as_ref().map(text), (!is_kept).then_some("long job"), "{process}");
+    }
+}
+
+#[test]
+fn a_right_to_one_topic_cancels_only_its_letters_in_a_shared_dead_letter_topic() {
+    let driver = &mut Driver::new();
+    declare(driver, with_dead_letters(1));
+    let neighbour =
+        v1::Declare { topic: "other".into(), group: GROUP.into(), ..with_dead_letters(1) };
+    take(driver, Step::Declare(neighbour));
+    let id = take(driver, Step::Emit(v1::Emit { delay_ms: 1, ..message("a") })).message_id;
+    (0..10).for_each(|_| driver.round());
+    fail(driver, "no");
+    for (topic, letters_left) in [("other", 1), (TOPIC, 0)] {
+        let cancel = Step::Cancel(v1::Cancel { topic: topic.into(), message_id: id.clone() });
+        let own = ["", ".delayed"].map(|folder| format!("_aft.messages/{topic}{folder}/"));
+        assert_eq!(ask_with(driver, &[&own[0], &own[1]], cancel).error, None);
+        assert_eq!(status(driver).dead_letters, letters_left, "{topic}");
     }
 }
