@@ -41,7 +41,7 @@ class Answers:
         has_other_writes = transaction.has_written
         needs_commit = has_other_writes or transaction.plan.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
-            transaction.merge_members()
+            transaction.sets.merge()
             self._put_alone(transaction.plan, key, result)
             transaction.end("commit")
             self.tell_end(transaction.plan)
@@ -58,7 +58,7 @@ class Answers:
         try:
             # The caller finds a future in the store, maybe before this executor knows the outcome.
             self._wait_for_permission(transaction, name)
-            transaction.merge_members()
+            transaction.sets.merge()
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
             token = transaction.commit(stored, key, has_other_writes, is_guarded)
@@ -71,7 +71,7 @@ class Answers:
     ) -> bytes:
         plan = transaction.plan
         written = list(transaction.history().written) if takes_turns else []
-        at_stake = transaction.at_stake()
+        at_stake = transaction.sets.at_stake()
         commit_id = transaction.prepare()
         return self._link.announce(
             Intent(
@@ -124,7 +124,7 @@ class Answers:
             # Otherwise the announcement travels while the sidecar commits, which saves a trip.
             if asks_first:
                 self._wait_for_permission(transaction, name)
-            transaction.merge_members()
+            transaction.sets.merge()
             token = transaction.commit(result, "", transaction.has_written, is_guarded)
             if not asks_first and ABANDONED in self._link.wait_until_noted(name):
                 raise Abandoned
@@ -171,7 +171,7 @@ class Answers:
 
     def step_aside(self, transaction: Transaction) -> None:
         """Before a wait for a reference: withhold nothing that its producer may need."""
-        transaction.merge_members()
+        transaction.sets.merge()
         if transaction.plan.hot_keys:
             self._link.tell_aside(transaction.plan.try_name)
 

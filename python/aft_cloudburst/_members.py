@@ -43,11 +43,10 @@ class Members:
         return is_new
 
     def note_get(self, entries: Dict[str, Any]) -> List[str]:
-        """Take note of a get. Returns the merged sets in which a member of another call has appeared."""
+        """Note a get of sets. Returns the merged ones in which a member of another call has appeared."""
         for key, entry in entries.items():
-            if entry.lattice or not has_value(entry):
-                # A part of a response would keep the whole response in memory.
-                self._first_reads.setdefault(key, wire.Entry(lattice=entry.lattice, value=entry.value))
+            # A part of a response would keep the whole response in memory.
+            self._first_reads.setdefault(key, wire.Entry(lattice=entry.lattice, value=entry.value))
         merged = {key for key, _ in self.merged} & entries.keys() & self._first_reads.keys()
         return [key for key in merged if self._has_grown(key, entries[key])]
 

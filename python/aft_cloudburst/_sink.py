@@ -68,11 +68,11 @@ class Sink:
         """Add a result to the set under the output key, if there is one. A put would hide that set."""
         key = step.output_key
         if step.has_chosen_key and (
-            key in transaction.held_sets or self._has_set(key, transaction.after)
+            key in transaction.sets.held or self._has_set(key, transaction.after)
         ):
             transaction.has_result_in_set = True
             if result:
-                transaction.put_members(key, self._cloudburst.serializer.dump_lattice(result).reveal())
+                transaction.sets.put(key, self._cloudburst.serializer.dump_lattice(result).reveal())
 
     def _has_set(self, key: str, after: Sequence[str] = ()) -> bool:
         sidecar = self._store.sidecar
@@ -106,7 +106,7 @@ class Sink:
         elif transaction.has_written or step.plan.transaction_id:
             self._answers.commit_for_message(transaction, result, lambda: self._send(step, result))
         else:
-            transaction.merge_members()
+            transaction.sets.merge()
             # The reads were atomic when they were made, so the caller need not wait.
             self._send(step, result)
             transaction.end("commit")

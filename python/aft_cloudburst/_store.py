@@ -106,7 +106,7 @@ class Store:
                 _end_child(error)
             # Members stay after an error, unless the function runs again.
             if len(transactions) == 1 and not isinstance(run.failure, TemporaryError):
-                transactions[0].leave_members()
+                transactions[0].sets.after_error()
             raise
         finally:
             self._run = None
@@ -190,7 +190,7 @@ class Store:
         def send(library: Any, *given: Any, **named: Any) -> Any:
             for transaction in self.running():
                 transaction.has_side_effects = True
-                if transaction.holds_members:
+                if transaction.sets.held:
                     self._in_run(Exception, _merge_members)
             return original(library, *given, **named)
 
@@ -267,7 +267,7 @@ class Store:
         transaction = run.transactions[0]
         # A conditional branch may give the result although another one has failed.
         may_go_on = transaction.plan.conditional and time.monotonic() < run.began_at + self.deadline_s
-        if transaction.wait_for_siblings(keys) and not may_go_on:
+        if transaction.is_branch and transaction.sets.wait_for_siblings(keys) and not may_go_on:
             raise TemporaryError("a parallel branch has failed")
 
     def _exists(self, key: str) -> bool:
@@ -303,7 +303,7 @@ class Store:
             is_outside = self._is_outside(run, key)
             if is_outside:
                 # A reader of this put may expect the earlier puts.
-                transaction.merge_members()
+                transaction.sets.merge()
             if is_set(lattice):
                 self._prepare_set(transaction, key, lattice)
             elif key in run.sets and _is_last_writer_wins(lattice):
@@ -311,12 +311,12 @@ class Store:
                 _log.warning("%s", HIDDEN_SET.format(key))
             is_inside_set = is_set(lattice) and not is_outside
             if is_inside_set and self.sidecar.has_isolation():
-                if transaction.put_members(key, lattice.reveal()):
+                if transaction.sets.put(key, lattice.reveal()):
                     run.repeats.note_progress()
             elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
                 if is_inside_set:
-                    transaction.note_merge(key, lattice.reveal())
+                    transaction.sets.note_merge(key, lattice.reveal())
                 merge_lattice(self.sidecar, key, lattice)
             elif is_outside:
                 transaction.has_side_effects = True
@@ -378,7 +378,7 @@ def _only(run: _Run) -> Transaction:
 
 def _merge_members(run: _Run) -> None:
     for transaction in run.transactions:
-        transaction.merge_members()
+        transaction.sets.merge()
 
 
 def _as_list(one_or_many: Any) -> List[Any]:

@@ -5,13 +5,11 @@ of its own, which ends in the next token or in the commit. No sidecar holds anyt
 """
 
 import contextlib
-import logging
 import threading
 import time
-from typing import Any, Collection, Dict, List, Optional, Sequence, Set
+from typing import Any, Dict, Optional, Sequence
 
 from . import _messages as wire
-from ._child_notes import ChildNotes
 from ._copies import Copies, versions_after
 from ._errors import (
     Abandoned,
@@ -22,13 +20,13 @@ from ._errors import (
     SidecarAway,
     TemporaryError,
 )
+from ._footprint import Footprint
 from ._futures import add_change
-from ._history import OTHER_ID, UNKNOWN_KEYS, History, MemberDigest, SetUpdate, digest_of
-from ._members import Members
-from ._new_members import NewMembers
+from ._history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
 from ._plain_values import PlainValues
 from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
+from ._sets import Sets
 from ._sidecar import (
     COMMITS_BEGIN,
     END_S,
@@ -58,15 +56,6 @@ _NO_ATTEMPT = "tokens"
 _FORWARD = b"\0aft forward "
 #: The name of a step has at most 200 bytes, and a character at most 4.
 _NAME_CHARACTERS_MAX = 45
-#: A loser reserves at most this many keys for each function.
-_DIGESTS_MAX = 10_000
-#: Among the reads of a try, this says that it has read too many keys to list them.
-_ANY_KEY = -2
-#: Among the reads of a try, a key with this prefix says that the key was missing.
-_MISSED = f"{_RESERVED}.missed/"
-#: More than the time for which a sidecar remembers that Anna lacks a key.
-_MISS_KEPT_S = 0.03
-_log = logging.getLogger("aft_cloudburst")
 
 
 class Transaction:
@@ -98,43 +87,32 @@ class Transaction:
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
         self._is_forked = False
-        self._child_notes: Optional[ChildNotes] = None
-        self._written: Set[int] = set()
-        self._read_digests: Set[int] = set()
+        self._footprint = Footprint(before.history)
         self.has_side_effects = before.history.has_side_effects
         self._has_waited = before.history.has_waited
         self._began_at = before.history.began_at
         self._plain = self._inherited_values()
-        self._members = Members(sidecar, plan.try_name, before.history)
-        self._new_members = NewMembers(sidecar, plan, before.history)
-        #: The digests of the members that count as updated keys.
-        self._claims: Set[int] = set()
-        self._set_updates: Set[SetUpdate] = set()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
         #: The id of the commit, from `prepare` on.
         self._commit_id = ""
         self._lock = threading.RLock()
+        self.sets = Sets(sidecar, plan, before.history, function, self._footprint, self._lock)
 
     def history(self, error: Optional[BaseException] = None) -> History:
         """Say what the try has done so far, and why it has failed."""
-        before = self._before.history
-        polled = self._members.polled.union(before.polled_sets)
-        return History(
-            written=(before.written | self._written | self._claims).difference(
-                map(_held_set_digest, polled)
-            ),
-            has_side_effects=self.has_side_effects or bool(self._members.merged),
+        return self.sets.history(
+            has_side_effects=self.has_side_effects,
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
-            causes=error.causes if isinstance(error, TemporaryError) else before.causes,
-            held_members=[(key, member) for key, held in self._members.held.items() for member in held],
-            merged_members=tuple(self._members.merged | self._new_members.merged),
-            read=before.read | self._read_digests | self._claims,
-            set_updates=(*before.set_updates, *self._set_updates),
-            polled_sets=tuple(polled) if self.plan.has_branches else (),
+            causes=error.causes if isinstance(error, TemporaryError) else self._before.history.causes,
             began_at=self._began_at,
         )
+
+    @property
+    def is_branch(self) -> bool:
+        """Whether another function of the call may run beside this one."""
+        return self.plan.has_branches and not self._is_last
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
         """Whether this function prefers old versions, but has got one that is younger than its try."""
@@ -146,11 +124,11 @@ class Transaction:
             self.catch_up()
 
     def _has_version_after(self, moment: float, entries: Dict[str, Any]) -> bool:
-        is_branch = self.plan.has_branches and not self._is_last
         # After a disagreement, the branches must stay with the same versions.
-        if not is_branch or self._has_waited or self.plan.unstable_keys:
+        if not self.is_branch or self._has_waited or self.plan.unstable_keys:
             return False
-        return any(entries[key].timestamp_ns > moment * 1e9 for key in self._unwritten(list(entries)))
+        unwritten = self._footprint.unwritten(list(entries))
+        return any(entries[key].timestamp_ns > moment * 1e9 for key in unwritten)
 
     def catch_up(self) -> None:
         """Let this function and the later ones read all that was committed until now."""
@@ -195,11 +173,11 @@ class Transaction:
         with self._lock:
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
             if self.plan.asks_first:
-                self._note_reads([key for key in keys if key not in found])
-            if self._members.held:
-                found.update(self._read_held_sets([key for key in keys if key not in found]))
+                self._footprint.note_reads([key for key in keys if key not in found])
+            if self.sets.held:
+                found.update(self.sets.read_held([key for key in keys if key not in found]))
             if self._plain is not None:
-                found.update(self._plain.read(self._unwritten(keys)))
+                found.update(self._plain.read(self._footprint.unwritten(keys)))
                 # Other executors may lack the value that this one knows.
                 known = {key: version for key, version in known.items() if version >= COMMITS_BEGIN}
             wanted = [key for key in keys if key not in found]
@@ -208,31 +186,24 @@ class Transaction:
             except OtherLattice:
                 found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
                 found.update(self._read([key for key in wanted if key not in found], known))
-            if self.plan.asks_first:
-                self._note_misses(found)
-                self._give_up_turns(self._members.note_get(found))
-                self._refuse_left_members(found)
-            else:
-                self._hide_left_members(found)
-            if self._child_notes:
-                for key in (
-                    key for key, entry in found.items() if entry.lattice or not has_value(entry)
-                ):
-                    self._child_notes.add(key)
+            # A missing key may become a set.
+            sets = {key: entry for key, entry in found.items() if entry.lattice or not has_value(entry)}
+            if sets:
+                found.update(self.sets.follow_get(sets))
             return found
 
     def put(self, key: str, value: bytes) -> None:
         """Write a key."""
         with self._lock:
             # From now on, gets of the key must give this value.
-            if key in self._members.held:
-                self._members.merge()
+            if key in self.sets.held:
+                self.sets.merge()
             if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
                 self.flush()
             self._waiting[key] = value
             self._waiting_bytes += len(value)
             self.has_written = True
-            self._written.add(digest_of(key) if len(self._written) < _DIGESTS_MAX else UNKNOWN_KEYS)
+            self._footprint.note_write(key)
             is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
             if is_full or self._is_forked:
                 self.flush()
@@ -241,85 +212,11 @@ class Transaction:
         """Whether a value of this key waits in the executor."""
         return key in self._waiting
 
-    def put_members(self, key: str, members: Set[bytes]) -> bool:
-        """At update-atomic: add to a set. Returns whether a member is new to this try."""
-        with self._lock:
-            self._follow_children()
-            # The put may rest on that read.
-            if self._has_read(key):
-                claimed = self._members.new_among(key, members)
-                self._note_claims(key, claimed)
-                if self._child_notes:
-                    self._child_notes.add(key, (digest for _, digest in claimed))
-            is_new = self._members.hold(key, members)
-            if self._is_forked:
-                self._members.merge()
-            return is_new
-
-    def note_merge(self, key: str, members: Set[bytes]) -> None:
-        """At read-atomic: take note of members that the store gets at once."""
-        with self._lock:
-            self._follow_children()
-            # A sibling may have read the set.
-            self._new_members.note_put(key, members, self._has_read(key) or self.plan.has_branches)
-
-    def wait_for_siblings(self, keys: Sequence[str]) -> bool:
-        """Merge the members that siblings hold for polled sets. Returns whether a sibling has failed."""
-        if self._is_last:
-            return False
-        news = self._sidecar.news_of(self.plan.try_name)
-        with self._lock:
-            taken = {
-                key for key, member in news.held if key in keys and self._members.hold(key, {member})
-            }
-            for key in taken:
-                self._note_polled(key)
-            if taken and not news.has_failed:
-                self.merge_members()
-        return news.has_failed
-
-    def leave_members(self) -> None:
-        """After an error: merge the members, but for those that would make the work look done."""
-        with self._lock:
-            for key, _, _ in self.history().set_updates:
-                self._members.held.pop(key, None)
-            self.merge_members()
-
-    @property
-    def held_sets(self) -> Collection[str]:
-        """The keys of the members that wait for their merge."""
-        return self._members.held.keys()
-
-    @property
-    def holds_members(self) -> bool:
-        """Whether `merge_members` has something to do."""
-        return bool(self._members.held)
-
-    def at_stake(self) -> List[int]:
-        """List the digests on which the schedulers judge a try with members. The store guards no set."""
-        return list(self.history().updated) if self._members.held or self._members.merged else []
-
-    def merge_members(self) -> None:
-        """Show the held members to all, because the call ends, or another function may wait for them."""
-        with self._lock:
-            if not self._members.held:
-                return
-            missed = (digest_of(_MISSED + key) for key in self._members.held)
-            creates_set = not self.history().read.isdisjoint(missed)
-            self._members.merge()
-            # The next call in turn must find the set, also on a node that has just missed it.
-            if creates_set:
-                time.sleep(_MISS_KEPT_S)
-
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
-        self._follow_children()
-        if self.plan.asks_first:
-            self._check_merged_members()
-        elif self.plan.left_members:
-            self._new_members.warn_of_left()
+        self.sets.check_left_members()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
-        if self.at_stake():
+        if self.sets.at_stake():
             self.has_written = True
 
     def flush(self) -> None:
@@ -366,17 +263,14 @@ class Transaction:
         with self._lock:
             self.open()
             self.flush()
-            self._members.merge()
+            self.sets.before_fork()
             self._is_forked = self.has_written = True
             self._versions = None
-            self._written.add(UNKNOWN_KEYS)
-            self._read_digests.add(UNKNOWN_KEYS)
-            if self._child_notes is None:
-                self._child_notes = ChildNotes()
+            self._footprint.note_update(UNKNOWN_KEYS)
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
-        self._lock = threading.RLock()
+        self._lock = self.sets.lock = threading.RLock()
 
     def keep_alive(self) -> None:
         """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
@@ -386,17 +280,12 @@ class Transaction:
                 self._ask(self._request())
             elif not (is_ending or self.has_written or self.history().updated):
                 # A long function may report its progress in a set. So far, nothing can make it lose.
-                self._members.merge()
+                self.sets.merge()
 
     def hand_over(self) -> Handover:
         """End this part, and say how the next function goes on."""
         with self._lock:
-            self._follow_children()
-            # A parallel function may wait for the members, and no write of this branch can lose.
-            has_read = self._read_digests or self._before.history.read
-            can_lose = has_read and (self.has_written or self.history().updated)
-            if self.plan.has_branches and not can_lose:
-                self._members.merge()
+            self.sets.before_handover(self.has_written)
             # Branches can be joined only if they go on from one token.
             needs_token = self.plan.has_branches or self.plan.transaction_id
             if self._attempt or self._waiting or (needs_token and not self._tokens):
@@ -447,13 +336,6 @@ class Transaction:
         # The patience grows, so that also a long function with many reads of a key gets through.
         return PlainValues(self._before.history.plain_values, patience_s=self.plan.failures**2)
 
-    def _unwritten(self, keys: Sequence[str]) -> List[str]:
-        """List the keys that the call has certainly not put."""
-        written = self._before.history.written | self._written
-        if UNKNOWN_KEYS in written:
-            return []
-        return [key for key in keys if digest_of(key) not in written]
-
     def _seal(self) -> None:
         request = self._with_waiting(self._request())
         add_seal(request)
@@ -480,88 +362,6 @@ class Transaction:
             self._plain.keep(entries)
         return dict(zip(keys, entries))
 
-    def _note_reads(self, keys: Sequence[str]) -> None:
-        has_room = len(self._read_digests) + len(keys) <= _DIGESTS_MAX
-        self._read_digests.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS, _ANY_KEY])
-
-    def _has_read(self, key: str) -> bool:
-        digests = {digest_of(key), _ANY_KEY}
-        return bool(digests & self._read_digests or digests & self._before.history.read)
-
-    def _follow_children(self) -> None:
-        """After a fork: take the gets and claims of all processes for those of this one."""
-        for key, digests in self._child_notes.take() if self._child_notes else ():
-            self._note_reads([key])
-            if digests is not None:
-                self.has_side_effects = True
-                self._note_claims(key, {(key, digest) for digest in digests})
-
-    def _has_unknown_reads(self) -> bool:
-        return UNKNOWN_KEYS in self._read_digests or UNKNOWN_KEYS in self._before.history.read
-
-    def _check_merged_members(self) -> None:
-        left = list(self.plan.left_members)
-        if self._has_unknown_reads():
-            # Only the scheduler knows what a forked child has put, or has left out after an error.
-            news = self._sidecar.news_of(self.plan.try_name)
-            self._members.merged |= news.merged
-            left += news.left
-        if left:
-            self._members.require(left)
-
-    def _refuse_left_members(self, entries: Dict[str, Any]) -> None:
-        if self.plan.may_follow_a_try and any(entry.lattice for entry in entries.values()):
-            news = self._sidecar.news_of(self.plan.try_name)
-            self._members.check_read(entries, [*self.plan.left_members, *news.left])
-
-    def _hide_left_members(self, entries: Dict[str, Any]) -> None:
-        for key, entry in entries.items():
-            if entry.lattice or not has_value(entry):
-                self._note_reads([key])
-                entries[key] = self._new_members.read(key, entry)
-
-    def _note_misses(self, entries: Dict[str, Any]) -> None:
-        self._note_reads([_MISSED + key for key, entry in entries.items() if not has_value(entry)])
-
-    def _give_up_turns(self, grown: Sequence[str]) -> None:
-        """Let functions that have waited for each other's members both commit."""
-        for key in grown:
-            if _held_set_digest(key) in self.history().written:
-                self._note_polled(key)
-
-    def _note_polled(self, key: str) -> None:
-        if key not in self._members.polled:
-            self._members.polled.add(key)
-            _log.warning("a function polls the set %r, so its reads of that set are not guarded", key)
-
-    def _note_updated_sets(self, keys: Sequence[str]) -> None:
-        """Let the schedulers treat sets as updated keys."""
-        self._set_updates.update((key, None, self._function) for key in keys)
-        self._written.update(map(_held_set_digest, keys))
-        self._read_digests.update(map(_held_set_digest, keys))
-
-    def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
-        """Guard a set, and each new member: a sibling that polls ends the guard of the whole set."""
-        self._note_updated_sets([key])
-        for _, member in members:
-            if self.plan.has_branches:
-                self._set_updates.add((key, member, self._function))
-            self._claims.add(_held_set_digest(f"{key}/{member}"))
-
-    def _read_held_sets(self, keys: Sequence[str]) -> Dict[str, Any]:
-        held = [key for key in keys if key in self._members.held]
-        if not held:
-            return {}
-        # Of two calls that add to a set and then read it, one must see the member of the other.
-        if not self.history().updated:
-            self._members.merge()
-            return {}
-        # This try may lose, so its members stay here.
-        self._note_updated_sets(held)
-        entries = self._sidecar.get(held)
-        self._note_misses(dict(zip(held, entries)))
-        return {key: self._members.added_to(key, entry) for key, entry in zip(held, entries)}
-
     def _with_waiting(self, request: Any) -> Any:
         if self._waiting:
             self._versions, changes = None, request.steps.add().put.changes
@@ -579,7 +379,7 @@ class Transaction:
             request.resume.tokens.extend(self._tokens)
             request.resume.is_alone = self._is_last or self._has_waited or not self.plan.has_branches
             # A join refuses overlapping updates only if their functions have names.
-            if self.plan.has_branches and not self._is_last:
+            if self.is_branch:
                 request.function.name = _step_name(self._function)
                 request.function.has_siblings = not self._has_waited
         if self._has_waited:
@@ -647,11 +447,6 @@ def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional
     add_get(request, [_result_key(plan)], ())
     entry = sidecar.ask(request).results[0].entries[0]
     return entry.value if entry.HasField("value") else None
-
-
-def _held_set_digest(key: str) -> int:
-    """Stand for a set that a try has read while it held members back. No function has such a key."""
-    return digest_of(f"{_RESERVED}.set/{key}")
 
 
 def _step_name(function: str) -> str:
