@@ -41,7 +41,7 @@ class Answers:
         has_other_writes = transaction.has_written
         needs_commit = has_other_writes or transaction.plan.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
-            transaction.sets.merge()
+            transaction.merge_members()
             self._put_alone(transaction.plan, key, result)
             transaction.end("commit")
             self.tell_end(transaction.plan)
@@ -52,13 +52,13 @@ class Answers:
             key = ""
         else:
             transaction.put(key, result)
-        name = self._announce(transaction, is_guarded)
+        name = self._announce(transaction, transaction.prepare(), is_guarded)
         token = b""
         ended_try = ""
         try:
             # The caller finds a future in the store, maybe before this executor knows the outcome.
             self._wait_for_permission(transaction, name)
-            transaction.sets.merge()
+            transaction.merge_members()
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
             token = transaction.commit(stored, key, has_other_writes, is_guarded)
@@ -67,12 +67,11 @@ class Answers:
             self._link.tell_outcome(name, token, ended_try)
 
     def _announce(
-        self, transaction: Transaction, takes_turns: bool, response: Optional[str] = None
+        self, transaction: Transaction, commit_id: str, takes_turns: bool, response: Optional[str] = None
     ) -> bytes:
         plan = transaction.plan
         written = list(transaction.history().written) if takes_turns else []
-        at_stake = transaction.sets.at_stake()
-        commit_id = transaction.prepare()
+        at_stake = transaction.at_stake()
         return self._link.announce(
             Intent(
                 plan.try_name,
@@ -115,17 +114,24 @@ class Answers:
         is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
         asks_first = transaction.plan.asks_first
         is_guarded = transaction.has_written and self._sidecar.has_isolation()
-        name = self._announce(
-            transaction, is_guarded and asks_first, encode(result) if is_announced else None
-        )
+        commit_id = transaction.prepare()
+        name = b""
         token = b""
         ended_try = ""
+
+        def announce() -> None:
+            nonlocal name
+            response = encode(result) if is_announced else None
+            name = self._announce(transaction, commit_id, is_guarded and asks_first, response)
+
         try:
-            # Otherwise the announcement travels while the sidecar commits, which saves a trip.
             if asks_first:
+                announce()
                 self._wait_for_permission(transaction, name)
-            transaction.sets.merge()
-            token = transaction.commit(result, "", transaction.has_written, is_guarded)
+            transaction.merge_members()
+            # A commit that needs no permission is announced while the sidecar works, which saves a trip.
+            meanwhile = None if asks_first else announce
+            token = transaction.commit(result, "", transaction.has_written, is_guarded, meanwhile)
             if not asks_first and ABANDONED in self._link.wait_until_noted(name):
                 raise Abandoned
             # The answer may overtake the token, since the announcement makes new calls wait for that.
@@ -136,7 +142,8 @@ class Answers:
                 transaction.plan = transaction.plan._replace(unsent_result=encode(result))
             raise
         finally:
-            self._link.tell_outcome(name, token, ended_try)
+            if name:
+                self._link.tell_outcome(name, token, ended_try)
 
     def put(self, plan: Plan, key: str, value: bytes) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
@@ -171,7 +178,7 @@ class Answers:
 
     def step_aside(self, transaction: Transaction) -> None:
         """Before a wait for a reference: withhold nothing that its producer may need."""
-        transaction.sets.merge()
+        transaction.merge_members()
         if transaction.plan.hot_keys:
             self._link.tell_aside(transaction.plan.try_name)
 

@@ -177,6 +177,6 @@ class DagCall:
 def _first_handover(trigger_class: Any, *after: str) -> bytes:
     """Give the bytes that add the first handover to a serialized trigger."""
     trigger = trigger_class()
-    Handover(after=after).append_to(trigger)
+    trigger.arguments.values.add(body=Handover.at_start(after))
     encoded: bytes = trigger.SerializeToString()
     return encoded

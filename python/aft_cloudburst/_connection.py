@@ -4,7 +4,7 @@ import os
 import socket
 import struct
 import threading
-from typing import Dict, Optional
+from typing import Callable, Dict, Optional
 
 from ._errors import SidecarAway
 
@@ -17,6 +17,9 @@ _PART_BYTES = 256 << 10
 _SEND_S = 9
 _RECEIVE_S = 1
 
+#: Work for the time between a request and its reply.
+Meanwhile = Optional[Callable[[], None]]
+
 
 class Connection:
     """Gives each process a socket of its own: a function may fork, and use its library in the child."""
@@ -25,11 +28,11 @@ class Connection:
         self._path = path
         self._by_pid: Dict[int, _Stream] = {}
 
-    def ask(self, kind: int, message: bytes, timeout_s: float) -> bytes:
+    def ask(self, kind: int, message: bytes, timeout_s: float, meanwhile: Meanwhile = None) -> bytes:
         """Return the reply to a request. Raises ``SidecarAway`` if there is no reply."""
         pid = os.getpid()
         stream = self._by_pid.get(pid) or self._by_pid.setdefault(pid, _Stream(self._path))
-        return stream.ask(kind, message, timeout_s)
+        return stream.ask(kind, message, timeout_s, meanwhile)
 
 
 class _Stream:
@@ -41,12 +44,15 @@ class _Stream:
         # A function may start threads that share its library.
         self._lock = threading.Lock()
 
-    def ask(self, kind: int, message: bytes, timeout_s: float) -> bytes:
+    def ask(self, kind: int, message: bytes, timeout_s: float, meanwhile: Meanwhile) -> bytes:
         """Return the reply to a request. Raises ``SidecarAway`` if there is no reply."""
         frame = _REQUEST.pack(_REQUEST.size - _LENGTH_BYTES + len(message), 0, kind) + message
         with self._lock:
             try:
-                return _reply(self._send(frame), timeout_s)
+                stream = self._send(frame)
+                if meanwhile is not None:
+                    meanwhile()
+                return _reply(stream, timeout_s)
             except OSError as error:
                 self._close()
                 why = "timed out" if isinstance(error, BlockingIOError) else error

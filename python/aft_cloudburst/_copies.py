@@ -48,6 +48,8 @@ class Copies:
         self._note = b""
         self._after: Sequence[str] = ()
         self._quiet_since = 0.0
+        #: Under constant writes, each call finds a change, and no copy of its keys would be used.
+        self._has_just_changed = False
         self._until = 0.0
         self._asks_at = 0.0
 
@@ -56,7 +58,8 @@ class Copies:
     ) -> Optional[Dict[str, Any]]:
         """Give the entries of keys, for a call with these reads. ``None``: ask the sidecar."""
         now, note = time.monotonic(), self._read_note()
-        if note != self._note or after != self._after:
+        self._has_just_changed = note != self._note or after != self._after
+        if self._has_just_changed:
             self._note, self._after, self._quiet_since, self._until = note, after, now, 0.0
             return None
         if not (now < self._until and self._serve(keys, known, read)):
@@ -70,11 +73,13 @@ class Copies:
 
     def note(self, entries: Iterable[Any]) -> None:
         """Take note of the entries that the sidecar has given to a function."""
+        if self._has_just_changed:
+            return
         for entry in entries:
             if not _may_be_copied(entry):
                 self._leave_out(entry.key)
             elif entry.key not in self._entries:
-                # Under constant writes, no copy would be used. So `_make` reads a small value again.
+                # Most entries never serve a call. So `_make` reads a small value again.
                 self._keep(entry.key, _UNREAD if _has_small_value(entry) else _detached(entry))
 
     def _may_serve(self, keys: Sequence[str], read: Iterable[str]) -> bool:

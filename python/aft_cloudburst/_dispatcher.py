@@ -5,6 +5,7 @@ import heapq
 import itertools
 import logging
 import os
+import select
 import threading
 import time
 from collections import OrderedDict, deque
@@ -178,16 +179,17 @@ class Dispatcher:
             return
 
     def _run(self) -> None:
-        poller = zmq.Poller()
-        poller.register(self._socket, zmq.POLLIN)
-        poller.register(self._wakes, zmq.POLLIN)
+        # ZeroMQ's own poller makes further system calls for each wait.
+        poller = select.poll()
+        poller.register(self._socket.getsockopt(zmq.FD), select.POLLIN)
+        poller.register(self._wakes, select.POLLIN)
         while True:
-            ready = dict(poller.poll(self._patience_ms()))
+            # A send can use up the signal of a message that has arrived.
+            ready = dict(poller.poll(0 if link.has_message(self._socket) else self._patience_ms()))
             try:
                 if self._wakes in ready:
                     os.read(self._wakes, 4096)
-                if self._socket in ready:
-                    self._handle_arrived()
+                self._handle_arrived()
             except Exception:
                 _log.exception("cannot handle a message on the port %d", link.PORT)
             with self._lock:

@@ -46,6 +46,12 @@ class History(NamedTuple):
     began_at: float = 0.0
 
     @property
+    def has_sets(self) -> bool:
+        """Whether the rules of sets concern the next function. A forked child may have used one."""
+        known = self.held_members or self.merged_members or self.set_updates or self.polled_sets
+        return bool(known) or UNKNOWN_KEYS in self.read
+
+    @property
     def updated(self) -> FrozenSet[int]:
         """The digests of the keys on which the try can lose a conflict."""
         return self.written if UNKNOWN_KEYS in self.read else self.written & self.read

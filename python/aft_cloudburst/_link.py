@@ -106,13 +106,14 @@ def is_connected(socket: Any, watcher: bytes) -> bool:
     return send(socket, watcher, NOTED, b"")
 
 
-def _has_message(socket: Any) -> bool:
+def has_message(socket: Any) -> bool:
+    """Whether a receive would not wait."""
     return bool(socket.getsockopt(zmq.EVENTS) & zmq.POLLIN)
 
 
 def receive(socket: Any) -> Iterator[List[bytes]]:
     """Yield the messages that have arrived."""
-    while _has_message(socket):
+    while has_message(socket):
         yield socket.recv_multipart()
 
 

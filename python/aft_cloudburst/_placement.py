@@ -86,6 +86,8 @@ def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
     away = presence.away()
     for function in dag.functions:
         locations = policy.function_locations.get(function.name, ())
+        if locations and not away:
+            continue
         is_stranded = all(away.get(one, 0) >= _PINNED_ELSEWHERE_AFTER_S for one in locations)
         # In local mode, the pin of a batching function ends an executor that has other functions.
         if is_stranded and not (function.batching and policy.local):

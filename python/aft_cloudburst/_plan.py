@@ -1,6 +1,5 @@
 """What schedulers and executors tell each other about a call, inside Cloudburst's own messages."""
 
-import base64
 import functools
 import hashlib
 import json
@@ -22,7 +21,9 @@ from ._history import (
 )
 from ._retries import pause_s
 
-_PLAN_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft5:"
+_PLAN_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft6:"
+#: The handover from a scheduler has only session tokens, with spaces in between.
+_START_PREFIX = b"aft start:"
 #: The newest protocol of pickle that Python 3.6 knows.
 _PICKLE = 4
 #: A loser has its keys reserved. It needs a pause only if it keeps losing to other programs.
@@ -47,6 +48,8 @@ def transaction_id(*parts: str) -> str:
 class Plan(NamedTuple):
     """How one try of a call runs. The plan of a DAG travels in ``DagSchedule.client_id``."""
 
+    #: Tells this try from all others. The first try of a DAG travels without it: see `named`.
+    try_name: str = ""
     #: The address of the scheduler that places the next try. Empty if that scheduler lacks the command.
     scheduler: str = ""
     #: The id under which the call takes effect once. Empty if each try takes a new id.
@@ -76,8 +79,6 @@ class Plan(NamedTuple):
     unsent_result: Optional[str] = None
     #: The functions that run for each predecessor, until their result is valid.
     conditional: Sequence[str] = ()
-    #: Tells this try from all others. The first try of a DAG travels without it: see `named`.
-    try_name: str = ""
     #: Whether also a call with a direct response waits for the schedulers before it commits.
     asks_first: bool = False
     #: The future that an abandoned try may have written without a commit.
@@ -99,7 +100,7 @@ class Plan(NamedTuple):
 
     def named(self, schedule_id: str) -> "Plan":
         """Name a first try after its schedule, so that all calls of a DAG can share one encoded plan."""
-        return self if self.try_name else self._replace(try_name=schedule_id)
+        return self if self.try_name else self._make((schedule_id, *self[1:]))
 
     @property
     def successor_id(self) -> str:
@@ -244,32 +245,28 @@ class Handover(NamedTuple):
     results: Mapping[str, bytes] = {}
 
     def append_to(self, trigger: Any) -> None:
-        state, after, tokens, *others, history, results = self
-        fields = state, after, list(map(_packed, tokens)), others, tuple(history), results
+        *others, history, results = self
+        fields = others, tuple(history), results
         trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(fields, _PICKLE))
+
+    @staticmethod
+    def at_start(after: Sequence[str]) -> bytes:
+        """Encode the handover to the first function."""
+        return _START_PREFIX + " ".join(after).encode()
 
     @staticmethod
     def of(trigger: Any) -> "Handover":
         """Read the handover of a trigger. A trigger without one gives the state FAILED."""
         values = trigger.arguments.values
         body = values[-1].body if values else b""
+        if body.startswith(_START_PREFIX):
+            return Handover(RUNNING, body[len(_START_PREFIX) :].decode().split())
         if body.startswith(_HANDOVER_PREFIX):
             # Cloudburst unpickles each other argument of the trigger, too.
-            state, after, tokens, others, history, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
-            texts = list(map(_unpacked, tokens))
-            return Handover._make((state, after, texts, *others, History(*history), results))
+            others, history, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
+            return Handover._make((*others, History._make(history), results))
         why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
         return Handover(FAILED, text=why)
-
-
-def _packed(token: str) -> Tuple[bytes, str]:
-    """Undo the base64 of a token, which makes each value a third longer. A short rest stays text."""
-    whole = len(token) - len(token) % 4
-    return base64.urlsafe_b64decode(token[:whole]), token[whole:]
-
-
-def _unpacked(packed: Tuple[bytes, str]) -> str:
-    return base64.urlsafe_b64encode(packed[0]).decode() + packed[1]
 
 
 class Note(NamedTuple):

@@ -3,7 +3,7 @@
 import logging
 import threading
 import time
-from typing import Any, Collection, Dict, List, Optional, Sequence, Set
+from typing import Any, Collection, Dict, Optional, Sequence, Set
 
 from ._child_notes import ChildNotes
 from ._footprint import Footprint
@@ -43,23 +43,24 @@ class Sets:
         #: The digests of the members that count as updated keys.
         self._claims: Set[int] = set()
         self._updates: Set[SetUpdate] = set()
+        #: The keys under which the function has read a set.
+        self.seen: Set[str] = set()
         #: Exists from the first fork on.
         self._child_notes: Optional[ChildNotes] = None
         self._has_side_effects = False
 
-    def history(self, has_side_effects: bool = False, **others: Any) -> History:
-        """Make the history of the try, with ``others`` for the fields that no set changes."""
+    def added_to(self, history: History) -> History:
+        """Complete the history of the try."""
         members = self._members
         polled = members.polled.union(self._before.polled_sets)
-        return History(
+        return history._replace(
             written=(self._footprint.written | self._claims).difference(map(_set_digest, polled)),
             read=self._footprint.read | self._claims,
-            has_side_effects=has_side_effects or self._has_side_effects or bool(members.merged),
+            has_side_effects=history.has_side_effects or self._has_side_effects or bool(members.merged),
             held_members=[(key, member) for key, held in members.held.items() for member in held],
             merged_members=tuple(members.merged | self._new_members.merged),
             set_updates=(*self._before.set_updates, *self._updates),
             polled_sets=tuple(polled) if self._plan.has_branches else (),
-            **others,
         )
 
     @property
@@ -67,9 +68,10 @@ class Sets:
         """The keys of the members that wait for their merge."""
         return self._members.held
 
-    def at_stake(self) -> List[int]:
-        """List the digests on which the schedulers judge a try with members. The store guards no set."""
-        return list(self.history().updated) if self._members.held or self._members.merged else []
+    @property
+    def has_members(self) -> bool:
+        """At update-atomic: whether the try has put a member."""
+        return bool(self._members.held or self._members.merged)
 
     def read_held(self, keys: Sequence[str]) -> Dict[str, Any]:
         """Before a get: give the entries of the sets whose members stay held, and merge the others."""
@@ -77,7 +79,7 @@ class Sets:
         if not held:
             return {}
         # Of two calls that add to a set and then read it, one must see the member of the other.
-        if not self.history().updated:
+        if not self._history().updated:
             self._members.merge()
             return {}
         # This try may lose, so its members stay here.
@@ -89,6 +91,7 @@ class Sets:
 
     def follow_get(self, entries: Dict[str, Any]) -> Dict[str, Any]:
         """Take the entries of sets and missing keys, and give what the function may see of them."""
+        self.seen.update(key for key, entry in entries.items() if entry.lattice)
         if self._child_notes:
             for key in entries:
                 self._child_notes.add(key)
@@ -158,14 +161,14 @@ class Sets:
         """Merge the members of a branch that cannot lose. A parallel function may wait for them."""
         self._follow_children()
         if self._plan.has_branches and self._members.held:
-            can_lose = self._footprint.read and (has_written or self.history().updated)
+            can_lose = self._footprint.read and (has_written or self._history().updated)
             if not can_lose:
                 self._members.merge()
 
     def after_error(self) -> None:
         """Merge the members, but for those that would make the work look done."""
         with self.lock:
-            for key, _, _ in self.history().set_updates:
+            for key, _, _ in self._history().set_updates:
                 self._members.held.pop(key, None)
             self.merge()
 
@@ -176,6 +179,9 @@ class Sets:
             self._require_left_members()
         elif self._plan.left_members:
             self._new_members.warn_of_left()
+
+    def _history(self) -> History:
+        return self.added_to(History())
 
     def _require_left_members(self) -> None:
         left = list(self._plan.left_members)
@@ -207,7 +213,7 @@ class Sets:
     def _give_up_turns(self, grown: Sequence[str]) -> None:
         """Let functions that have waited for each other's members both commit."""
         for key in grown:
-            if _set_digest(key) in self.history().written:
+            if _set_digest(key) in self._history().written:
                 self._note_polled(key)
 
     def _note_polled(self, key: str) -> None:

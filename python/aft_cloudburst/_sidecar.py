@@ -5,7 +5,7 @@ import time
 from typing import Any, Callable, Iterable, List, Sequence
 
 from . import _messages as wire
-from ._connection import Connection
+from ._connection import Connection, Meanwhile
 from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from ._futures import add_change
 from ._history import MemberDigest
@@ -59,10 +59,10 @@ class Sidecar:
         self._level = 0
         self._level_until = 0.0
 
-    def ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
+    def ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
         try:
-            answer = self._connection.ask(_TRANSACT, request.SerializeToString(), timeout_s)
+            answer = self._connection.ask(_TRANSACT, request.SerializeToString(), timeout_s, meanwhile)
             response = wire.TransactResponse.FromString(answer)
             if response.HasField("error"):
                 raise _error_of(response.error)

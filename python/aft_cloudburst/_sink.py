@@ -106,7 +106,7 @@ class Sink:
         elif transaction.has_written or step.plan.transaction_id:
             self._answers.commit_for_message(transaction, result, lambda: self._send(step, result))
         else:
-            transaction.sets.merge()
+            transaction.merge_members()
             # The reads were atomic when they were made, so the caller need not wait.
             self._send(step, result)
             transaction.end("commit")

@@ -17,7 +17,6 @@ from typing import (
     NamedTuple,
     Optional,
     Sequence,
-    Set,
     Tuple,
     TypeVar,
 )
@@ -62,8 +61,6 @@ class _Run:
         self.repeats_in_branch = Repeats()
         self.began_at = time.monotonic()
         self.is_in_child = False
-        #: The keys under which the function has read a set.
-        self.sets: Set[str] = set()
         #: The first error after which the call must not commit.
         self.failure: Optional[Exception] = None
 
@@ -120,19 +117,9 @@ class Store:
 
     def get(self, keys: Any, txn_id: Optional[str] = None) -> Dict[str, Any]:
         """Read one key or a list of keys. ``None`` stands for a missing key."""
-        wanted, run = _as_list(keys), self._run
-        if run is not None:
-            entries = self.entries(wanted, {})
-            if run.transactions[0].plan.has_branches:
-                self._in_run(TemporaryError, lambda run: _only(run).follow_new_keys(entries))
-            found = {key: lattice_of(entry) for key, entry in entries.items()}
-            missing = [key for key in wanted if found[key] is None]
-            if missing or run.polling.has_misses:
-                present = [key for key in wanted if found[key] is not None]
-                self._in_run(TemporaryError, lambda run: self._follow_polling(run, missing, present))
-            if run.transactions[0].plan.follows_waits:
-                self._note_questions([key for key in wanted if self._can_change(run, key, found[key])])
-            return {key: found[key] for key in wanted}
+        wanted = _as_list(keys)
+        if self._run is not None:
+            return self._in_run(TemporaryError, lambda run: self._get_inside(run, wanted))
         try:
             deadline_s = 0 if all(key.startswith(_ANNAS_OWN) for key in wanted) else self.deadline_s
             return {
@@ -241,6 +228,19 @@ class Store:
                 run.failure = error
             raise
 
+    def _get_inside(self, run: _Run, keys: Sequence[str]) -> Dict[str, Any]:
+        entries = self._read(run, keys, {})
+        transaction = run.transactions[0]
+        if transaction.plan.has_branches:
+            transaction.follow_new_keys(entries)
+        found = {key: lattice_of(entries[key]) for key in keys}
+        missing = [key for key in keys if found[key] is None]
+        if missing or run.polling.has_misses:
+            self._follow_polling(run, missing, [key for key in keys if found[key] is not None])
+        if transaction.plan.follows_waits:
+            self._note_questions([key for key in keys if self._can_change(run, key, found[key])])
+        return found
+
     def _follow_polling(self, run: _Run, missing: Sequence[str], present: Sequence[str]) -> None:
         if run.polling.has_missed(present):
             _only(run).catch_up()
@@ -283,11 +283,9 @@ class Store:
         plan = transaction.plan
         if plan.has_branches and not plan.failures and any(map(is_generated, keys)):
             transaction.catch_up()
-        outside = [key for key in keys if self._is_outside(run, key)]
+        outside = [key for key in keys if self._is_outside(run, key)] if any(self._outside) else []
         if not outside:
-            found = transaction.get(keys, known)
-            run.sets.update(key for key in keys if found[key].lattice)
-            return found
+            return transaction.get(keys, known)
         found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
         versions = [known.get(key, 0) for key in outside]
         is_fresh = run.polling.is_eager(outside)
@@ -303,10 +301,10 @@ class Store:
             is_outside = self._is_outside(run, key)
             if is_outside:
                 # A reader of this put may expect the earlier puts.
-                transaction.sets.merge()
+                transaction.merge_members()
             if is_set(lattice):
                 self._prepare_set(transaction, key, lattice)
-            elif key in run.sets and _is_last_writer_wins(lattice):
+            elif transaction.has_read_set(key) and _is_last_writer_wins(lattice):
                 # A get gives a set as a list, so a function easily puts a list back.
                 _log.warning("%s", HIDDEN_SET.format(key))
             is_inside_set = is_set(lattice) and not is_outside
@@ -378,7 +376,7 @@ def _only(run: _Run) -> Transaction:
 
 def _merge_members(run: _Run) -> None:
     for transaction in run.transactions:
-        transaction.sets.merge()
+        transaction.merge_members()
 
 
 def _as_list(one_or_many: Any) -> List[Any]:

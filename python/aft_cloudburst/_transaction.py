@@ -7,9 +7,10 @@ of its own, which ends in the next token or in the commit. No sidecar holds anyt
 import contextlib
 import threading
 import time
-from typing import Any, Dict, Optional, Sequence
+from typing import Any, Dict, List, Optional, Sequence
 
 from . import _messages as wire
+from ._connection import Meanwhile
 from ._copies import Copies, versions_after
 from ._errors import (
     Abandoned,
@@ -28,6 +29,7 @@ from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
 from ._sets import Sets
 from ._sidecar import (
+    ANSWER_S,
     COMMITS_BEGIN,
     END_S,
     OUTCOME_S,
@@ -97,17 +99,37 @@ class Transaction:
         #: The id of the commit, from `prepare` on.
         self._commit_id = ""
         self._lock = threading.RLock()
-        self.sets = Sets(sidecar, plan, before.history, function, self._footprint, self._lock)
+        self._sets: Optional[Sets] = None
+        if before.history.has_sets or plan.left_members:
+            self._sets = self.sets
+
+    @property
+    def sets(self) -> Sets:
+        """Is made at its first use, since most calls have no set."""
+        with self._lock:
+            self._sets = self._sets or Sets(
+                self._sidecar,
+                self.plan,
+                self._before.history,
+                self._function,
+                self._footprint,
+                self._lock,
+            )
+            return self._sets
 
     def history(self, error: Optional[BaseException] = None) -> History:
         """Say what the try has done so far, and why it has failed."""
-        return self.sets.history(
+        before = self._before.history
+        history = History(
+            written=self._footprint.written,
+            read=self._footprint.read,
             has_side_effects=self.has_side_effects,
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
-            causes=error.causes if isinstance(error, TemporaryError) else self._before.history.causes,
+            causes=error.causes if isinstance(error, TemporaryError) else before.causes,
             began_at=self._began_at,
         )
+        return self._sets.added_to(history) if self._sets else history
 
     @property
     def is_branch(self) -> bool:
@@ -174,8 +196,8 @@ class Transaction:
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
             if self.plan.asks_first:
                 self._footprint.note_reads([key for key in keys if key not in found])
-            if self.sets.held:
-                found.update(self.sets.read_held([key for key in keys if key not in found]))
+            if self._sets:
+                found.update(self._sets.read_held([key for key in keys if key not in found]))
             if self._plain is not None:
                 found.update(self._plain.read(self._footprint.unwritten(keys)))
                 # Other executors may lack the value that this one knows.
@@ -196,8 +218,8 @@ class Transaction:
         """Write a key."""
         with self._lock:
             # From now on, gets of the key must give this value.
-            if key in self.sets.held:
-                self.sets.merge()
+            if self._sets and key in self._sets.held:
+                self._sets.merge()
             if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
                 self.flush()
             self._waiting[key] = value
@@ -212,11 +234,25 @@ class Transaction:
         """Whether a value of this key waits in the executor."""
         return key in self._waiting
 
+    def has_read_set(self, key: str) -> bool:
+        """Whether this function has found a set under a key."""
+        return self._sets is not None and key in self._sets.seen
+
+    def at_stake(self) -> List[int]:
+        """List the digests on which the schedulers judge a try with members. The store guards no set."""
+        return list(self.history().updated) if self._sets and self._sets.has_members else []
+
+    def merge_members(self) -> None:
+        """See `Sets.merge`."""
+        if self._sets:
+            self._sets.merge()
+
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
-        self.sets.check_left_members()
+        if self._sets:
+            self._sets.check_left_members()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
-        if self.sets.at_stake():
+        if self.at_stake():
             self.has_written = True
 
     def flush(self) -> None:
@@ -270,7 +306,8 @@ class Transaction:
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
-        self._lock = self.sets.lock = threading.RLock()
+        self._lock = threading.RLock()
+        self.sets.lock = self._lock
 
     def keep_alive(self) -> None:
         """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
@@ -280,12 +317,13 @@ class Transaction:
                 self._ask(self._request())
             elif not (is_ending or self.has_written or self.history().updated):
                 # A long function may report its progress in a set. So far, nothing can make it lose.
-                self.sets.merge()
+                self.merge_members()
 
     def hand_over(self) -> Handover:
         """End this part, and say how the next function goes on."""
         with self._lock:
-            self.sets.before_handover(self.has_written)
+            if self._sets:
+                self._sets.before_handover(self.has_written)
             # Branches can be joined only if they go on from one token.
             needs_token = self.plan.has_branches or self.plan.transaction_id
             if self._attempt or self._waiting or (needs_token and not self._tokens):
@@ -293,7 +331,14 @@ class Transaction:
             self._is_over = True
             return self._handover()
 
-    def commit(self, result: bytes, future_key: str, has_other_writes: bool, is_guarded: bool) -> bytes:
+    def commit(
+        self,
+        result: bytes,
+        future_key: str,
+        has_other_writes: bool,
+        is_guarded: bool,
+        meanwhile: Meanwhile = None,
+    ) -> bytes:
         """Commit after `prepare`, and return the session token. Only an id stores ``result``."""
         with self._lock:
             request = self._commit_request(result)
@@ -306,7 +351,7 @@ class Transaction:
             if has_other_writes:
                 request.steps.add().put.changes.add(key=_ANSWER_KEY, value=future_key.encode())
             try:
-                token: bytes = self._ask(request, OUTCOME_S).token
+                token: bytes = self._ask(request, OUTCOME_S, meanwhile).token
             except (OutcomeUnknown, SidecarAway) as error:
                 self.plan = self.plan._replace(transaction_id=self._commit_id, is_in_doubt=True)
                 raise OutcomeUnknown(str(error)) from None
@@ -355,7 +400,8 @@ class Transaction:
         request = self._request()
         add_get(request, keys, [known.get(key, 0) for key in keys] if known else ())
         entries = list(self._ask(request).results[0].entries)
-        if copies is not None:
+        # No copy can serve a get after a write.
+        if copies is not None and versions is not None:
             copies.note(entries)
             self._versions = versions_after(versions, entries)
         if self._plain is not None:
@@ -413,8 +459,8 @@ class Transaction:
             )
         return request
 
-    def _ask(self, request: Any, *timeout_s: float) -> Any:
-        response = self._sidecar.ask(request, *timeout_s)
+    def _ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
+        response = self._sidecar.ask(request, timeout_s, meanwhile)
         if self.plan.has_branches and not self._began_at:
             self._began_at = time.time()
         if response.replayed:
