@@ -247,3 +247,27 @@ def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):
     assert warnings == []
     database.execute("SELECT aft.emit('t', id) FROM generate_series(1, 3) AS id OFFSET 2")
     assert ["OFFSET" in warning for warning in warnings] == [True]
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_doubtful"),
+    [
+        ("SELECT FROM batch, marked WHERE aft.once(id)", True),
+        ("SELECT pg_temp.asks('a') UNION ALL SELECT pg_temp.asks('a')", True),
+        ("UPDATE batch SET id = concat((SELECT pg_temp.asks('a')), (SELECT pg_temp.asks('a')))", True),
+        ("SELECT pg_temp.cents(1) FROM batch WHERE aft.once(id)", False),
+    ],
+)
+def test_only_a_call_that_the_statement_hides_gets_a_warning(connect, statement, is_doubtful):
+    database, warnings = connect(), []
+    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    database.execute("""
+        CREATE TEMP TABLE batch AS SELECT unnest('{a,b,a}'::text[]) AS id;
+        CREATE FUNCTION pg_temp.cents(int) RETURNS int LANGUAGE sql AS 'SELECT $1 * 100';
+        CREATE FUNCTION pg_temp.inlined(text) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1)';
+        CREATE FUNCTION pg_temp.asks(text) RETURNS bool LANGUAGE plpgsql
+            AS 'BEGIN RETURN aft.once($1); END';
+        CREATE TEMP VIEW marked AS SELECT FROM generate_series(1, 3) WHERE pg_temp.inlined('view')
+    """)
+    database.execute(statement)
+    assert any("one text" in warning for warning in warnings) == is_doubtful

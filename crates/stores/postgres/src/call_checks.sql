@@ -335,6 +335,17 @@ BEGIN
 END
 $$;
 
+-- Whether some SQL may call once through an inlined function, or through a view of this transaction.
+CREATE OR REPLACE FUNCTION aft.check_hides_once(code text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    first_user_oid CONSTANT oid := 16384;
+BEGIN
+    SELECT concat_ws(';', code, string_agg(pg_get_viewdef(oid), ';')) INTO code FROM pg_class
+    WHERE relkind = 'v' AND oid >= first_user_oid AND oid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid()));
+    RETURN code ~* format($r$\m(?:%s)"?\s*\($r$, aft.check_wrappers('once', code));
+END
+$$;
+
 -- Follows a call of once with a text that the same statement has got true for. If that text is the same for all rows, the
 -- statement changes only its first row. This fails where that is certain, is silent for the duplicate in a batch, and otherwise warns.
 CREATE OR REPLACE FUNCTION aft.check_second_once() RETURNS void LANGUAGE plpgsql AS $$
@@ -348,6 +359,7 @@ DECLARE
     one_name CONSTANT text := $r$^[^\w()]*(?:\w+"?[.]"?)*(\w+)[^\w()]*[)]$r$;
     -- A function may ask twice on purpose, as in a loop or a trigger.
     single_question CONSTANT text := $r$ at (?:IF|CASE|assignment|RETURN|PERFORM)$|^SQL (?:expression|assignment)|^SQL statement "SELECT\s+\S*once\M$r$;
+    word_of_rows CONSTANT text := $r$\m(?:where|from|values|insert|update|union|table)\M$r$;
     problem CONSTANT text := 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true';
     advice CONSTANT text := replace('Unless the rows are duplicates, write (SELECT aft.once($1)), or a statement of its own.', '"', '');
     code text;
@@ -375,13 +387,13 @@ BEGIN
     END LOOP;
     IF caller <> '' THEN
         -- There, the text does not tell a variable from a column. A statement can call the function for each row, too.
-        IF caller ~* single_question AND concat(CASE pg_trigger_depth() WHEN 0 THEN code END, ' ', stack) !~* $r$\m(?:where|from|values)\M$r$ THEN
+        IF caller ~* single_question AND concat(CASE pg_trigger_depth() WHEN 0 THEN code END, ' ', stack) !~* word_of_rows THEN
             RETURN;
         END IF;
-    -- A name is no column if it is a reserved word, or the type in front of a literal. An inlined function hides a call.
+    -- A name is no column if it is a reserved word, or the type in front of a literal.
     ELSIF cardinality(around) = 2 AND current_query() !~ ($r$\m$r$ || only_name || $r$\s*&?'[^']*'\s*[)|:]$r$)
         AND NOT EXISTS (SELECT FROM pg_get_keywords() WHERE word = lower(only_name) AND catcode IN ('R', 'T') AND arguments !~ ('"' || only_name))
-        AND aft.check_wrappers('once', code) = 'once'
+        AND NOT aft.check_hides_once(array_to_string(around, '('))
     THEN
         RETURN;
     ELSIF cardinality(around) = 2 AND arguments ~ $r$^[^\w(]*[)]$r$ AND around[1] !~* $r$\mselect\s*(?:where\s*)?\Z$r$
@@ -429,4 +441,4 @@ $$;
 
 GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_may_be_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers,
     aft.check_views_as_calls, aft.check_early_call, aft.check_statements, aft.check_may_repeat, aft.check_risk, aft.check_relations,
-    aft.check_call, aft.check_second_once, aft.check_offset, aft.check_text_payload TO PUBLIC;
+    aft.check_call, aft.check_hides_once, aft.check_second_once, aft.check_offset, aft.check_text_payload TO PUBLIC;
