@@ -22,6 +22,8 @@ _log = logging.getLogger("aft_cloudburst")
 def error_tuple(cloudburst: Cloudburst, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
     """Serialize the tuple by which Cloudburst reports an error to a caller."""
     messages = cloudburst.messages
+    for key in sorted({key for key, _ in plan.left_members}):
+        _log.warning("the set %r keeps a member of a call that has failed", key)
     text += "; the call may have taken effect" if plan.is_in_doubt else ""
     response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
     result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))

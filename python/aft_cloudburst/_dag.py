@@ -9,7 +9,7 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._history import PARALLEL_WRITES, merged, overlaps
+from ._history import PARALLEL_WRITES, merged, overlaps, unseen_puts
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, STATES, Handover, Plan
 from ._repairs import BatchSize
 from ._session import decode, encode
@@ -23,6 +23,10 @@ from ._waiting import Wait, Waiting
 #: Each function passes the text of an error on, so the text has a limit.
 _ERROR_CHARACTERS_MAX = 10_000
 _NO_PLAN = Plan(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
+_UNSEEN_PUT = (
+    "a branch has read %r without the put of its sibling %s, which shows only after their join; "
+    "if it waits for that sibling, connect the functions, or use --outside-prefix"
+)
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -88,7 +92,7 @@ class _Part:
             self.failure = Handover(RETRY, text=text, history=self.transaction.history(error))
         else:
             _log.error("the function %s has failed", self.name, exc_info=error)
-            self.failure = Handover(FAILED, text=text)
+            self.failure = Handover(FAILED, text=text, history=self.transaction.history())
 
 
 class DagCalls:
@@ -367,6 +371,9 @@ def _joined(branches: List[Handover]) -> Handover:
         # Branches that meet in a set cannot run in a row. Only a double claim fails them.
         if has_common_member or key not in history.polled_sets:
             return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: key}))
+    for branch in branches:
+        for key, sibling in unseen_puts(branch.history, history).items():
+            _log.warning(_UNSEEN_PUT, key, sibling)
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
     tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
     return Handover(

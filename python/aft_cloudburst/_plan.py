@@ -100,7 +100,7 @@ class Plan(NamedTuple):
 
     def named(self, schedule_id: str) -> "Plan":
         """Name a first try after its schedule, so that all calls of a DAG can share one encoded plan."""
-        return self if self.try_name else self._make((schedule_id, *self[1:]))
+        return self if self.try_name else Plan._make((schedule_id, *self[1:]))
 
     @property
     def successor_id(self) -> str:
@@ -174,7 +174,10 @@ class Plan(NamedTuple):
         return plan.next_try(deadline_s)
 
     def _obstacle_to_row(self, history: History) -> str:
-        if history.has_side_effects:
+        # The next try finds no member before its own put. That cures only a double claim.
+        claimed = {key for key, _, _ in history.set_updates}
+        keeps_members = history.merged_members and history.causes.get(PARALLEL_WRITES) not in claimed
+        if history.has_side_effects or keeps_members:
             return "it has sent a message, or written a set or a key outside of its transaction"
         return "it has conditional branches" if self.conditional else ""
 

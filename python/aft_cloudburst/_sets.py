@@ -109,10 +109,7 @@ class Sets:
             self._follow_children()
             # The put may rest on that read.
             if self._footprint.has_read(key):
-                claimed = self._members.new_among(key, members)
-                self._note_claims(key, claimed)
-                if self._child_notes:
-                    self._child_notes.add(key, (digest for _, digest in claimed))
+                self._claim(key, self._members.new_among(key, members))
             is_new = self._members.hold(key, members)
             if self._child_notes:
                 self._members.merge()
@@ -122,9 +119,13 @@ class Sets:
         """At read-atomic: take note of members that the store gets at once."""
         with self.lock:
             self._follow_children()
+            has_read = self._footprint.has_read(key)
+            if not has_read:
+                self._has_side_effects = True
+            elif self._plan.has_branches:
+                self._claim(key, self._new_members.new_among(key, members))
             # A sibling may have read the set.
-            may_be_read = self._footprint.has_read(key) or self._plan.has_branches
-            self._new_members.note_put(key, members, may_be_read)
+            self._new_members.note_put(key, members, has_read or self._plan.has_branches)
 
     def merge(self) -> None:
         """Show the held members to all, because the call ends, or another function may wait for them."""
@@ -178,7 +179,7 @@ class Sets:
         if self._plan.asks_first:
             self._require_left_members()
         elif self._plan.left_members:
-            self._new_members.warn_of_left()
+            self._new_members.check_left()
 
     def _history(self) -> History:
         return self.added_to(History())
@@ -226,13 +227,19 @@ class Sets:
         self._updates.add((key, None, self._function))
         self._footprint.note_update(_set_digest(key))
 
+    def _claim(self, key: str, members: Set[MemberDigest]) -> None:
+        self._note_claims(key, members)
+        if self._child_notes:
+            self._child_notes.add(key, (digest for _, digest in members))
+
     def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
-        """Guard a set, and each new member: a sibling that polls ends the guard of the whole set."""
-        self._note_update(key)
-        for _, member in members:
-            if self._plan.has_branches:
-                self._updates.add((key, member, self._function))
-            self._claims.add(_set_digest(f"{key}/{member}"))
+        """Guard new members against siblings, and at update-atomic also against other calls."""
+        if self._plan.has_branches:
+            self._updates.update((key, member, self._function) for _, member in members)
+        if self._plan.asks_first:
+            self._note_update(key)
+            # A sibling that polls ends the guard of the whole set, but not those of its members.
+            self._claims.update(_set_digest(f"{key}/{member}") for _, member in members)
 
 
 def _set_digest(key: str) -> int:

@@ -78,7 +78,8 @@ class SingleCalls:
             except FUNCTION_ERRORS as error:
                 transaction.end("abort")
                 _log.exception("the function %s has failed", call.name)
-                self._fail(call, transaction.plan, describe(error))
+                failed = transaction.plan.leaving(transaction.history().merged_members)
+                self._fail(call, failed, describe(error))
 
     def _try(self, call: Any, transaction: Transaction, library: Any, pinned: Dict[str, Any]) -> None:
         messages = self._cloudburst.messages
@@ -110,7 +111,7 @@ class SingleCalls:
 
     def _retry(self, call: Any, transaction: Transaction, error: TemporaryError) -> Optional[Plan]:
         """Hand the call back to the scheduler. Returns the next try if it must run here."""
-        failed = transaction.plan
+        failed = transaction.plan.leaving(transaction.history().merged_members)
         why = str(error)
         plan = failed.after_failure(transaction.history(error), self._store.deadline_s)
         if plan is None:

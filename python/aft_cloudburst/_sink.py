@@ -114,6 +114,7 @@ class Sink:
 
     def conclude(self, step: Step, handover: Handover) -> None:
         """End a try that has not committed."""
+        step = step._replace(plan=step.plan.leaving(handover.history.merged_members))
         try:
             if handover.state == COMMITTED:
                 self._replay(step, handover)

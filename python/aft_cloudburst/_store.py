@@ -185,6 +185,8 @@ class Store:
             messages = original_recv(library)
             if not messages and any(transaction.plan.follows_waits for transaction in self.running()):
                 self._note_questions([_INBOX])
+            for transaction in self.running() if messages else ():
+                transaction.note_signal()
             return messages
 
         library_class.send = send
@@ -293,6 +295,7 @@ class Store:
             lambda: self.sidecar.get(outside, transaction.after, versions, is_fresh), self.deadline_s
         )
         found.update(zip(outside, entries))
+        transaction.note_signal()
         return found
 
     def _write(self, run: _Run, keys: List[str], lattices: List[Any]) -> None:
@@ -311,10 +314,11 @@ class Store:
             if is_inside_set and self.sidecar.has_isolation():
                 if transaction.sets.put(key, lattice.reveal()):
                     run.repeats.note_progress()
+            elif is_inside_set:
+                transaction.sets.note_merge(key, lattice.reveal())
+                merge_lattice(self.sidecar, key, lattice)
             elif not _is_last_writer_wins(lattice):
                 transaction.has_side_effects = True
-                if is_inside_set:
-                    transaction.sets.note_merge(key, lattice.reveal())
                 merge_lattice(self.sidecar, key, lattice)
             elif is_outside:
                 transaction.has_side_effects = True

@@ -95,3 +95,43 @@ def test_a_call_gets_through_beside_a_writer_without_the_adapter(cloudburst, pre
     assert runs(tmp_path / "tries") <= 3
     result = cloudburst.result(future)
     assert result["read"] == {**result["inputs"][-1]["read"], keys[0]: "own"}
+
+
+def claims_at_once(cloudburst, key, place, after=()):
+    """Let two branches both find a set missing, and then add one member."""
+    steps = {
+        letter: [["end at", key, ["job"]], *gate(place), ["put", key, {"job"}], ["put", key + letter, 1]]
+        for letter in "bc"
+    }
+    steps["b"] += after
+    future = cloudburst.submit(cloudburst.dag(DIAMOND).call(steps))
+    until(lambda: runs(place / "arrived") == 2, PATIENCE_S)
+    (place / "open").touch()
+    return cloudburst.result(future)
+
+
+def test_of_two_branches_that_claim_one_member_only_one_does_the_work(cloudburst, prefix, tmp_path):
+    assert claims_at_once(cloudburst, prefix, tmp_path)["inputs"][1] == "ended"
+    assert cloudburst.result(prefix + "b") == 1
+    assert cloudburst.nodes[0].client.get(prefix + "c", fresh=True) is None
+
+
+def test_a_double_claim_after_a_message_names_the_set(cloudburst, prefix, tmp_path):
+    assert prefix in error_of(claims_at_once(cloudburst, prefix, tmp_path, after=[["send"]]))
+
+
+def test_the_log_names_a_set_that_keeps_the_member_of_a_failed_call(cloudburst, prefix):
+    steps = {"a": [["get", prefix], ["put", prefix, {"job"}]], "b": [["raise", "no luck"]]}
+    assert "no luck" in error_of(cloudburst.run(cloudburst.dag("ab").call(steps)))
+    assert f"{prefix!r} keeps a member" in cloudburst.logs()
+
+
+def test_the_log_names_a_put_that_a_polling_sibling_cannot_see(cloudburst, prefix):
+    ready = prefix + "ready"
+    steps = {
+        "a": [["put", prefix, 0]],
+        "b": [["put", prefix, 1], ["put", ready, {"b"}]],
+        "c": [["poll member", ready, "b"], ["get", prefix]],
+    }
+    cloudburst.run(cloudburst.dag(DIAMOND).call(steps))
+    assert f"has read {prefix!r} without the put" in cloudburst.logs()
