@@ -275,4 +275,6 @@ def _named(message: Message) -> str:
 def _log_failure(route: Route, message: Message, error: BaseException) -> None:
     tries = route.group.deliveries_max
     count = f"{message.deliveries} of {tries}" if tries else message.deliveries
+    if 0 < tries < message.deliveries:
+        count = f"{count}; if its group was removed or changed, restart the worker to set `tries` again"
     _telemetry.logger().error("%s has failed in try %s", _named(message), count, exc_info=error)
