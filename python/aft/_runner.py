@@ -418,7 +418,8 @@ class Runner(Generic[V]):
         method commits. Only then, ``isolation`` is allowed, and the value is stored as `run` does.
         The other options are those of `run`. The first step needs ``remember``, too. If the last
         function commits, ``name`` is not stored, and ``fingerprint`` reaches only a named first step in
-        this process: give any other first step the ``fingerprint`` itself.
+        this process: give any other first step the ``fingerprint`` itself. If `finish` runs in another
+        process, let ``dag`` return its `Result`: nothing else tells that a duplicate came first.
 
         An exception of ``dag`` is raised only if its reasons stand, as in `run`. For an exception
         between steps, this covers the id, and the reads of the steps that have run in this process.

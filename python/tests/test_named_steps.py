@@ -342,3 +342,15 @@ def test_run_dag_reports_the_replay_of_a_duplicate_but_not_of_its_own_commit(wor
 
     result = client.run_dag(functions, id="order")
     assert (result.replayed, result.value) == (has_duplicate, "duplicate" if has_duplicate else "own")
+
+
+@pytest.mark.parametrize("runs", [1, 2])
+def test_run_dag_reports_the_replay_in_the_result_of_another_process(world, runs):
+    client = world.client
+
+    def functions(order):
+        token = first(client, charge, id=order)
+        with elsewhere():
+            return [client.finish(token, nothing) for _ in range(runs)][-1]
+
+    assert client.run_dag(functions, id="order").replayed == (runs == 2)

@@ -107,7 +107,9 @@ def run_dag(
             if reply is None:
                 refused = InvalidRequest(_NOT_COMMITTED, id)
                 raise _unknown_after(refused, id) if is_unknown else refused
-            is_replay = dag.replays.get(reply.id or id, False)
+            # A `finish` in another process can tell of its replay only through the function's value.
+            is_told = isinstance(value, Result) and value.id == (reply.id or id) and value.replayed
+            is_replay = dag.replays.get(reply.id or id, is_told)
             return Result(reply.id or id, value, is_replay, failures + 1, session_of_commit(reply.token))
         yield from retries.retry_after(settings, retry)
 
