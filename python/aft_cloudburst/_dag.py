@@ -23,6 +23,10 @@ from ._waiting import Wait, Waiting
 #: Each function passes the text of an error on, so the text has a limit.
 _ERROR_CHARACTERS_MAX = 10_000
 _NO_PLAN = Plan(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
+_DOUBLE_CLAIM = (
+    "parallel branches have added one member to the set %r after a read, and both may have done its "
+    "work; to let only one find it missing, use a frozenset or --anna-isolation"
+)
 _UNSEEN_PUT = (
     "a branch has read %r without the put of its sibling %s, which shows only after their join; "
     "if it waits for that sibling, connect the functions, or use --outside-prefix"
@@ -51,7 +55,7 @@ class _Part:
         self.triggers = triggers
         #: The triggers that make Cloudburst bring this part again.
         self.reminders = triggers
-        self.before = before = _joined([Handover.of(trigger) for trigger in triggers])
+        self.before = before = _joined([Handover.of(trigger) for trigger in triggers], step.plan)
         self.followers = _followers(step)
         self.transaction = Transaction(
             sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
@@ -359,7 +363,7 @@ def _followers(step: Step) -> List[str]:
     return [link.sink for link in step.schedule.dag.connections if link.source == name]
 
 
-def _joined(branches: List[Handover]) -> Handover:
+def _joined(branches: List[Handover], plan: Plan) -> Handover:
     if len(branches) == 1:
         return branches[0]
     decisive = max(branches, key=lambda branch: STATES.index(branch.state))
@@ -368,8 +372,11 @@ def _joined(branches: List[Handover]) -> Handover:
         return decisive._replace(history=history)
     for key, has_common_member in sorted(overlaps([branch.history for branch in branches]).items()):
         why = f"parallel branches update the set {key!r}"
+        # At read-atomic, the members are merged, and a program may add a common one on purpose.
+        if not plan.asks_first:
+            _log.warning(_DOUBLE_CLAIM, key)
         # Branches that meet in a set cannot run in a row. Only a double claim fails them.
-        if has_common_member or key not in history.polled_sets:
+        elif has_common_member or key not in history.polled_sets:
             return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: key}))
     for branch in branches:
         for key, sibling in unseen_puts(branch.history, history).items():

@@ -8,15 +8,11 @@ import logging
 from typing import Any, Dict, Set
 
 from . import _messages as wire
-from ._errors import Refused
 from ._history import History, MemberDigest
 from ._members import digests_of, entry_of, members_in
 from ._plan import Plan
-from ._polling import Repeats
 from ._sidecar import Sidecar
 
-#: A wrong guess of a wait fails a row, so that has the patience of a call after this many losses.
-_ROW_PATIENCE = 20
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -31,7 +27,6 @@ class NewMembers:
         self._left = {(key, digest) for key, digest in plan.left_members}
         self._left -= self.merged
         self._last_reads: Dict[str, Any] = {}
-        self._repeats = Repeats()
 
     def read(self, key: str, entry: Any) -> Any:
         """Take note of the ``Entry`` of a set or a missing key, and give what the function may see."""
@@ -41,10 +36,6 @@ class NewMembers:
         # A part of a response would keep the whole response in memory.
         self._last_reads[key] = wire.Entry(lattice=entry.lattice, value=entry.value)
         return entry
-
-    def new_among(self, key: str, members: Set[bytes]) -> Set[MemberDigest]:
-        """Leave out the members that this function has read, and only puts back."""
-        return digests_of(key, members - members_in(self._last_reads.get(key) or wire.Entry()))
 
     def note_put(self, key: str, members: Set[bytes], may_be_read: bool) -> None:
         """Before a merge: let later tries know which of its members the set has lacked."""
@@ -56,16 +47,13 @@ class NewMembers:
         if stored is not None:
             new |= digests_of(key, members - members_in(stored))
         if new:
-            self._repeats.note_progress()
             self._left -= new
             self.merged |= new
             self._sidecar.on_merge(self._plan.try_name, new)
 
-    def check_left(self) -> None:
+    def warn_of_left(self) -> None:
         """At the end of the call: name the sets that keep a member which only a failed try has put."""
         for key in sorted({key for key, _ in self._left}):
-            if self._plan.is_in_a_row:
-                raise _unfit_for_row(key, "they put other members")
             _log.warning("the set %r keeps a member that only a failed try has put", key)
 
     def _update_left(self) -> None:
@@ -78,15 +66,4 @@ class NewMembers:
             return entry
         members = members_in(entry)
         shown = {member for member in members if self._left.isdisjoint(digests_of(key, [member]))}
-        if shown == members:
-            return entry
-        if self._plan.is_in_a_row and self._repeats.seems_to_wait([key], _ROW_PATIENCE):
-            raise _unfit_for_row(key, "a function waits for the member of a later one")
-        return entry_of(key, shown)
-
-
-def _unfit_for_row(key: str, fault: str) -> Refused:
-    return Refused(
-        f"parallel branches have added to the set {key!r}, and in a row {fault}. "
-        "The members stay, and the transaction has no effect; connect these functions in the DAG"
-    )
+        return entry if shown == members else entry_of(key, shown)

@@ -174,10 +174,7 @@ class Plan(NamedTuple):
         return plan.next_try(deadline_s)
 
     def _obstacle_to_row(self, history: History) -> str:
-        # The next try finds no member before its own put. That cures only a double claim.
-        claimed = {key for key, _, _ in history.set_updates}
-        keeps_members = history.merged_members and history.causes.get(PARALLEL_WRITES) not in claimed
-        if history.has_side_effects or keeps_members:
+        if history.has_side_effects:
             return "it has sent a message, or written a set or a key outside of its transaction"
         return "it has conditional branches" if self.conditional else ""
 

@@ -97,7 +97,10 @@ class Sets:
                 self._child_notes.add(key)
         if not self._plan.asks_first:
             self._footprint.note_reads(list(entries))
-            return {key: self._new_members.read(key, entry) for key, entry in entries.items()}
+            shown = {key: self._new_members.read(key, entry) for key, entry in entries.items()}
+            if self._plan.has_branches:
+                self._members.note_get(shown)
+            return shown
         self._note_misses(entries)
         self._give_up_turns(self._members.note_get(entries))
         self._refuse_left_members(entries)
@@ -120,10 +123,9 @@ class Sets:
         with self.lock:
             self._follow_children()
             has_read = self._footprint.has_read(key)
-            if not has_read:
-                self._has_side_effects = True
-            elif self._plan.has_branches:
-                self._claim(key, self._new_members.new_among(key, members))
+            self._has_side_effects = True
+            if has_read and self._plan.has_branches:
+                self._claim(key, self._members.new_among(key, members))
             # A sibling may have read the set.
             self._new_members.note_put(key, members, has_read or self._plan.has_branches)
 
@@ -179,7 +181,7 @@ class Sets:
         if self._plan.asks_first:
             self._require_left_members()
         elif self._plan.left_members:
-            self._new_members.check_left()
+            self._new_members.warn_of_left()
 
     def _history(self) -> History:
         return self.added_to(History())
@@ -233,7 +235,7 @@ class Sets:
             self._child_notes.add(key, (digest for _, digest in members))
 
     def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
-        """Guard new members against siblings, and at update-atomic also against other calls."""
+        """Note new members for the join. At update-atomic, also guard them against other calls."""
         if self._plan.has_branches:
             self._updates.update((key, member, self._function) for _, member in members)
         if self._plan.asks_first:

@@ -97,27 +97,13 @@ def test_a_call_gets_through_beside_a_writer_without_the_adapter(cloudburst, pre
     assert result["read"] == {**result["inputs"][-1]["read"], keys[0]: "own"}
 
 
-def claims_at_once(cloudburst, key, place, after=()):
-    """Let two branches both find a set missing, and then add one member."""
-    steps = {
-        letter: [["end at", key, ["job"]], *gate(place), ["put", key, {"job"}], ["put", key + letter, 1]]
-        for letter in "bc"
-    }
-    steps["b"] += after
-    future = cloudburst.submit(cloudburst.dag(DIAMOND).call(steps))
-    until(lambda: runs(place / "arrived") == 2, PATIENCE_S)
-    (place / "open").touch()
-    return cloudburst.result(future)
-
-
-def test_of_two_branches_that_claim_one_member_only_one_does_the_work(cloudburst, prefix, tmp_path):
-    assert claims_at_once(cloudburst, prefix, tmp_path)["inputs"][1] == "ended"
-    assert cloudburst.result(prefix + "b") == 1
-    assert cloudburst.nodes[0].client.get(prefix + "c", fresh=True) is None
-
-
-def test_a_double_claim_after_a_message_names_the_set(cloudburst, prefix, tmp_path):
-    assert prefix in error_of(claims_at_once(cloudburst, prefix, tmp_path, after=[["send"]]))
+def test_the_log_names_a_set_in_which_two_branches_claim_one_member(cloudburst, prefix, tmp_path):
+    claim = [["get", prefix], *gate(tmp_path), ["get", prefix], ["put", prefix, {"job"}]]
+    future = cloudburst.submit(cloudburst.dag(DIAMOND).call({"b": claim, "c": claim}))
+    until(lambda: runs(tmp_path / "arrived") == 2, PATIENCE_S)
+    (tmp_path / "open").touch()
+    assert cloudburst.result(future)["name"] == "d"
+    assert f"one member to the set {prefix!r}" in cloudburst.logs()
 
 
 def test_the_log_names_a_set_that_keeps_the_member_of_a_failed_call(cloudburst, prefix):
