@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from aft import results
-from aft._flows import blocks, hand_over, outcomes, retries
+from aft import _telemetry, results
+from aft._flows import blocks, hand_over, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.options import Options
 from aft._flows.runs import Run
@@ -15,7 +15,8 @@ from aft._flows.steps import Step
 from aft._protocol.flow import Flow, Reply
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
-from aft.errors import AftError, AlreadyCommitted
+from aft.errors import AftError, AlreadyCommitted, quoted
+from aft.ids import name_of_attempt
 from aft.policy import Level, Retry
 from aft.results import Result
 from aft.tokens import Token, commits_of, session_of_commit
@@ -36,6 +37,7 @@ class Finish(Run):
         super().__init__(settings, sidecar, call, options)
         self._tokens = tokens
         self._step = Step(name, is_alone=True)
+        _warn_of_open_step(tokens[0])
 
     def _try(self, attempt: Attempt) -> Flow[Any]:
         options = self._options
@@ -89,6 +91,22 @@ class Finish(Run):
         has_value, value = results.loaded(reply.result, options.serializer, id, options.returns)
         session = Token(commits=commits_of(self._tokens)) | (session_of_commit(reply.token) or Token())
         return Result(id, value, True, tries, session, has_value=has_value)
+
+
+def _warn_of_open_step(token: Token) -> None:
+    """No token has the writes of a block that has not ended."""
+    for block in nesting.open_blocks():
+        step = block.attempt.function
+        is_step = step is not None and step.is_named and not block.attempt.stores_result
+        if (
+            is_step
+            and block.is_open
+            and name_of_attempt(block.attempt.first) == name_of_attempt(token.attempt)
+        ):
+            _telemetry.logger().warning(
+                "finish commits without the step %s: call it after that block, with that step's token",
+                quoted(step and step.name),
+            )
 
 
 def _needs_new_tokens(error: BaseException) -> bool:

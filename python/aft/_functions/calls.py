@@ -8,6 +8,7 @@ import types
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from aft import _telemetry
 from aft._protocol.flow import shielded
 from aft.errors import WrongType, quoted
 
@@ -115,6 +116,15 @@ def _finished(value: Any) -> Any:
         f"the function returned {type(value).__name__!r}, whose work would be done after the "
         "transaction, so it was aborted: do the work in the function, and return what came of it"
     )
+
+
+def warn_of_unfinished(value: Any) -> None:
+    """Warn if the value of a job stands for work. A job may start work in the background on purpose."""
+    if hasattr(type(value), "add_done_callback") or _is_pending(value):
+        _telemetry.logger().warning(
+            "a job has returned %r. The worker does not wait for that work, and sees none of its errors",
+            type(value).__name__,
+        )
 
 
 def _is_pending(value: Any) -> bool:

@@ -17,6 +17,7 @@ import types
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
+from aft._functions.contents import Contents, warn_of_change
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
@@ -42,8 +43,13 @@ def renewing(
     """
     seen: dict[int, Any] = {}
     sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
+    if seen and (contents := Contents(seen.values())):
+        call = _watching(call, contents.has_changed, "an argument")
+    variables = variables_of(function)
+    if variables and (contents := Contents(variables)):
+        call = _watching(call, contents.has_lost_items, "a variable")
     arguments = len(sources)
-    for value in variables_of(function):
+    for value in variables:
         source = _source_of(value)
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
@@ -60,6 +66,27 @@ def renewing(
         return call(txn)
 
     return renewed
+
+
+def _watching(
+    call: Callable[[Any], T], has_changed: Callable[[], bool], role: str
+) -> Callable[[Any], T]:
+    runs = itertools.count()
+
+    @functools.wraps(call)
+    def watched(txn: Any) -> T:
+        if next(runs) and has_changed():
+            warn_of_change(role)
+        return call(txn)
+
+    return watched
+
+
+def contents_of(values: Collection[Any]) -> Contents:
+    """Note the items of all containers in some values."""
+    seen: dict[int, Any] = {}
+    list(_sources_in(values, DEPTH_MAX, seen))
+    return Contents(seen.values())
 
 
 def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[Any], T]:

@@ -20,6 +20,7 @@ SAMPLED_ITEMS = 8
 """The search looks at all items of a collection only if one of the first ones leads to a stream."""
 
 _ITERATOR_MODULES = ("builtins", "itertools", "csv", "_csv", "collections", "_collections")
+_REMOVING_METHODS = frozenset(("pop", "popleft", "popitem", "remove", "discard", "clear"))
 
 
 class _Role(enum.Enum):
@@ -35,7 +36,7 @@ class _Role(enum.Enum):
 
 
 def variables_of(function: object) -> list[Any]:
-    """List the objects that may be streams or iterators, among the variables that a function names."""
+    """List the streams, iterators and collections that a function names, and may use up."""
     search = _Search()
     if type(function) is types.FunctionType:
         search.function(function, (), DEPTH_MAX)
@@ -43,12 +44,13 @@ def variables_of(function: object) -> list[Any]:
         search.values((function,), frozenset(), DEPTH_MAX + 1)
     elif callable(function):
         search.function(type(function).__call__, (function,), DEPTH_MAX)
-    return list(search.found.values())
+    return [*search.found.values(), *search.collections]
 
 
 class _Search:
     def __init__(self) -> None:
         self.found: dict[int, Any] = {}
+        self.collections: list[Any] = []
 
     def function(self, function: Any, arguments: tuple[Any, ...], depth: int) -> None:
         # The wrappers of this package have searched what they wrap.
@@ -83,6 +85,8 @@ class _Search:
             is_namespace = issubclass(type(value), (types.ModuleType, type))
             self.values(_attributes(value, names), names, 0 if is_namespace else depth)
         elif role is _Role.COLLECTION:
+            if not names.isdisjoint(_REMOVING_METHODS):
+                self.collections.append(value)
             self._items(value.values() if type(value) is dict else value, names, depth)
         elif isinstance(value, functools.partial):
             self.values((value.func, *value.args, *value.keywords.values()), names, depth)

@@ -22,9 +22,11 @@ from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
 from aft._functions import calls
-from aft._functions.streams import renewing
+from aft._functions.contents import Contents
+from aft._functions.streams import contents_of, renewing
 from aft.client import Client
 from aft.dag import _on_nodes
+from aft.dag._containers import replaced
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
@@ -265,7 +267,7 @@ class Schedule:
         if len(self._calls) > CALLS_MAX:
             raise InvalidRequest(f"a plan may make at most {CALLS_MAX} calls", self._id)
         # A copy, since the plan may change a list before the call starts.
-        arguments = _replaced((args, kwargs), lambda branch: branch)
+        arguments = replaced((args, kwargs), Branch, lambda branch: branch)
         parents = _latest([*self._joined, *self._calls_in(arguments)])
         added = _Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
         if self._is_row:
@@ -308,7 +310,7 @@ class Schedule:
 
     def _calls_in(self, given: Any) -> list[_Call]:
         found: list[Branch[Any]] = []
-        _replaced(given, found.append)
+        replaced(given, Branch, found.append)
         for branch in found:
             if branch._schedule is not self:
                 raise InvalidRequest(f"{branch!r} belongs to another DAG or an earlier try", self._id)
@@ -466,18 +468,7 @@ def _tokens_of(calls: Iterable[_Call]) -> tuple[Token, ...]:
 
 
 def _with_values(given: Any) -> Any:
-    return _replaced(given, lambda branch: branch._call.value)
-
-
-def _replaced(given: Any, replace: Callable[[Branch[Any]], Any]) -> Any:
-    """Copy lists, tuples and dicts, with each branch replaced."""
-    if isinstance(given, Branch):
-        return replace(given)
-    if type(given) in (list, tuple):
-        return type(given)(_replaced(one, replace) for one in given)
-    if type(given) is dict:
-        return {key: _replaced(one, replace) for key, one in given.items()}
-    return given
+    return replaced(given, Branch, lambda branch: branch._call.value)
 
 
 DEADLINE_S = 300.0
@@ -534,6 +525,7 @@ def run(
     run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
         lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
     )
+    arguments = contents_of(args)
     first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
     reads: Reads = "moment"
@@ -554,6 +546,7 @@ def run(
                 return cured
         reads = reads_after(reads, failure, reruns.tries - 1)
         dag.may_take_row = reads != "row"
+        _check_input(arguments, failure, id)
         return run_all_calls(id)
 
     def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002
@@ -581,6 +574,13 @@ def run(
         fingerprint=fingerprint,
         **calls.given(scope=scope, name=name, remember=remember, returns=returns),
     )
+
+
+def _check_input(arguments: Contents, failure: BaseException | None, plan_id: str) -> None:
+    """Keep a plan that has used its input up from committing the rest as the whole work."""
+    if needs_row(failure) and arguments.has_lost_items():
+        why = "the plan has to run again in a row, and has taken items from its argument: work on a copy"
+        raise InvalidRequest(why, plan_id) from failure
 
 
 def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platform:

@@ -1,0 +1,92 @@
+"""A small mistake of a program gives the right result, an error or a warning."""
+
+import collections
+from concurrent.futures import Future
+
+import pytest
+
+import aft
+from aft import dag
+from aft.testing import FakeAft
+
+Stock = collections.namedtuple("Stock", "lamp")
+
+
+@pytest.fixture
+def client():
+    return FakeAft().client()
+
+
+@dag.function
+def book(txn, amount):
+    txn.put("total", b"%d" % (int(txn.get("total") or 0) + amount))
+
+
+@dag.function
+def is_missing(txn, stock):
+    return stock[0] is None
+
+
+def book_all(amounts):
+    return [dag.call(book, amounts.pop()) for _ in range(len(amounts))]
+
+
+def test_a_plan_that_has_emptied_its_argument_does_not_run_in_a_row(client):
+    with pytest.raises(aft.InvalidRequest, match="copy"):
+        dag.run(book_all, [10, 20], client=client, id="order")
+    dag.run(lambda amounts: book_all(list(amounts)), [10, 20], client=client, id="order")
+    assert client.get("total") == b"30"
+
+
+def test_a_plan_that_has_emptied_its_variable_gets_a_warning(client, caplog):
+    amounts = [10, 20]
+    dag.run(lambda: [dag.call(book, amounts.pop()) for _ in list(amounts)], client=client)
+    assert "a variable has changed" in caplog.text
+
+
+@pytest.mark.parametrize("fee", [0, 5])
+def test_a_retry_with_a_changed_argument_gets_a_warning(client, caplog, fee):
+    @aft.transactional(client=client)
+    def pay(txn, order, runs):
+        order["total"] += fee
+        runs.append("run")
+        if len(runs) == 2:
+            raise aft.Conflict("lost")
+
+    pay({"total": 100}, ["start"])
+    assert ("an argument has changed" in caplog.text) == bool(fee)
+
+
+@pytest.mark.parametrize("wrap", [Stock, lambda branch: collections.defaultdict(list, {0: branch})])
+def test_a_branch_in_a_subclass_is_replaced_by_its_value(client, wrap):
+    assert dag.run(lambda: dag.call(is_missing, wrap(dag.call(book, 1))), client=client).value
+
+
+def test_finish_inside_of_a_step_gets_a_warning(client, caplog):
+    with client.step(id="order", name="reserve") as first:
+        first.put("item", b"lamp")
+    with pytest.raises(aft.errors.UsedAfterCommit), client.step(first.token, name="charge"):
+        client.finish(first.token, lambda txn: None)
+    assert "without the step 'charge'" in caplog.text
+
+
+@pytest.mark.parametrize("work", [Future(), (step for step in "ab")], ids=["future", "generator"])
+def test_a_job_that_returns_unfinished_work_gets_a_warning(client, caplog, work):
+    worker = aft.Worker(client, "group")
+    worker.on("topic")(lambda message: work)
+    worker.drain()
+    client.run(lambda txn: txn.emit("topic", b""))
+    worker.drain()
+    assert "does not wait" in caplog.text
+
+
+@pytest.mark.parametrize("has_scope", [False, True])
+def test_two_groups_with_one_id_get_a_warning(client, caplog, has_scope):
+    for group in "ab":
+        client.declare_group("topic", group)
+    client.run(lambda txn: txn.emit("topic", b""))
+    for group in "ab":
+        for message in client.consume("topic", group, wait=0):
+            scope = group if has_scope else None
+            client.run(lambda txn: txn.add("total"), id=message.idempotency_key, scope=scope)
+    assert ("another group" in caplog.text) != has_scope
