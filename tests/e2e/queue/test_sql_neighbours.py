@@ -256,6 +256,7 @@ def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):
         ("SELECT pg_temp.asks('a') UNION ALL SELECT pg_temp.asks('a')", True),
         ("UPDATE batch SET id = concat((SELECT pg_temp.asks('a')), (SELECT pg_temp.asks('a')))", True),
         ("SELECT pg_temp.cents(1) FROM batch WHERE aft.once(id)", False),
+        ("DO $$ BEGIN WHILE pg_temp.asks('a') LOOP UPDATE batch SET id = ''; END LOOP; END $$", False),
     ],
 )
 def test_only_a_call_that_the_statement_hides_gets_a_warning(connect, statement, is_doubtful):
@@ -269,5 +270,7 @@ def test_only_a_call_that_the_statement_hides_gets_a_warning(connect, statement,
             AS 'BEGIN RETURN aft.once($1); END';
         CREATE TEMP VIEW marked AS SELECT FROM generate_series(1, 3) WHERE pg_temp.inlined('view')
     """)
-    database.execute(statement)
+    with database.transaction():
+        database.execute("SELECT FROM marked LIMIT 0")
+        database.execute(statement)
     assert any("one text" in warning for warning in warnings) == is_doubtful
