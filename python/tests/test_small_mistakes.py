@@ -31,11 +31,11 @@ def book_all(amounts):
     return [dag.call(book, amounts.pop()) for _ in range(len(amounts))]
 
 
-def test_a_plan_that_has_emptied_its_argument_does_not_run_in_a_row(client):
-    with pytest.raises(aft.InvalidRequest, match="copy"):
-        dag.run(book_all, [10, 20], client=client, id="order")
-    dag.run(lambda amounts: book_all(list(amounts)), [10, 20], client=client, id="order")
-    assert client.get("total") == b"30"
+def test_a_plan_that_has_emptied_its_argument_gets_a_warning(client, caplog):
+    dag.run(lambda amounts: book_all(list(amounts)), [10, 20], client=client)
+    assert (client.get("total"), "has changed" in caplog.text) == (b"30", False)
+    dag.run(book_all, [10, 20], client=client)
+    assert "an argument has changed" in caplog.text
 
 
 def test_a_plan_that_has_emptied_its_variable_gets_a_warning(client, caplog):
@@ -45,7 +45,8 @@ def test_a_plan_that_has_emptied_its_variable_gets_a_warning(client, caplog):
 
 
 @pytest.mark.parametrize("fee", [0, 5])
-def test_a_retry_with_a_changed_argument_gets_a_warning(client, caplog, fee):
+@pytest.mark.parametrize("kind", [dict, collections.Counter, collections.UserDict])
+def test_a_retry_with_a_changed_argument_gets_a_warning(client, caplog, fee, kind):
     @aft.transactional(client=client)
     def pay(txn, order, runs):
         order["total"] += fee
@@ -53,13 +54,23 @@ def test_a_retry_with_a_changed_argument_gets_a_warning(client, caplog, fee):
         if len(runs) == 2:
             raise aft.Conflict("lost")
 
-    pay({"total": 100}, ["start"])
+    pay(kind(total=1000), ["start"])
     assert ("an argument has changed" in caplog.text) == bool(fee)
 
 
 @pytest.mark.parametrize("wrap", [Stock, lambda branch: collections.defaultdict(list, {0: branch})])
 def test_a_branch_in_a_subclass_is_replaced_by_its_value(client, wrap):
     assert dag.run(lambda: dag.call(is_missing, wrap(dag.call(book, 1))), client=client).value
+
+
+@pytest.mark.parametrize("kind", [collections.deque, collections.UserList])
+def test_a_branch_in_another_object_gets_a_warning(client, caplog, kind):
+    def plan():
+        booked = dag.call(book, 1)
+        return [booked, dag.call(is_missing, kind([booked]))]
+
+    dag.run(plan, client=client)
+    assert "not its value" in caplog.text
 
 
 def test_finish_inside_of_a_step_gets_a_warning(client, caplog):
@@ -70,7 +81,7 @@ def test_finish_inside_of_a_step_gets_a_warning(client, caplog):
     assert "without the step 'charge'" in caplog.text
 
 
-@pytest.mark.parametrize("work", [Future(), (step for step in "ab")], ids=["future", "generator"])
+@pytest.mark.parametrize("work", [Future(), [Future()], (step for step in "ab")])
 def test_a_job_that_returns_unfinished_work_gets_a_warning(client, caplog, work):
     worker = aft.Worker(client, "group")
     worker.on("topic")(lambda message: work)

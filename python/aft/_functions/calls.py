@@ -120,11 +120,17 @@ def _finished(value: Any) -> Any:
 
 def warn_of_unfinished(value: Any) -> None:
     """Warn if the value of a job stands for work. A job may start work in the background on purpose."""
-    if hasattr(type(value), "add_done_callback") or _is_pending(value):
+    if any(map(_is_unfinished, value if type(value) in (list, tuple, set) else [value])):
         _telemetry.logger().warning(
             "a job has returned %r. The worker does not wait for that work, and sees none of its errors",
             type(value).__name__,
         )
+
+
+def _is_unfinished(value: Any) -> bool:
+    if hasattr(type(value), "add_done_callback") and hasattr(value, "exception"):
+        return not value.done() or value.cancelled() or value.exception() is not None
+    return _is_pending(value)
 
 
 def _is_pending(value: Any) -> bool:

@@ -6,18 +6,16 @@ A second run would find them empty, and commit that under the id of the whole wo
 from __future__ import annotations
 
 import codecs
-import collections
 import contextlib
 import functools
 import inspect
 import io
 import itertools
 import operator
-import types
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, TypeVar
 
-from aft._functions.contents import Contents, warn_of_change
+from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
@@ -26,9 +24,6 @@ T = TypeVar("T")
 DEPTH_MAX = 8
 """How deep the search goes into the containers and records among the arguments."""
 
-_VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
-_COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
-_PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 _SEQUENCE_ITERATORS: tuple[type, ...] = (type(iter([])), type(iter(())))
 _RANGE_ITERATOR = type(iter(range(0)))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
@@ -82,13 +77,6 @@ def _watching(
     return watched
 
 
-def contents_of(values: Collection[Any]) -> Contents:
-    """Note the items of all containers in some values."""
-    seen: dict[int, Any] = {}
-    list(_sources_in(values, DEPTH_MAX, seen))
-    return Contents(seen.values())
-
-
 def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[Any], T]:
     """Do what `renewing` does for a function that gets no arguments, but may be a partial."""
     if isinstance(function, functools.partial):
@@ -98,38 +86,18 @@ def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[An
 
 def _sources_in(values: Collection[Any], depth: int, seen: dict[int, Any]) -> Iterator[Any]:
     # Each call of the function pays for the search, and most containers hold only plain values.
-    if _PLAIN.issuperset(map(type, values)):
+    if PLAIN.issuperset(map(type, values)):
         return
     # A copy, because another thread may change a shared container.
     for value in tuple(values):
-        if type(value) in _PLAIN or id(value) in seen:
+        if type(value) in PLAIN or id(value) in seen:
             continue
         # The value stays alive, so that no later one gets its id.
         seen[id(value)] = value
         if (source := _source_of(value)) is not None:
             yield source
         elif depth:
-            yield from _sources_in(_parts_of(value), depth - 1, seen)
-
-
-def _parts_of(value: Any) -> Collection[Any]:
-    """Give the items of a container, or the fields of a record. Other objects keep their own state."""
-    kind = type(value)
-    if issubclass(kind, dict):
-        return dict.values(value)
-    if issubclass(kind, _COLLECTIONS):
-        return cast("Collection[Any]", value)
-    if issubclass(kind, types.SimpleNamespace) or hasattr(kind, "model_fields"):
-        return tuple(getattr(value, "__dict__", {}).values())
-    if hasattr(kind, "__dataclass_fields__"):
-        return [getattr(value, name, None) for name in kind.__dataclass_fields__]
-    if hasattr(kind, "__attrs_attrs__"):
-        return [getattr(value, field.name, None) for field in kind.__attrs_attrs__]
-    if issubclass(kind, (Mapping, Sequence)):
-        # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
-        attributes = tuple(getattr(value, "__dict__", {}).values())
-        return [one for one in attributes if type(one) in (dict, list)]
-    return ()
+            yield from _sources_in(parts_of(value), depth - 1, seen)
 
 
 def _source_of(value: Any) -> Any:

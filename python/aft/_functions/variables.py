@@ -20,7 +20,7 @@ SAMPLED_ITEMS = 8
 """The search looks at all items of a collection only if one of the first ones leads to a stream."""
 
 _ITERATOR_MODULES = ("builtins", "itertools", "csv", "_csv", "collections", "_collections")
-_REMOVING_METHODS = frozenset(("pop", "popleft", "popitem", "remove", "discard", "clear"))
+_REMOVING_METHODS = frozenset(("pop", "popleft", "popitem", "heappop", "remove", "discard", "clear"))
 
 
 class _Role(enum.Enum):

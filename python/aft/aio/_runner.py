@@ -418,7 +418,7 @@ class AsyncRunner(Generic[V]):
         The other options are those of `run`. The first step needs ``remember``, too. If the last
         function commits, ``name`` is not stored, and ``fingerprint`` reaches only a named first step in
         this process: give any other first step the ``fingerprint`` itself. If `finish` runs in another
-        process, let ``dag`` return its `Result`: nothing else tells that a duplicate came first.
+        process, only its own `Result` tells whether a duplicate came first.
 
         An exception of ``dag`` is raised only if its reasons stand, as in `run`. For an exception
         between steps, this covers the id, and the reads of the steps that have run in this process.

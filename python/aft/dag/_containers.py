@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import copy
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from typing import Any, TypeVar
+
+from aft._functions.contents import PLAIN, parts_of
+from aft._functions.streams import DEPTH_MAX
 
 T = TypeVar("T")
 
@@ -17,24 +21,25 @@ def replaced(given: Any, kind: type[T], replace: Callable[[T], Any]) -> Any:
         return type(given)(replaced(item, kind, replace) for item in given)
     if type(given) is dict:
         return {key: replaced(item, kind, replace) for key, item in given.items()}
-    # A subclass may not bear a copy, so it stays as it is where it can.
-    if isinstance(given, (list, tuple, dict)) and _contains(given, kind, set()):
-        return _in_subclass(given, lambda item: replaced(item, kind, replace))
-    return given
-
-
-def _contains(given: Any, kind: type, seen: set[int]) -> bool:
-    if not isinstance(given, (list, tuple, dict)) or id(given) in seen:
-        return isinstance(given, kind)
-    seen.add(id(given))
-    items = dict.values(given) if isinstance(given, dict) else given
-    return any(_contains(item, kind, seen) for item in items)
-
-
-def _in_subclass(given: Any, replace: Callable[[Any], Any]) -> Any:
-    if isinstance(given, tuple):
-        return tuple.__new__(type(given), map(replace, given))
+    # A copy of any other subclass could lose a part of its state.
+    is_named_tuple = isinstance(given, tuple) and hasattr(given, "_make")
+    if not (is_named_tuple or type(given) in (OrderedDict, defaultdict)) or not contains(given, kind):
+        return given
+    if is_named_tuple:
+        return given._make(replaced(tuple(given), kind, replace))
     copied = copy.copy(given)
-    for place, item in given.items() if isinstance(given, dict) else enumerate(given):
-        copied[place] = replace(item)
+    copied.update(replaced(dict(given), kind, replace))
     return copied
+
+
+def contains(given: Any, kind: type) -> bool:
+    """Whether an object of a kind is among the items or fields of a value."""
+    level = [given]
+    for _ in range(DEPTH_MAX):
+        parts = (part for value in level for part in tuple(parts_of(value)) if type(part) not in PLAIN)
+        level = list({id(part): part for part in parts}.values())
+        if not level:
+            break
+        if kind in map(type, level):
+            return True
+    return False

@@ -22,11 +22,10 @@ from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
 from aft._functions import calls
-from aft._functions.contents import Contents
-from aft._functions.streams import contents_of, renewing
+from aft._functions.streams import renewing
 from aft.client import Client
 from aft.dag import _on_nodes
-from aft.dag._containers import replaced
+from aft.dag._containers import contains, replaced
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
@@ -468,6 +467,9 @@ def _tokens_of(calls: Iterable[_Call]) -> tuple[Token, ...]:
 
 
 def _with_values(given: Any) -> Any:
+    # The values of branches can be large, and need no search.
+    if contains([replaced(given, Branch, lambda _: None)], Branch):
+        _telemetry.logger().warning("a branch in an object is not its value: use its result()")
     return replaced(given, Branch, lambda branch: branch._call.value)
 
 
@@ -525,7 +527,6 @@ def run(
     run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
         lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
     )
-    arguments = contents_of(args)
     first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
     reads: Reads = "moment"
@@ -546,7 +547,6 @@ def run(
                 return cured
         reads = reads_after(reads, failure, reruns.tries - 1)
         dag.may_take_row = reads != "row"
-        _check_input(arguments, failure, id)
         return run_all_calls(id)
 
     def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002
@@ -574,13 +574,6 @@ def run(
         fingerprint=fingerprint,
         **calls.given(scope=scope, name=name, remember=remember, returns=returns),
     )
-
-
-def _check_input(arguments: Contents, failure: BaseException | None, plan_id: str) -> None:
-    """Keep a plan that has used its input up from committing the rest as the whole work."""
-    if needs_row(failure) and arguments.has_lost_items():
-        why = "the plan has to run again in a row, and has taken items from its argument: work on a copy"
-        raise InvalidRequest(why, plan_id) from failure
 
 
 def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platform:
