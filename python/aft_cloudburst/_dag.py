@@ -9,8 +9,8 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._history import PARALLEL_WRITES, merged, overlaps, unseen_puts
-from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, STATES, Handover, Plan
+from ._joins import joined, warn_of_conditional_member
+from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, Handover, Plan
 from ._repairs import BatchSize
 from ._session import decode, encode
 from ._siblings import SiblingNews
@@ -23,14 +23,6 @@ from ._waiting import Wait, Waiting
 #: Each function passes the text of an error on, so the text has a limit.
 _ERROR_CHARACTERS_MAX = 10_000
 _NO_PLAN = Plan(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
-_DOUBLE_CLAIM = (
-    "parallel branches have added one member to the set %r after a read, and both may have done its "
-    "work; to let only one find it missing, use a frozenset or --anna-isolation"
-)
-_UNSEEN_PUT = (
-    "a branch has read %r without the put of its sibling %s, which shows only after their join; "
-    "if it waits for that sibling, connect the functions, or use --outside-prefix"
-)
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -55,7 +47,7 @@ class _Part:
         self.triggers = triggers
         #: The triggers that make Cloudburst bring this part again.
         self.reminders = triggers
-        self.before = before = _joined([Handover.of(trigger) for trigger in triggers], step.plan)
+        self.before = before = joined([Handover.of(trigger) for trigger in triggers], step.plan)
         self.followers = _followers(step)
         self.transaction = Transaction(
             sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
@@ -199,6 +191,9 @@ class DagCalls:
             part = self._part_for(step, candidate)
             part.reminders = triggers
             self._serve(part, work, {})
+            if part.followers or part.failure is not None:
+                for key, _ in part.transaction.history().merged_members:
+                    warn_of_conditional_member(key)
             if part.is_aside:
                 return False
             choice.settle(candidate[:1], part.failure)
@@ -361,28 +356,3 @@ def _name_of(step: Step, triggers: Sequence[Any] = ()) -> Tuple[str, ...]:
 def _followers(step: Step) -> List[str]:
     name = step.schedule.target_function
     return [link.sink for link in step.schedule.dag.connections if link.source == name]
-
-
-def _joined(branches: List[Handover], plan: Plan) -> Handover:
-    if len(branches) == 1:
-        return branches[0]
-    decisive = max(branches, key=lambda branch: STATES.index(branch.state))
-    history = merged([branch.history for branch in branches])
-    if decisive.state != RUNNING:
-        return decisive._replace(history=history)
-    for key, has_common_member in sorted(overlaps([branch.history for branch in branches]).items()):
-        why = f"parallel branches update the set {key!r}"
-        # At read-atomic, the members are merged, and a program may add a common one on purpose.
-        if not plan.asks_first:
-            _log.warning(_DOUBLE_CLAIM, key)
-        # Branches that meet in a set cannot run in a row. Only a double claim fails them.
-        elif has_common_member or key not in history.polled_sets:
-            return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: key}))
-    for branch in branches:
-        for key, sibling in unseen_puts(branch.history, history).items():
-            _log.warning(_UNSEEN_PUT, key, sibling)
-    after = list(dict.fromkeys(token for branch in branches for token in branch.after))
-    tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
-    return Handover(
-        RUNNING, after, tokens, any(branch.has_written for branch in branches), history=history
-    )

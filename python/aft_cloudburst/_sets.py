@@ -126,8 +126,9 @@ class Sets:
             self._has_side_effects = True
             if has_read and self._plan.has_branches:
                 self._claim(key, self._members.new_among(key, members))
-            # A sibling may have read the set.
-            self._new_members.note_put(key, members, has_read or self._plan.has_branches)
+            # A sibling may have read the set, and a conditional branch may leave its members behind.
+            is_followed = has_read or self._plan.has_branches or bool(self._plan.conditional)
+            self._new_members.note_put(key, members, is_followed)
 
     def merge(self) -> None:
         """Show the held members to all, because the call ends, or another function may wait for them."""
