@@ -255,6 +255,8 @@ def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):
         ("SELECT FROM batch, marked WHERE aft.once(id)", True),
         ("SELECT pg_temp.asks('a') UNION ALL SELECT pg_temp.asks('a')", True),
         ("UPDATE batch SET id = concat((SELECT pg_temp.asks('a')), (SELECT pg_temp.asks('a')))", True),
+        ('SELECT FROM batch, "odd-name" WHERE aft.once(id)', True),
+        ("TABLE asked", True),
         ("SELECT pg_temp.cents(1) FROM batch WHERE aft.once(id)", False),
         ("DO $$ BEGIN WHILE pg_temp.asks('a') LOOP UPDATE batch SET id = ''; END LOOP; END $$", False),
     ],
@@ -268,7 +270,9 @@ def test_only_a_call_that_the_statement_hides_gets_a_warning(connect, statement,
         CREATE FUNCTION pg_temp.inlined(text) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1)';
         CREATE FUNCTION pg_temp.asks(text) RETURNS bool LANGUAGE plpgsql
             AS 'BEGIN RETURN aft.once($1); END';
-        CREATE TEMP VIEW marked AS SELECT FROM generate_series(1, 3) WHERE pg_temp.inlined('view')
+        CREATE TEMP VIEW marked AS SELECT FROM generate_series(1, 3) WHERE pg_temp.inlined('view');
+        CREATE TEMP VIEW "odd-name" AS TABLE marked;
+        CREATE TEMP VIEW asked AS SELECT pg_temp.asks('a') FROM batch
     """)
     with database.transaction():
         database.execute("SELECT FROM marked LIMIT 0")

@@ -340,12 +340,14 @@ CREATE OR REPLACE FUNCTION aft.check_hides_once(code text) RETURNS boolean LANGU
 DECLARE
     first_user_oid CONSTANT oid := 16384;
     with_views text;
+    has_odd_name boolean;
     calls text;
 BEGIN
-    SELECT concat_ws(';', code, string_agg(pg_get_viewdef(oid), ';')) INTO with_views FROM pg_class
+    SELECT concat_ws(';', code, string_agg(pg_get_viewdef(oid), ';')), bool_or(relname ~ $r$\W$r$) INTO with_views, has_odd_name FROM pg_class
     WHERE relkind = 'v' AND oid >= first_user_oid AND oid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid()));
     calls := format($r$\m(?:%s)"?\s*\($r$, aft.check_wrappers('once', with_views));
-    RETURN aft.check_views_as_calls(code, 'once', calls) ~* calls;
+    -- The search for a view in the text finds only words.
+    RETURN CASE WHEN has_odd_name THEN with_views ELSE aft.check_views_as_calls(code, 'once', calls) END ~* calls;
 END
 $$;
 
@@ -362,7 +364,7 @@ DECLARE
     one_name CONSTANT text := $r$^[^\w()]*(?:\w+"?[.]"?)*(\w+)[^\w()]*[)]$r$;
     -- A function may ask twice on purpose, as in a loop or a trigger.
     single_question CONSTANT text := $r$ at (?:IF|CASE|assignment|RETURN|PERFORM)$|^SQL (?:expression|assignment)|^SQL statement "SELECT\s+\S*once\M$r$;
-    word_of_rows CONSTANT text := $r$\m(?:where|from|values|union)\M|^\s*(?:insert|update|with)\M$r$;
+    word_of_rows CONSTANT text := $r$\m(?:where|from|values|union)\M|^\s*(?:insert|update|with|table)\M$r$;
     problem CONSTANT text := 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true';
     advice CONSTANT text := replace('Unless the rows are duplicates, write (SELECT aft.once($1)), or a statement of its own.', '"', '');
     code text;
