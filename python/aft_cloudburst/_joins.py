@@ -48,7 +48,7 @@ def joined(branches: List[Handover], plan: Plan) -> Handover:
 def warn_of_conditional_member(key: str) -> None:
     """Warn once for each set. No executor learns of each branch whether it is taken."""
     _log.warning(
-        "the set %r keeps the members of a conditional branch, also if that branch is not taken; "
+        "the set %r keeps the members of a conditional DAG, also those of a branch that is not taken; "
         "to mark work as done, use a frozenset",
         key,
     )
