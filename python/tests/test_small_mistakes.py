@@ -1,6 +1,7 @@
 """A small mistake of a program gives the right result, an error or a warning."""
 
 import collections
+import dataclasses
 from concurrent.futures import Future
 
 import pytest
@@ -58,12 +59,14 @@ def test_a_retry_with_a_changed_argument_gets_a_warning(client, caplog, fee, kin
     assert ("an argument has changed" in caplog.text) == bool(fee)
 
 
-@pytest.mark.parametrize("wrap", [Stock, lambda branch: collections.defaultdict(list, {0: branch})])
-def test_a_branch_in_a_subclass_is_replaced_by_its_value(client, wrap):
-    assert dag.run(lambda: dag.call(is_missing, wrap(dag.call(book, 1))), client=client).value
+def test_no_field_of_an_argument_is_loaded(client):
+    row_class = dataclasses.make_dataclass("Row", ["deferred"])
+    row = row_class(None)
+    row_class.deferred = property(lambda _: pytest.fail("loaded"))
+    assert dag.run(lambda row: dag.call(is_missing, [None, row]), row, client=client).value
 
 
-@pytest.mark.parametrize("kind", [collections.deque, collections.UserList])
+@pytest.mark.parametrize("kind", [Stock, collections.UserList, lambda keys: dict.fromkeys([0, *keys])])
 def test_a_branch_in_another_object_gets_a_warning(client, caplog, kind):
     def plan():
         booked = dag.call(book, 1)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-import copy
-from collections import OrderedDict, defaultdict
+import gc
+import itertools
+import types
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from aft._functions.contents import PLAIN, parts_of
-from aft._functions.streams import DEPTH_MAX
-
 T = TypeVar("T")
+
+DEPTH_MAX = 6
+SAMPLED_PARTS = 64
+"""The search looks at this many objects on each level, since each call pays for it."""
+
+_PROGRAM = (type, types.ModuleType, types.FunctionType, types.FrameType)
 
 
 def replaced(given: Any, kind: type[T], replace: Callable[[T], Any]) -> Any:
@@ -21,25 +25,17 @@ def replaced(given: Any, kind: type[T], replace: Callable[[T], Any]) -> Any:
         return type(given)(replaced(item, kind, replace) for item in given)
     if type(given) is dict:
         return {key: replaced(item, kind, replace) for key, item in given.items()}
-    # A copy of any other subclass could lose a part of its state.
-    is_named_tuple = isinstance(given, tuple) and hasattr(given, "_make")
-    if not (is_named_tuple or type(given) in (OrderedDict, defaultdict)) or not contains(given, kind):
-        return given
-    if is_named_tuple:
-        return given._make(replaced(tuple(given), kind, replace))
-    copied = copy.copy(given)
-    copied.update(replaced(dict(given), kind, replace))
-    return copied
+    # The copy of a subclass could lose a part of its state.
+    return given
 
 
-def contains(given: Any, kind: type) -> bool:
-    """Whether an object of a kind is among the items or fields of a value."""
+def seems_to_contain(given: Any, kind: type) -> bool:
+    """Whether a value refers to an object of a kind. No property or method of the value runs."""
     level = [given]
     for _ in range(DEPTH_MAX):
-        parts = (part for value in level for part in tuple(parts_of(value)) if type(part) not in PLAIN)
-        level = list({id(part): part for part in parts}.values())
-        if not level:
-            break
-        if kind in map(type, level):
+        parts = gc.get_referents(*level)
+        if kind in map(type, parts):
             return True
+        holders = (part for part in filter(gc.is_tracked, parts) if not issubclass(type(part), _PROGRAM))
+        level = list(itertools.islice(holders, SAMPLED_PARTS))
     return False

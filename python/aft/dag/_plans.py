@@ -25,7 +25,7 @@ from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client
 from aft.dag import _on_nodes
-from aft.dag._containers import contains, replaced
+from aft.dag._containers import replaced, seems_to_contain
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
@@ -468,7 +468,7 @@ def _tokens_of(calls: Iterable[_Call]) -> tuple[Token, ...]:
 
 def _with_values(given: Any) -> Any:
     # The values of branches can be large, and need no search.
-    if contains([replaced(given, Branch, lambda _: None)], Branch):
+    if seems_to_contain(replaced(given, Branch, lambda _: None), Branch):
         _telemetry.logger().warning("a branch in an object is not its value: use its result()")
     return replaced(given, Branch, lambda branch: branch._call.value)
 
