@@ -9,7 +9,6 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._history import UNKNOWN_KEYS
 from ._joins import joined, warn_of_conditional_member
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, Handover, Plan
 from ._repairs import BatchSize
@@ -193,7 +192,8 @@ class DagCalls:
             part.reminders = triggers
             self._serve(part, work, {})
             if part.followers or part.failure is not None:
-                self._warn_of_members(part.transaction)
+                for key, _ in part.transaction.history().merged_members:
+                    warn_of_conditional_member(key)
             if part.is_aside:
                 return False
             choice.settle(candidate[:1], part.failure)
@@ -208,15 +208,6 @@ class DagCalls:
             if not choice.is_made:
                 self._end_without_result(step, choice)
         return choice.is_complete
-
-    def _warn_of_members(self, transaction: Transaction) -> None:
-        history = transaction.history()
-        members = set(history.merged_members)
-        # Only the scheduler knows what a forked child has put.
-        if UNKNOWN_KEYS in history.read:
-            members |= self._sidecar.news_of(transaction.plan.try_name).merged
-        for key, _ in members:
-            warn_of_conditional_member(key)
 
     def _end_without_result(self, step: Step, choice: Choice) -> None:
         """Skip the next functions. In place of a last sink that is skipped, an earlier one answers."""

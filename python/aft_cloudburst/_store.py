@@ -24,6 +24,7 @@ from typing import (
 from . import _messages as wire
 from ._errors import MissingReferences, Refused, TemporaryError
 from ._futures import is_generated
+from ._joins import warn_of_conditional_member
 from ._link import ChildLink
 from ._members import HIDDEN_SET, is_set, merge_lattice
 from ._polling import Polling, Repeats
@@ -311,6 +312,9 @@ class Store:
                 # A get gives a set as a list, so a function easily puts a list back.
                 _log.warning("%s", HIDDEN_SET.format(key))
             is_inside_set = is_set(lattice) and not is_outside
+            # The parent's history lacks the members of a child.
+            if is_inside_set and run.is_in_child and transaction.plan.conditional:
+                warn_of_conditional_member(key)
             if is_inside_set and self.sidecar.has_isolation():
                 if transaction.sets.put(key, lattice.reveal()):
                     run.repeats.note_progress()
