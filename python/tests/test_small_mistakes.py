@@ -2,6 +2,7 @@
 
 import collections
 import dataclasses
+import io
 from concurrent.futures import Future
 
 import pytest
@@ -59,10 +60,18 @@ def test_a_retry_with_a_changed_argument_gets_a_warning(client, caplog, fee, kin
     assert ("an argument has changed" in caplog.text) == bool(fee)
 
 
-def test_no_field_of_an_argument_is_loaded(client):
+def test_a_file_behind_the_descriptor_of_a_field_is_rewound(client):
+    upload_class = dataclasses.make_dataclass("Upload", ["file"])
+    upload, file = upload_class(None), io.BytesIO(b"10 20")
+    upload_class.file = property(lambda _: file)
+    dag.run(lambda upload: book_all([*map(int, upload.file.read().split())]), upload, client=client)
+    assert client.get("total") == b"30"
+
+
+def test_a_field_that_cannot_be_loaded_fails_no_call(client):
     row_class = dataclasses.make_dataclass("Row", ["deferred"])
     row = row_class(None)
-    row_class.deferred = property(lambda _: pytest.fail("loaded"))
+    row_class.deferred = property(lambda _: 1 / 0)
     assert dag.run(lambda row: dag.call(is_missing, [None, row]), row, client=client).value
 
 

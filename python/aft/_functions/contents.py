@@ -49,17 +49,12 @@ def warn_of_change(role: str) -> None:
     )
 
 
-def _fields(record: Any, names: Iterable[str]) -> list[Any]:
-    """Give the stored fields. The descriptor of an ORM would ask its database."""
-    stored = getattr(record, "__dict__", {})
-    return [
-        getattr(record, name, None) if _is_slot(type(record), name) else stored.get(name)
-        for name in names
-    ]
-
-
-def _is_slot(kind: type, name: str) -> bool:
-    return isinstance(getattr(kind, name, None), types.MemberDescriptorType)
+def _field(record: object, name: str) -> Any:
+    try:
+        return getattr(record, name)
+    except Exception:
+        # An ORM cannot load a column of a detached row, and the function may never ask for it.
+        return None
 
 
 def parts_of(value: Any) -> Collection[Any]:
@@ -72,9 +67,9 @@ def parts_of(value: Any) -> Collection[Any]:
     if issubclass(kind, types.SimpleNamespace) or hasattr(kind, "model_fields"):
         return tuple(getattr(value, "__dict__", {}).values())
     if hasattr(kind, "__dataclass_fields__"):
-        return _fields(value, kind.__dataclass_fields__)
+        return [_field(value, name) for name in kind.__dataclass_fields__]
     if hasattr(kind, "__attrs_attrs__"):
-        return _fields(value, [field.name for field in kind.__attrs_attrs__])
+        return [_field(value, field.name) for field in kind.__attrs_attrs__]
     if issubclass(kind, (Mapping, Sequence)):
         # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
         attributes = tuple(getattr(value, "__dict__", {}).values())

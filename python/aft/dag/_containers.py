@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 DEPTH_MAX = 6
-SAMPLED_PARTS = 64
+SAMPLED_PARTS = 1000
 """The search looks at this many objects on each level, since each call pays for it."""
 
 _PROGRAM = (type, types.ModuleType, types.FunctionType, types.FrameType)
