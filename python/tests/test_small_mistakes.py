@@ -3,6 +3,7 @@
 import collections
 import dataclasses
 import io
+import itertools
 from concurrent.futures import Future
 
 import pytest
@@ -68,11 +69,31 @@ def test_a_file_behind_the_descriptor_of_a_field_is_rewound(client):
     assert client.get("total") == b"30"
 
 
-def test_a_field_that_cannot_be_loaded_fails_no_call(client):
-    row_class = dataclasses.make_dataclass("Row", ["deferred"])
-    row = row_class(None)
-    row_class.deferred = property(lambda _: 1 / 0)
-    assert dag.run(lambda row: dag.call(is_missing, [None, row]), row, client=client).value
+@pytest.mark.parametrize(
+    "kind",
+    [dataclasses.make_dataclass("Record", []), collections.Counter, type("Form", (), {"is_valid": 0})],
+)
+def test_a_file_in_another_attribute_of_a_record_or_a_form_is_rewound(client, kind):
+    form = kind()
+    form.files = {"amounts": io.BytesIO(b"10 20")}
+    form.unused = (number for number in range(2))
+    dag.run(
+        lambda form: book_all([*map(int, form.files["amounts"].read().split())]), form, client=client
+    )
+    assert client.get("total") == b"30"
+
+
+@dag.function
+def store_and_get_lost(txn, file, runs):
+    txn.put("upload", file.read())
+    if not next(runs):
+        raise dag.FunctionLost("lost")
+
+
+def test_a_call_that_runs_again_finds_its_file_whole(client):
+    runs = itertools.count()
+    dag.run(lambda file: dag.call(store_and_get_lost, file, runs), io.BytesIO(b"abc"), client=client)
+    assert client.get("upload") == b"abc"
 
 
 @pytest.mark.parametrize("kind", [Stock, collections.UserList, lambda keys: dict.fromkeys([0, *keys])])

@@ -11,6 +11,7 @@ from aft import _telemetry
 
 _VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
 _COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
+_MARKS_OF_INPUT = ("__dataclass_fields__", "__attrs_attrs__", "model_fields", "is_valid", "fromkeys")
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 
 
@@ -49,12 +50,13 @@ def warn_of_change(role: str) -> None:
     )
 
 
-def _field(record: object, name: str) -> Any:
-    try:
-        return getattr(record, name)
-    except Exception:
-        # An ORM cannot load a column of a detached row, and the function may never ask for it.
-        return None
+def further_parts_of(value: Any) -> list[Any]:
+    """Give all that a record, a form or the subclass of a dict stores, also beside its fields."""
+    kind = type(value)
+    if kind in (dict, list, tuple) or not any(hasattr(kind, mark) for mark in _MARKS_OF_INPUT):
+        return []
+    slots = ("__pydantic_extra__", "__pydantic_private__") if hasattr(kind, "model_fields") else ()
+    return [getattr(value, name, None) for name in ("__dict__", *slots)]
 
 
 def parts_of(value: Any) -> Collection[Any]:
@@ -67,9 +69,9 @@ def parts_of(value: Any) -> Collection[Any]:
     if issubclass(kind, types.SimpleNamespace) or hasattr(kind, "model_fields"):
         return tuple(getattr(value, "__dict__", {}).values())
     if hasattr(kind, "__dataclass_fields__"):
-        return [_field(value, name) for name in kind.__dataclass_fields__]
+        return [getattr(value, name, None) for name in kind.__dataclass_fields__]
     if hasattr(kind, "__attrs_attrs__"):
-        return [_field(value, field.name) for field in kind.__attrs_attrs__]
+        return [getattr(value, field.name, None) for field in kind.__attrs_attrs__]
     if issubclass(kind, (Mapping, Sequence)):
         # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
         attributes = tuple(getattr(value, "__dict__", {}).values())

@@ -15,7 +15,7 @@ import operator
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, TypeVar
 
-from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
+from aft._functions.contents import PLAIN, Contents, further_parts_of, parts_of, warn_of_change
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
@@ -49,6 +49,11 @@ def renewing(
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
         sources.append(source)
+    further = _further_sources(seen, sources) if seen else []
+    # The function may never use these, so none of them is a reason to refuse a retry.
+    sources += filter(_can_rewind, further)
+    if not all(map(_can_rewind, further)):
+        call = _watching(call, lambda: True, "perhaps a stream or an iterator in an argument")
     if not sources:
         return call
     marks: list[_Mark] = []
@@ -61,6 +66,24 @@ def renewing(
         return call(txn)
 
     return renewed
+
+
+def has_source(values: Collection[Any]) -> bool:
+    """Whether a run can use up a part of these arguments."""
+    seen: dict[int, Any] = {}
+    return bool(list(_sources_in(values, DEPTH_MAX, seen)) or _further_sources(seen, []))
+
+
+def _further_sources(seen: dict[int, Any], known: list[Any]) -> list[Any]:
+    parts = [part for value in seen.values() for part in further_parts_of(value)]
+    found = _sources_in(parts, DEPTH_MAX, seen)
+    return [
+        source for source in found if id(source) not in map(id, known) and not _is_appended_to(source)
+    ]
+
+
+def _can_rewind(source: Any) -> bool:
+    return hasattr(source, "seek") and _position_of(source) is not None
 
 
 def _watching(

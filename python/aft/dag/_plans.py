@@ -22,7 +22,7 @@ from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
 from aft._functions import calls
-from aft._functions.streams import renewing
+from aft._functions.streams import has_source, renewing
 from aft.client import Client
 from aft.dag import _on_nodes
 from aft.dag._containers import replaced, seems_to_contain
@@ -45,7 +45,7 @@ from aft.dag._tasks import (
 )
 from aft.dag._tries import digest_of, reads_after
 from aft.decorator import default_client
-from aft.errors import Conflict, InvalidRequest, RetryableError, WrongType, quoted
+from aft.errors import AftError, Conflict, InvalidRequest, RetryableError, WrongType, quoted
 from aft.policy import Isolation, Level, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
 from aft.tokens import Token, Tokens, as_tuple, is_sealed
@@ -391,6 +391,10 @@ class Schedule:
 
     def _run_again(self, failed: _Call, error: Exception) -> None:
         """Start a call again with the same tokens, or raise its error."""
+        # The run may have used a stream up. Only a new try of the plan rewinds or opens that again.
+        may_share = isinstance(self._platform, (Local, OnExecutor))
+        if may_share and isinstance(error, AftError) and has_source(_with_values(failed.arguments)):
+            raise error
         if not (self._is_sealed and self._reruns.wait_for_rerun(self._id, failed.runs, error)):
             raise error
         self._start_if_ready(failed)
