@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import collections
+import functools
 import types
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from aft import _telemetry
+from aft._functions.variables import variables_of
 
 _VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
 _COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
-_MARKS_OF_INPUT = ("__dataclass_fields__", "__attrs_attrs__", "model_fields", "is_valid", "fromkeys")
+_MARKS_OF_INPUT = (
+    "__dataclass_fields__",
+    "__attrs_attrs__",
+    "model_fields",
+    "is_valid",
+    "validate",
+    "fromkeys",
+)
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 
 
@@ -51,8 +60,10 @@ def warn_of_change(role: str) -> None:
 
 
 def further_parts_of(value: Any) -> list[Any]:
-    """Give all that a record, a form or the subclass of a dict stores, also beside its fields."""
+    """Give all that a record, a form or the subclass of a dict stores, and what a callback names."""
     kind = type(value)
+    if kind in (types.FunctionType, types.MethodType, types.BuiltinMethodType, functools.partial):
+        return variables_of(value)
     if kind in (dict, list, tuple) or not any(hasattr(kind, mark) for mark in _MARKS_OF_INPUT):
         return []
     slots = ("__pydantic_extra__", "__pydantic_private__") if hasattr(kind, "model_fields") else ()

@@ -24,6 +24,9 @@ T = TypeVar("T")
 DEPTH_MAX = 8
 """How deep the search goes into the containers and records among the arguments."""
 
+FURTHER_DEPTH_MAX = 4
+"""How many forms, and attributes of records that are no fields, may lie on that way."""
+
 _SEQUENCE_ITERATORS: tuple[type, ...] = (type(iter([])), type(iter(())))
 _RANGE_ITERATOR = type(iter(range(0)))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
@@ -75,8 +78,14 @@ def has_source(values: Collection[Any]) -> bool:
 
 
 def _further_sources(seen: dict[int, Any], known: list[Any]) -> list[Any]:
-    parts = [part for value in seen.values() for part in further_parts_of(value)]
-    found = _sources_in(parts, DEPTH_MAX, seen)
+    found: list[Any] = []
+    searched = 0
+    for _ in range(FURTHER_DEPTH_MAX):
+        new = list(seen.values())[searched:]
+        searched = len(seen)
+        found += _sources_in(
+            [part for value in new for part in further_parts_of(value)], DEPTH_MAX, seen
+        )
     return [
         source for source in found if id(source) not in map(id, known) and not _is_appended_to(source)
     ]

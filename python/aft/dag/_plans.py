@@ -45,7 +45,7 @@ from aft.dag._tasks import (
 )
 from aft.dag._tries import digest_of, reads_after
 from aft.decorator import default_client
-from aft.errors import AftError, Conflict, InvalidRequest, RetryableError, WrongType, quoted
+from aft.errors import Conflict, InvalidRequest, RetryableError, WrongType, quoted
 from aft.policy import Isolation, Level, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
 from aft.tokens import Token, Tokens, as_tuple, is_sealed
@@ -320,6 +320,8 @@ class Schedule:
         if any(parent.token is None for parent in reversed(waiting.parents)):
             return
         args, kwargs = _with_values(waiting.arguments)
+        if waiting.runs or self._reruns.tries > 1 or self._is_row:
+            self._warn_of_shared_stream(waiting, (args, kwargs))
         tokens, number = self._few_tokens_of(waiting.parents), waiting.number
         has_no_siblings_yet = self._without_siblings >> number & 1
         if has_no_siblings_yet and not waiting.children and not waiting.runs:
@@ -334,6 +336,16 @@ class Schedule:
         future = self._platform.start(task)
         self._running[waiting] = future, time.monotonic() + self._timeout_s
         future.add_done_callback(lambda _: self._ended.put((waiting, future)))
+
+    def _warn_of_shared_stream(self, again: _Call, arguments: tuple[Any, ...]) -> None:
+        """No rewind is safe while an earlier run may still read, and a function may seek by itself."""
+        is_on_executor = isinstance(self._platform, OnExecutor)
+        may_share = is_on_executor or (again.runs and isinstance(self._platform, Local))
+        if may_share and has_source(arguments):
+            _telemetry.logger().warning(
+                "%s runs again with a stream that an earlier run may have used: give it bytes or a list",
+                name_of(again.function),
+            )
 
     def _few_tokens_of(self, calls: list[_Call]) -> tuple[Token, ...]:
         # In a row, the latest call contains all earlier ones.
@@ -391,10 +403,6 @@ class Schedule:
 
     def _run_again(self, failed: _Call, error: Exception) -> None:
         """Start a call again with the same tokens, or raise its error."""
-        # The run may have used a stream up. Only a new try of the plan rewinds or opens that again.
-        may_share = isinstance(self._platform, (Local, OnExecutor))
-        if may_share and isinstance(error, AftError) and has_source(_with_values(failed.arguments)):
-            raise error
         if not (self._is_sealed and self._reruns.wait_for_rerun(self._id, failed.runs, error)):
             raise error
         self._start_if_ready(failed)
