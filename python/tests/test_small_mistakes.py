@@ -69,21 +69,17 @@ def test_a_file_behind_the_descriptor_of_a_field_is_rewound(client):
     assert client.get("total") == b"30"
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [dataclasses.make_dataclass("Record", []), collections.Counter, type("Form", (), {"is_valid": 0})],
-)
-def test_a_file_in_another_attribute_of_a_record_or_a_form_is_rewound(client, kind):
-    form = kind()
-    form.files = {"amounts": kind()}
-    form.files["amounts"].data = io.BytesIO(b"10 20")
-    form.unused = (number for number in range(2))
-    dag.run(
-        lambda form: book_all([*map(int, form.files["amounts"].data.read().split())]),
-        form,
-        client=client,
-    )
-    assert client.get("total") == b"30"
+def book_file(form):
+    return book_all([*map(int, form.files["amounts"].read().split())])
+
+
+@pytest.mark.parametrize("is_form", [True, False])
+def test_a_file_is_rewound_in_a_form_and_gets_a_warning_in_another_object(client, caplog, is_form):
+    form = type("Form", (), {"is_multipart": None} if is_form else {})()
+    form.files = {"amounts": io.BytesIO(b"10 20")}
+    dag.run(book_file, form, client=client)
+    assert (client.get("total") == b"30") == is_form
+    assert ("a stream in an object" in caplog.text) != is_form
 
 
 @dag.function

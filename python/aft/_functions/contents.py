@@ -3,24 +3,14 @@
 from __future__ import annotations
 
 import collections
-import functools
 import types
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from aft import _telemetry
-from aft._functions.variables import variables_of
 
 _VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
 _COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
-_MARKS_OF_INPUT = (
-    "__dataclass_fields__",
-    "__attrs_attrs__",
-    "model_fields",
-    "is_valid",
-    "validate",
-    "fromkeys",
-)
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 
 
@@ -59,17 +49,6 @@ def warn_of_change(role: str) -> None:
     )
 
 
-def further_parts_of(value: Any) -> list[Any]:
-    """Give all that a record, a form or the subclass of a dict stores, and what a callback names."""
-    kind = type(value)
-    if kind in (types.FunctionType, types.MethodType, types.BuiltinMethodType, functools.partial):
-        return variables_of(value)
-    if kind in (dict, list, tuple) or not any(hasattr(kind, mark) for mark in _MARKS_OF_INPUT):
-        return []
-    slots = ("__pydantic_extra__", "__pydantic_private__") if hasattr(kind, "model_fields") else ()
-    return [getattr(value, name, None) for name in ("__dict__", *slots)]
-
-
 def parts_of(value: Any) -> Collection[Any]:
     """Give the items of a container, or the fields of a record. Other objects keep their own state."""
     kind = type(value)
@@ -87,4 +66,12 @@ def parts_of(value: Any) -> Collection[Any]:
         # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
         attributes = tuple(getattr(value, "__dict__", {}).values())
         return [one for one in attributes if type(one) in (dict, list)]
-    return ()
+    return _uploads_of(value)
+
+
+def _uploads_of(form: Any) -> Collection[Any]:
+    """Give the way to the files of a form of Django, or of a form or a field of WTForms."""
+    if not (hasattr(type(form), "is_multipart") or hasattr(type(form), "populate_obj")):
+        return ()
+    stored = getattr(form, "__dict__", {})
+    return [*map(stored.get, ("files", "data", "form", "entries")), *stored.get("_fields", {}).values()]

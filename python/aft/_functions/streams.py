@@ -15,7 +15,8 @@ import operator
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, TypeVar
 
-from aft._functions.contents import PLAIN, Contents, further_parts_of, parts_of, warn_of_change
+from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
+from aft._functions.reach import reachable
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
@@ -23,9 +24,6 @@ T = TypeVar("T")
 
 DEPTH_MAX = 8
 """How deep the search goes into the containers and records among the arguments."""
-
-FURTHER_DEPTH_MAX = 4
-"""How many forms, and attributes of records that are no fields, may lie on that way."""
 
 _SEQUENCE_ITERATORS: tuple[type, ...] = (type(iter([])), type(iter(())))
 _RANGE_ITERATOR = type(iter(range(0)))
@@ -52,11 +50,11 @@ def renewing(
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
         sources.append(source)
-    further = _further_sources(seen, sources) if seen else []
-    # The function may never use these, so none of them is a reason to refuse a retry.
-    sources += filter(_can_rewind, further)
-    if not all(map(_can_rewind, further)):
-        call = _watching(call, lambda: True, "perhaps a stream or an iterator in an argument")
+    # Other threads may share a stream in any other object, so that one is not rewound.
+    if seen:
+        call = _watching(
+            call, lambda: _has_used_stream((args, kwargs), sources), "a stream in an object"
+        )
     if not sources:
         return call
     marks: list[_Mark] = []
@@ -73,26 +71,18 @@ def renewing(
 
 def has_source(values: Collection[Any]) -> bool:
     """Whether a run can use up a part of these arguments."""
-    seen: dict[int, Any] = {}
-    return bool(list(_sources_in(values, DEPTH_MAX, seen)) or _further_sources(seen, []))
+    return bool(list(_sources_in(values, DEPTH_MAX, {}))) or any(map(_is_input, reachable(values)))
 
 
-def _further_sources(seen: dict[int, Any], known: list[Any]) -> list[Any]:
-    found: list[Any] = []
-    searched = 0
-    for _ in range(FURTHER_DEPTH_MAX):
-        new = list(seen.values())[searched:]
-        searched = len(seen)
-        found += _sources_in(
-            [part for value in new for part in further_parts_of(value)], DEPTH_MAX, seen
-        )
-    return [
-        source for source in found if id(source) not in map(id, known) and not _is_appended_to(source)
-    ]
+def _has_used_stream(values: Collection[Any], rewound: list[Any]) -> bool:
+    return any(map(_position_of, filter(_is_input, reachable(values, rewound))))
 
 
-def _can_rewind(source: Any) -> bool:
-    return hasattr(source, "seek") and _position_of(source) is not None
+def _is_input(value: Any) -> bool:
+    # A wrapper without its stream raises.
+    with contextlib.suppress(AttributeError, ValueError):
+        return issubclass(type(value), io.IOBase) and not _is_output(value)
+    return False
 
 
 def _watching(

@@ -22,10 +22,10 @@ from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
 from aft._functions import calls
+from aft._functions.reach import reachable
 from aft._functions.streams import has_source, renewing
 from aft.client import Client
 from aft.dag import _on_nodes
-from aft.dag._containers import replaced, seems_to_contain
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
@@ -266,7 +266,7 @@ class Schedule:
         if len(self._calls) > CALLS_MAX:
             raise InvalidRequest(f"a plan may make at most {CALLS_MAX} calls", self._id)
         # A copy, since the plan may change a list before the call starts.
-        arguments = replaced((args, kwargs), Branch, lambda branch: branch)
+        arguments = _replaced((args, kwargs), lambda branch: branch)
         parents = _latest([*self._joined, *self._calls_in(arguments)])
         added = _Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
         if self._is_row:
@@ -309,7 +309,7 @@ class Schedule:
 
     def _calls_in(self, given: Any) -> list[_Call]:
         found: list[Branch[Any]] = []
-        replaced(given, Branch, found.append)
+        _replaced(given, found.append)
         for branch in found:
             if branch._schedule is not self:
                 raise InvalidRequest(f"{branch!r} belongs to another DAG or an earlier try", self._id)
@@ -480,9 +480,20 @@ def _tokens_of(calls: Iterable[_Call]) -> tuple[Token, ...]:
 
 def _with_values(given: Any) -> Any:
     # The values of branches can be large, and need no search.
-    if seems_to_contain(replaced(given, Branch, lambda _: None), Branch):
+    if Branch in map(type, reachable(_replaced(given, lambda _: None))):
         _telemetry.logger().warning("a branch in an object is not its value: use its result()")
-    return replaced(given, Branch, lambda branch: branch._call.value)
+    return _replaced(given, lambda branch: branch._call.value)
+
+
+def _replaced(given: Any, replace: Callable[[Branch[Any]], Any]) -> Any:
+    """Copy lists, tuples and dicts, with each branch replaced."""
+    if isinstance(given, Branch):
+        return replace(given)
+    if type(given) in (list, tuple):
+        return type(given)(_replaced(one, replace) for one in given)
+    if type(given) is dict:
+        return {key: _replaced(one, replace) for key, one in given.items()}
+    return given
 
 
 DEADLINE_S = 300.0
