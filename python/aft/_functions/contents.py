@@ -69,9 +69,13 @@ def parts_of(value: Any) -> Collection[Any]:
     return _uploads_of(value)
 
 
+def is_form(value: object) -> bool:
+    """Whether this is a form of Django, or a form or a field of WTForms."""
+    return hasattr(type(value), "is_multipart") or hasattr(type(value), "populate_obj")
+
+
 def _uploads_of(form: Any) -> Collection[Any]:
-    """Give the way to the files of a form of Django, or of a form or a field of WTForms."""
-    if not (hasattr(type(form), "is_multipart") or hasattr(type(form), "populate_obj")):
+    if not is_form(form):
         return ()
     stored = getattr(form, "__dict__", {})
     return [*map(stored.get, ("files", "data", "form", "entries")), *stored.get("_fields", {}).values()]

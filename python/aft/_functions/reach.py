@@ -37,4 +37,6 @@ def _referents(value: Any) -> Collection[Any]:
     # The globals of a function lead to the whole program.
     if type(value) is types.FunctionType:
         return (*(value.__closure__ or ()), *(value.__defaults__ or ()))
+    if type(value) in (list, tuple, set, dict) and len(value) > SAMPLED_OBJECTS:
+        return tuple(itertools.islice(value.values() if type(value) is dict else value, SAMPLED_OBJECTS))
     return gc.get_referents(value)

@@ -15,7 +15,7 @@ import operator
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, TypeVar
 
-from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
+from aft._functions.contents import PLAIN, Contents, is_form, parts_of, warn_of_change
 from aft._functions.reach import reachable
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
@@ -53,7 +53,7 @@ def renewing(
     # Other threads may share a stream in any other object, so that one is not rewound.
     if seen:
         call = _watching(
-            call, lambda: _has_used_stream((args, kwargs), sources), "a stream in an object"
+            call, lambda: _has_used_stream((args, kwargs), sources), "perhaps a stream in an object"
         )
     if not sources:
         return call
@@ -62,7 +62,9 @@ def renewing(
     @functools.wraps(call)
     def renewed(txn: Any) -> T:
         for number, mark in enumerate(marks):
-            mark.restore("an argument" if number < arguments else "a variable")
+            # A form keeps what its validation has read, and a read of a closed file raises.
+            if not (mark.is_closed and any(map(is_form, seen.values()))):
+                mark.restore("an argument" if number < arguments else "a variable")
         marks[:] = marks or map(_Mark, sources)
         return call(txn)
 
@@ -75,10 +77,13 @@ def has_source(values: Collection[Any]) -> bool:
 
 
 def _has_used_stream(values: Collection[Any], rewound: list[Any]) -> bool:
-    return any(map(_position_of, filter(_is_input, reachable(values, rewound))))
+    found = filter(_is_input, reachable(values, rewound))
+    return any(not _is_stream(source) or _position_of(source) != 0 for source in found)
 
 
 def _is_input(value: Any) -> bool:
+    if type(value).__module__ in ("builtins", "_csv"):
+        return hasattr(type(value), "__next__")
     # A wrapper without its stream raises.
     with contextlib.suppress(AttributeError, ValueError):
         return issubclass(type(value), io.IOBase) and not _is_output(value)
@@ -177,6 +182,11 @@ class _Mark:
     def __init__(self, source: Any) -> None:
         self._source = source
         self._position = _position_of(source)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether a run has closed the stream."""
+        return getattr(self._source, "closed", False) is True
 
     def restore(self, role: str) -> None:
         """Rewind the source, or raise unless it is untouched. ``role`` is for the error."""
