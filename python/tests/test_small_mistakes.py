@@ -84,10 +84,13 @@ def test_a_file_is_rewound_in_a_form_and_gets_a_warning_in_another_object(client
 
 def test_a_form_may_close_its_file_and_gets_a_warning_for_an_iterator(client, caplog):
     form = type("Form", (), {"is_multipart": None})()
-    form.files, form.cleaned_data = {"amounts": io.BytesIO()}, {"rows": iter(["10"])}
+    form.files, form.cleaned_data = {"amounts": io.BytesIO()}, {"rows": itertools.chain()}
     dag.run(lambda form: form.files["amounts"].close() or book_all([10, 20]), form, client=client)
     assert client.get("total") == b"30"
     assert "a stream in an object" in caplog.text
+    assert "the closed file" in caplog.text
+    with pytest.raises(aft.InvalidRequest):
+        dag.run(lambda _, file: file.close() or book_all([10, 20]), form, io.BytesIO(), client=client)
 
 
 @dag.function

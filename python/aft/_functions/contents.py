@@ -18,7 +18,11 @@ class Contents:
     """The parts of some values before the first run. None is restored: threads may share it."""
 
     def __init__(self, values: Iterable[Any]) -> None:
-        changeable = (value for value in values if not isinstance(value, (tuple, frozenset, *_VIEWS)))
+        watched = (
+            getattr(value, "__dict__", {}).get("cleaned_data") if is_form(value) else value
+            for value in values
+        )
+        changeable = (value for value in watched if not isinstance(value, (tuple, frozenset, *_VIEWS)))
         self._before = [(value, parts) for value in changeable if (parts := tuple(parts_of(value)))]
 
     def __bool__(self) -> bool:

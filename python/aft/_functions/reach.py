@@ -34,6 +34,9 @@ def _by_distance(value: object, seen: set[int]) -> Iterator[Any]:
 
 
 def _referents(value: Any) -> Collection[Any]:
+    # The pipes and sockets of a client are no input.
+    if str(type(value).__module__).partition(".")[0] == "aft":
+        return ()
     # The globals of a function lead to the whole program.
     if type(value) is types.FunctionType:
         return (*(value.__closure__ or ()), *(value.__defaults__ or ()))

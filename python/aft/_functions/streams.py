@@ -62,8 +62,10 @@ def renewing(
     @functools.wraps(call)
     def renewed(txn: Any) -> T:
         for number, mark in enumerate(marks):
-            # A form keeps what its validation has read, and a read of a closed file raises.
-            if not (mark.is_closed and any(map(is_form, seen.values()))):
+            # A form keeps what its validation has read, so the next run may need no file.
+            if mark.is_closed and _is_of_form(sources[number], seen.values()):
+                warn_of_change("the closed file of a form")
+            else:
                 mark.restore("an argument" if number < arguments else "a variable")
         marks[:] = marks or map(_Mark, sources)
         return call(txn)
@@ -78,16 +80,21 @@ def has_source(values: Collection[Any]) -> bool:
 
 def _has_used_stream(values: Collection[Any], rewound: list[Any]) -> bool:
     found = filter(_is_input, reachable(values, rewound))
-    return any(not _is_stream(source) or _position_of(source) != 0 for source in found)
+    return any(not issubclass(type(source), io.IOBase) or _position_of(source) != 0 for source in found)
 
 
 def _is_input(value: Any) -> bool:
-    if type(value).__module__ in ("builtins", "_csv"):
-        return hasattr(type(value), "__next__")
+    kind = type(value)
+    if not issubclass(kind, io.IOBase):
+        return hasattr(kind, "__next__") and not issubclass(kind, _ENDLESS)
     # A wrapper without its stream raises.
     with contextlib.suppress(AttributeError, ValueError):
-        return issubclass(type(value), io.IOBase) and not _is_output(value)
+        return bool(value.closed or value.readable())
     return False
+
+
+def _is_of_form(source: Any, values: Collection[Any]) -> bool:
+    return id(source) in map(id, _sources_in(list(filter(is_form, values)), DEPTH_MAX, {}))
 
 
 def _watching(
