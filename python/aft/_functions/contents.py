@@ -18,11 +18,7 @@ class Contents:
     """The parts of some values before the first run. None is restored: threads may share it."""
 
     def __init__(self, values: Iterable[Any]) -> None:
-        watched = (
-            getattr(value, "__dict__", {}).get("cleaned_data") if is_form(value) else value
-            for value in values
-        )
-        changeable = (value for value in watched if not isinstance(value, (tuple, frozenset, *_VIEWS)))
+        changeable = (value for value in values if not isinstance(value, (tuple, frozenset, *_VIEWS)))
         self._before = [(value, parts) for value in changeable if (parts := tuple(parts_of(value)))]
 
     def __bool__(self) -> bool:
@@ -82,4 +78,7 @@ def _uploads_of(form: Any) -> Collection[Any]:
     if not is_form(form):
         return ()
     stored = getattr(form, "__dict__", {})
-    return [*map(stored.get, ("files", "data", "form", "entries")), *stored.get("_fields", {}).values()]
+    return [
+        *map(stored.get, ("files", "data", "form", "forms", "entries")),
+        *stored.get("_fields", {}).values(),
+    ]

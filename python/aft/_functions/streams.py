@@ -39,31 +39,27 @@ def renewing(
     """
     seen: dict[int, Any] = {}
     sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
-    if seen and (contents := Contents(seen.values())):
-        call = _watching(call, contents.has_changed, "an argument")
     variables = variables_of(function)
-    if variables and (contents := Contents(variables)):
-        call = _watching(call, contents.has_lost_items, "a variable")
     arguments = len(sources)
     for value in variables:
         source = _source_of(value)
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
         sources.append(source)
-    # Other threads may share a stream in any other object, so that one is not rewound.
     if seen:
-        call = _watching(
-            call, lambda: _has_used_stream((args, kwargs), sources), "perhaps a stream in an object"
-        )
+        call = _watching_arguments(call, (args, kwargs), seen, sources)
+    if variables and (contents := Contents(variables)):
+        call = _watching(call, contents.has_lost_items, "a variable")
     if not sources:
         return call
     marks: list[_Mark] = []
+    of_forms = set(map(id, _sources_in(list(filter(is_form, seen.values())), DEPTH_MAX, {})))
 
     @functools.wraps(call)
     def renewed(txn: Any) -> T:
         for number, mark in enumerate(marks):
             # A form keeps what its validation has read, so the next run may need no file.
-            if mark.is_closed and _is_of_form(sources[number], seen.values()):
+            if mark.is_closed and id(sources[number]) in of_forms:
                 warn_of_change("the closed file of a form")
             else:
                 mark.restore("an argument" if number < arguments else "a variable")
@@ -89,12 +85,22 @@ def _is_input(value: Any) -> bool:
         return hasattr(kind, "__next__") and not issubclass(kind, _ENDLESS)
     # A wrapper without its stream raises.
     with contextlib.suppress(AttributeError, ValueError):
-        return bool(value.closed or value.readable())
+        return not _is_output(value)
     return False
 
 
-def _is_of_form(source: Any, values: Collection[Any]) -> bool:
-    return id(source) in map(id, _sources_in(list(filter(is_form, values)), DEPTH_MAX, {}))
+def _watching_arguments(
+    call: Callable[[Any], T], arguments: tuple[Any, ...], seen: dict[int, Any], rewound: list[Any]
+) -> Callable[[Any], T]:
+    """Warn of the changes that no rewind undoes. Other threads may share a stream in an object."""
+    forms = filter(is_form, seen.values())
+    cleaned = [getattr(form, "__dict__", {}).get("cleaned_data") for form in forms]
+    watched = dict(seen)
+    # The search notes each container on its way.
+    list(_sources_in(cleaned, DEPTH_MAX, watched))
+    if contents := Contents(watched.values()):
+        call = _watching(call, contents.has_changed, "an argument")
+    return _watching(call, lambda: _has_used_stream(arguments, rewound), "perhaps a stream in an object")
 
 
 def _watching(
