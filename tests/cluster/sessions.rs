@@ -292,3 +292,15 @@ fn a_cumulative_token_shows_commits_from_before_the_first_gossip() {
     let txn = begin_with_one_scan(&mut cluster, 1, vec![token]);
     assert_eq!(cluster.get(1, &txn, &["early"]), Ok(vec![some("1")]));
 }
+
+/// The store has forgotten an id, which commits again. Another node still remembers the first commit.
+#[test]
+fn a_token_is_not_taken_for_an_earlier_commit_of_its_id() {
+    let mut cluster = Cluster::new(2);
+    let first = cluster.write(0, &[("k", "one")]).expect("a token");
+    cluster.network(|_, message| !matches!(message, PeerMessage::Commits(_)));
+    cluster.begin_after(1, vec![first.clone()]).expect("a start");
+    let second = SessionToken { at: aft_core::Timestamp(first.at.0 + 1), ..first.clone() };
+    assert!(cluster.node(1).can_read(&first));
+    assert!(!cluster.node(1).can_read(&second));
+}

@@ -18,6 +18,10 @@ impl Attempt {
             .required
             .entry(required.token.attempt.transaction_id())
             .or_insert_with(|| required.clone());
+        // An id that the store has forgotten can commit again. All nodes know its first commit by then.
+        if SessionToken::CUMULATIVE < known.token.at && known.token.at < required.token.at {
+            known.clone_from(required);
+        }
         // A cumulative token includes its own commit.
         if required.token.is_cumulative() {
             known.token.clone_from(&required.token);

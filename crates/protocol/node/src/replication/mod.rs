@@ -175,7 +175,7 @@ impl Replication {
         // The token may name another attempt of the id than the one that committed.
         let base = token.attempt.transaction_id();
         let made_here = |(origin, _): &(Origin, u64)| *origin == self.config.origin();
-        self.seen_commits.has(&base)
+        self.seen_commits.has(&(base, token.at))
             || self.is_superseded(token)
             || token.place.as_ref().is_some_and(made_here)
     }

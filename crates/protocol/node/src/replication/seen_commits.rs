@@ -1,7 +1,7 @@
 //! Seen commits: commits of other nodes that this node has learned recently. A client with a token of such a commit
 //! reads the commit or newer versions here.
 //!
-//! The node keeps only a hash of each commit's transaction id. If a token is not found here, the node asks the store.
+//! The node keeps only a hash of each commit's transaction id and timestamp. If a token is not found here, the node asks the store.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash};

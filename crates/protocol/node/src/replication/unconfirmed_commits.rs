@@ -124,8 +124,13 @@ impl Replication {
         self.load(turn.now, &commit);
         self.news.note(&commit);
         if has_same_keys(&commit, told) {
-            self.seen_commits.note(&commit.version.writer.transaction_id());
+            self.note_seen(&commit);
         }
+    }
+
+    /// The timestamp belongs to the name, because an id that the store has forgotten can commit again.
+    fn note_seen(&mut self, commit: &Commit) {
+        self.seen_commits.note(&(commit.version.writer.transaction_id(), commit.version.timestamp));
     }
 
     /// Learns a commit that the store has.
@@ -137,7 +142,7 @@ impl Replication {
         self.confirm_commit(commit);
         self.load(turn.now, commit);
         if commit.replica != self.config.address {
-            self.seen_commits.note(&commit.version.writer.transaction_id());
+            self.note_seen(commit);
         }
     }
 

@@ -130,6 +130,8 @@ impl Transactions {
         }
         // An attempt that ended here without writes says nothing about other attempts of the id.
         let decided = self.attempts.outcomes.decided(&token.attempt.transaction_id());
-        matches!(decided, Some(Decided::Committed(Some(_)))) || self.replication.is_readable(token)
+        // An id that the store has forgotten can commit again.
+        matches!(decided, Some(Decided::Committed(Some(known))) if known.at >= token.at)
+            || self.replication.is_readable(token)
     }
 }
