@@ -166,7 +166,7 @@ def test_a_job_that_has_timed_out_keeps_its_place_and_holds_up_no_end(world: Wor
 def test_a_coroutine_is_cancelled_at_its_time_out(world: World, caplog) -> None:
     worker, loops = aft.Worker(world.client, "shop"), []
 
-    @worker.on("pay", timeout=0.05, tries=1)
+    @worker.on("pay", timeout=1, tries=1)
     async def pay(message):
         loops.append(asyncio.get_running_loop())
         await asyncio.Event().wait()
