@@ -82,6 +82,19 @@ def test_a_file_is_rewound_in_a_form_and_gets_a_warning_in_another_object(client
     assert ("a stream in an object" in caplog.text) != is_form
 
 
+def test_a_form_in_a_closure_is_rewound_and_its_late_validation_gets_a_warning(client, caplog):
+    form = type("Form", (), {"is_multipart": None})()
+    form.files = {"amounts": io.BytesIO(b"10 20")}
+
+    def plan():
+        form._errors = {}
+        return book_file(form)
+
+    dag.run(plan, client=client)
+    assert client.get("total") == b"30"
+    assert "has changed" in caplog.text
+
+
 def test_a_form_may_close_its_file_and_gets_a_warning_for_an_iterator(client, caplog):
     form = type("Form", (), {"is_multipart": None})()
     form.files, form.cleaned_data = {"amounts": io.BytesIO()}, {"rows": itertools.chain()}

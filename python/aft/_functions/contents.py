@@ -77,8 +77,9 @@ def is_form(value: object) -> bool:
 def _uploads_of(form: Any) -> Collection[Any]:
     if not is_form(form):
         return ()
+    # Django validates only once. `_errors` shows as a change that a run has done so.
     stored = getattr(form, "__dict__", {})
     return [
-        *map(stored.get, ("files", "data", "form", "forms", "entries")),
+        *map(stored.get, ("files", "data", "form", "forms", "entries", "_errors")),
         *stored.get("_fields", {}).values(),
     ]

@@ -41,6 +41,8 @@ def renewing(
     sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
     variables = variables_of(function)
     arguments = len(sources)
+    if variables:
+        sources += _sources_in(list(filter(is_form, variables)), DEPTH_MAX, seen)
     for value in variables:
         source = _source_of(value)
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
@@ -85,7 +87,7 @@ def _is_input(value: Any) -> bool:
         return hasattr(kind, "__next__") and not issubclass(kind, _ENDLESS)
     # A wrapper without its stream raises.
     with contextlib.suppress(AttributeError, ValueError):
-        return not _is_output(value)
+        return bool(value.closed or value.readable())
     return False
 
 
@@ -100,7 +102,9 @@ def _watching_arguments(
     list(_sources_in(cleaned, DEPTH_MAX, watched))
     if contents := Contents(watched.values()):
         call = _watching(call, contents.has_changed, "an argument")
-    return _watching(call, lambda: _has_used_stream(arguments, rewound), "perhaps a stream in an object")
+    return _watching(
+        call, lambda: _has_used_stream((arguments, cleaned), rewound), "perhaps a stream in an object"
+    )
 
 
 def _watching(

@@ -13,6 +13,8 @@ import types
 from collections.abc import Iterable
 from typing import Any
 
+from aft._functions.contents import is_form
+
 DEPTH_MAX = 4
 """How many attributes, items and inner functions may lie between a function and a stream."""
 
@@ -36,7 +38,7 @@ class _Role(enum.Enum):
 
 
 def variables_of(function: object) -> list[Any]:
-    """List the streams, iterators and collections that a function names, and may use up."""
+    """List the streams, iterators, forms and collections that a function names, and may use up."""
     search = _Search()
     if type(function) is types.FunctionType:
         search.function(function, (), DEPTH_MAX)
@@ -73,7 +75,7 @@ class _Search:
             role = _role_of(type(value))
             if role is _Role.NONE:
                 continue
-            if role is _Role.SOURCE or _may_iterate(value, role, names):
+            if role is _Role.SOURCE or _may_iterate(value, role, names) or is_form(value):
                 self.found[id(value)] = value
             # An object with `read` may be no stream itself, but hold one.
             if depth:
