@@ -87,7 +87,8 @@ class _Search:
             is_namespace = issubclass(type(value), (types.ModuleType, type))
             self.values(_attributes(value, names), names, 0 if is_namespace else depth)
         elif role is _Role.COLLECTION:
-            if not names.isdisjoint(_REMOVING_METHODS):
+            # A single item is usually a flag that tells the first run from the others.
+            if not names.isdisjoint(_REMOVING_METHODS) and len(value) > 1:
                 self.collections.append(value)
             self._items(value.values() if type(value) is dict else value, names, depth)
         elif isinstance(value, functools.partial):
