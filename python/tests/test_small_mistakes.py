@@ -69,41 +69,25 @@ def test_a_file_behind_the_descriptor_of_a_field_is_rewound(client):
     assert client.get("total") == b"30"
 
 
-def book_file(form):
-    return book_all([*map(int, form.files["amounts"].read().split())])
+def book_file(holder):
+    return book_all([*map(int, holder.files["amounts"].read().split())])
 
 
-@pytest.mark.parametrize("is_form", [True, False])
-def test_a_file_is_rewound_in_a_form_and_gets_a_warning_in_another_object(client, caplog, is_form):
-    form = type("Form", (), {"is_multipart": None} if is_form else {})()
-    form.files = {"amounts": io.BytesIO(b"10 20")}
-    dag.run(book_file, form, client=client)
-    assert (client.get("total") == b"30") == is_form
-    assert ("a stream in an object" in caplog.text) != is_form
+@pytest.mark.parametrize("kind", [type("Form", (), {"is_multipart": None}), collections.Counter])
+@pytest.mark.parametrize("is_argument", [True, False])
+def test_a_used_file_in_an_object_gets_a_warning(client, caplog, kind, is_argument):
+    holder = kind()
+    holder.files = {"amounts": io.BytesIO(b"10 20")}
+    plan = (book_file, holder) if is_argument else (lambda: book_file(holder),)
+    dag.run(*plan, client=client)
+    assert "a stream in an object" in caplog.text
 
 
-def test_a_form_in_a_closure_is_rewound_and_its_late_validation_gets_a_warning(client, caplog):
+def test_a_form_may_close_its_file(client):
     form = type("Form", (), {"is_multipart": None})()
-    form.files = {"amounts": io.BytesIO(b"10 20")}
-
-    def plan():
-        form._errors = {}
-        return book_file(form)
-
-    dag.run(plan, client=client)
-    assert client.get("total") == b"30"
-    assert "has changed" in caplog.text
-
-
-def test_a_form_may_close_its_file_and_gets_a_warning_for_an_iterator(client, caplog):
-    form = type("Form", (), {"is_multipart": None})()
-    form.files, form.cleaned_data = {"amounts": io.BytesIO()}, {"rows": itertools.chain()}
+    form.files = {"amounts": io.BytesIO()}
     dag.run(lambda form: form.files["amounts"].close() or book_all([10, 20]), form, client=client)
     assert client.get("total") == b"30"
-    assert "a stream in an object" in caplog.text
-    assert "the closed file" in caplog.text
-    with pytest.raises(aft.InvalidRequest):
-        dag.run(lambda _, file: file.close() or book_all([10, 20]), form, io.BytesIO(), client=client)
 
 
 @dag.function

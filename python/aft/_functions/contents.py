@@ -66,20 +66,4 @@ def parts_of(value: Any) -> Collection[Any]:
         # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
         attributes = tuple(getattr(value, "__dict__", {}).values())
         return [one for one in attributes if type(one) in (dict, list)]
-    return _uploads_of(value)
-
-
-def is_form(value: object) -> bool:
-    """Whether this is a form of Django, or a form or a field of WTForms."""
-    return hasattr(type(value), "is_multipart") or hasattr(type(value), "populate_obj")
-
-
-def _uploads_of(form: Any) -> Collection[Any]:
-    if not is_form(form):
-        return ()
-    # Django validates only once. `_errors` shows as a change that a run has done so.
-    stored = getattr(form, "__dict__", {})
-    return [
-        *map(stored.get, ("files", "data", "form", "forms", "entries", "_errors")),
-        *stored.get("_fields", {}).values(),
-    ]
+    return ()

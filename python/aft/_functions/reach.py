@@ -8,7 +8,7 @@ import types
 from collections.abc import Collection, Iterator
 from typing import Any
 
-DEPTH_MAX = 10
+DEPTH_MAX = 16
 SAMPLED_OBJECTS = 2000
 
 _PROGRAM = (type, types.ModuleType, types.FrameType)

@@ -15,9 +15,9 @@ import operator
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, TypeVar
 
-from aft._functions.contents import PLAIN, Contents, is_form, parts_of, warn_of_change
+from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
 from aft._functions.reach import reachable
-from aft._functions.variables import variables_of
+from aft._functions.variables import may_hold_uploads, variables_of
 from aft.errors import InvalidRequest
 
 T = TypeVar("T")
@@ -41,30 +41,21 @@ def renewing(
     sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
     variables = variables_of(function)
     arguments = len(sources)
-    if variables:
-        sources += _sources_in(list(filter(is_form, variables)), DEPTH_MAX, seen)
     for value in variables:
         source = _source_of(value)
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
         sources.append(source)
-    if seen:
-        call = _watching_arguments(call, (args, kwargs), seen, sources)
-    if variables and (contents := Contents(variables)):
-        call = _watching(call, contents.has_lost_items, "a variable")
+    if seen or variables:
+        call = _watching_input(call, list(seen.values()), variables, sources)
     if not sources:
         return call
     marks: list[_Mark] = []
-    of_forms = set(map(id, _sources_in(list(filter(is_form, seen.values())), DEPTH_MAX, {})))
 
     @functools.wraps(call)
     def renewed(txn: Any) -> T:
         for number, mark in enumerate(marks):
-            # A form keeps what its validation has read, so the next run may need no file.
-            if mark.is_closed and id(sources[number]) in of_forms:
-                warn_of_change("the closed file of a form")
-            else:
-                mark.restore("an argument" if number < arguments else "a variable")
+            mark.restore("an argument" if number < arguments else "a variable")
         marks[:] = marks or map(_Mark, sources)
         return call(txn)
 
@@ -91,20 +82,16 @@ def _is_input(value: Any) -> bool:
     return False
 
 
-def _watching_arguments(
-    call: Callable[[Any], T], arguments: tuple[Any, ...], seen: dict[int, Any], rewound: list[Any]
+def _watching_input(
+    call: Callable[[Any], T], arguments: list[Any], variables: list[Any], rewound: list[Any]
 ) -> Callable[[Any], T]:
     """Warn of the changes that no rewind undoes. Other threads may share a stream in an object."""
-    forms = filter(is_form, seen.values())
-    cleaned = [getattr(form, "__dict__", {}).get("cleaned_data") for form in forms]
-    watched = dict(seen)
-    # The search notes each container on its way.
-    list(_sources_in(cleaned, DEPTH_MAX, watched))
-    if contents := Contents(watched.values()):
+    if contents := Contents(arguments):
         call = _watching(call, contents.has_changed, "an argument")
-    return _watching(
-        call, lambda: _has_used_stream((arguments, cleaned), rewound), "perhaps a stream in an object"
-    )
+    if contents := Contents(value for value in variables if not may_hold_uploads(type(value))):
+        call = _watching(call, contents.has_lost_items, "a variable")
+    holders = [*arguments, *(value for value in variables if may_hold_uploads(type(value)))]
+    return _watching(call, lambda: _has_used_stream(holders, rewound), "perhaps a stream in an object")
 
 
 def _watching(

@@ -13,8 +13,6 @@ import types
 from collections.abc import Iterable
 from typing import Any
 
-from aft._functions.contents import is_form
-
 DEPTH_MAX = 4
 """How many attributes, items and inner functions may lie between a function and a stream."""
 
@@ -38,7 +36,7 @@ class _Role(enum.Enum):
 
 
 def variables_of(function: object) -> list[Any]:
-    """List the streams, iterators, forms and collections that a function names, and may use up."""
+    """List the streams, iterators and collections that a function names, and may use up."""
     search = _Search()
     if type(function) is types.FunctionType:
         search.function(function, (), DEPTH_MAX)
@@ -75,8 +73,10 @@ class _Search:
             role = _role_of(type(value))
             if role is _Role.NONE:
                 continue
-            if role is _Role.SOURCE or _may_iterate(value, role, names) or is_form(value):
+            if role is _Role.SOURCE or _may_iterate(value, role, names):
                 self.found[id(value)] = value
+            elif role is _Role.OBJECT and may_hold_uploads(type(value)):
+                self.collections.append(value)
             # An object with `read` may be no stream itself, but hold one.
             if depth:
                 self._inside(value, role, names, depth - 1)
@@ -106,6 +106,12 @@ class _Search:
         self.values(tuple(itertools.islice(items, SAMPLED_ITEMS)), names, depth)
         if len(self.found) > count and len(items) > SAMPLED_ITEMS:
             self.values(tuple(items), names, depth)
+
+
+def may_hold_uploads(kind: type) -> bool:
+    """Whether this is a form of Django or WTForms, or a mapping whose items the search does not see."""
+    is_form = hasattr(kind, "is_multipart") or hasattr(kind, "populate_obj")
+    return is_form or (kind is not dict and hasattr(kind, "keys") and hasattr(kind, "items"))
 
 
 def _may_iterate(value: object, role: _Role, names: frozenset[str]) -> bool:
