@@ -42,7 +42,7 @@ def renewing(
     variables = variables_of(function)
     arguments = len(sources)
     for value in variables:
-        source = _source_of(value)
+        source = None if may_hold_uploads(type(value)) else _source_of(value)
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
         sources.append(source)
@@ -186,11 +186,6 @@ class _Mark:
     def __init__(self, source: Any) -> None:
         self._source = source
         self._position = _position_of(source)
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether a run has closed the stream."""
-        return getattr(self._source, "closed", False) is True
 
     def restore(self, role: str) -> None:
         """Rewind the source, or raise unless it is untouched. ``role`` is for the error."""
