@@ -69,7 +69,7 @@ def test_a_file_behind_the_descriptor_of_a_field_is_rewound(client):
     assert client.get("total") == b"30"
 
 
-def book_file(holder):
+def book_file(holder, _rows=()):
     return book_all([*map(int, holder.files["amounts"].read().split())])
 
 
@@ -78,7 +78,11 @@ def book_file(holder):
 def test_a_used_file_in_an_object_gets_a_warning(client, caplog, kind, is_argument):
     holder = kind()
     holder.files = {"amounts": io.BytesIO(b"10 20")}
-    plan = (book_file, holder) if is_argument else (lambda: book_file(holder),)
+    plan = (
+        (book_file, holder, [[row] for row in range(3000)])
+        if is_argument
+        else (lambda: book_file(holder),)
+    )
     dag.run(*plan, client=client)
     assert "a stream in an object" in caplog.text
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import gc
 import itertools
 import types
+from collections import Counter
 from collections.abc import Collection, Iterator
 from typing import Any
 
 DEPTH_MAX = 16
 SAMPLED_OBJECTS = 2000
+SAMPLED_OF_CLASS = 8
 
 _PROGRAM = (type, types.ModuleType, types.FrameType)
 
@@ -17,6 +19,15 @@ _PROGRAM = (type, types.ModuleType, types.FrameType)
 def reachable(value: object, skipped: Collection[Any] = ()) -> Iterator[Any]:
     """Give the nearest objects first. The search enters none of ``skipped``."""
     return itertools.islice(_by_distance(value, set(map(id, skipped))), SAMPLED_OBJECTS)
+
+
+def reachable_by_class(values: Collection[Any], skipped: Collection[Any] = ()) -> Iterator[Any]:
+    """Search from the first values of each class apart, so that many rows hide no form."""
+    counts: Counter[int] = Counter()
+    for value in values:
+        counts[id(type(value))] += 1
+        if counts[id(type(value))] <= SAMPLED_OF_CLASS and type(value) not in (list, tuple, dict):
+            yield from reachable([value], skipped)
 
 
 def _by_distance(value: object, seen: set[int]) -> Iterator[Any]:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, TypeVar
 
 from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
-from aft._functions.reach import reachable
+from aft._functions.reach import reachable_by_class
 from aft._functions.variables import may_hold_uploads, variables_of
 from aft.errors import InvalidRequest
 
@@ -64,11 +64,14 @@ def renewing(
 
 def has_source(values: Collection[Any]) -> bool:
     """Whether a run can use up a part of these arguments."""
-    return bool(list(_sources_in(values, DEPTH_MAX, {}))) or any(map(_is_input, reachable(values)))
+    seen: dict[int, Any] = {}
+    if list(_sources_in(values, DEPTH_MAX, seen)):
+        return True
+    return any(map(_is_input, reachable_by_class(seen.values())))
 
 
 def _has_used_stream(values: Collection[Any], rewound: list[Any]) -> bool:
-    found = filter(_is_input, reachable(values, rewound))
+    found = filter(_is_input, reachable_by_class(values, rewound))
     return any(not issubclass(type(source), io.IOBase) or _position_of(source) != 0 for source in found)
 
 
