@@ -5,13 +5,11 @@ from __future__ import annotations
 import gc
 import itertools
 import types
-from collections import Counter
 from collections.abc import Collection, Iterator
 from typing import Any
 
 DEPTH_MAX = 16
 SAMPLED_OBJECTS = 2000
-SAMPLED_OF_CLASS = 8
 
 _PROGRAM = (type, types.ModuleType, types.FrameType)
 
@@ -22,12 +20,10 @@ def reachable(value: object, skipped: Collection[Any] = ()) -> Iterator[Any]:
 
 
 def reachable_by_class(values: Collection[Any], skipped: Collection[Any] = ()) -> Iterator[Any]:
-    """Search from the first values of each class apart, so that many rows hide no form."""
-    counts: Counter[int] = Counter()
-    for value in values:
-        counts[id(type(value))] += 1
-        if counts[id(type(value))] <= SAMPLED_OF_CLASS and type(value) not in (list, tuple, dict):
-            yield from reachable([value], skipped)
+    """Also search from one value of each class, so that many rows hide no form."""
+    examples = {id(type(value)): value for value in values if type(value) not in (list, tuple, dict)}
+    yield from reachable(values, skipped)
+    yield from reachable(list(examples.values()), skipped)
 
 
 def _by_distance(value: object, seen: set[int]) -> Iterator[Any]:

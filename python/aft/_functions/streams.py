@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, TypeVar
 
 from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
-from aft._functions.reach import reachable_by_class
+from aft._functions.reach import reachable, reachable_by_class
 from aft._functions.variables import may_hold_uploads, variables_of
 from aft.errors import InvalidRequest
 
@@ -64,10 +64,7 @@ def renewing(
 
 def has_source(values: Collection[Any]) -> bool:
     """Whether a run can use up a part of these arguments."""
-    seen: dict[int, Any] = {}
-    if list(_sources_in(values, DEPTH_MAX, seen)):
-        return True
-    return any(map(_is_input, reachable_by_class(seen.values())))
+    return any(map(_is_input, reachable(values)))
 
 
 def _has_used_stream(values: Collection[Any], rewound: list[Any]) -> bool:
