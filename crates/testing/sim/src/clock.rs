@@ -29,11 +29,18 @@ const WILD_NS: i64 = 50 * 365 * 24 * WRONG_NS;
 pub(super) const HEARD_FOR: Duration = Duration::from_secs(80);
 const ABLE: &str = "a node whose clock is right commits";
 
+/// The moment at which a node has decided on a refusal.
+#[derive(Clone, Copy)]
+struct Settling {
+    at: Duration,
+    is_announced_ahead: bool,
+}
+
 /// A wall clock with its errors.
 #[derive(Default)]
 pub(super) struct WallClock {
     /// When the node first asked the store to abort each id. It reports a refusal only after the store's answer.
-    pub(super) settling: BTreeMap<TransactionId, Duration>,
+    settling: BTreeMap<TransactionId, Settling>,
     offset_ns: i64,
     /// Drift in millionths. A positive drift makes the clock too fast. It began at `drifts_from`.
     drift_ppm: i64,
@@ -191,6 +198,13 @@ impl World<'_> {
         timestamp.0 > self.right_ns() + RIGHT_NS.unsigned_abs()
     }
 
+    /// A node asks the store to abort an id. The store may refute the cause before it answers.
+    pub(super) fn note_settling(&mut self, number: usize, id: &TransactionId) {
+        let is_announced_ahead = self.is_announced_ahead(number);
+        let settling = Settling { at: self.elapsed, is_announced_ahead };
+        self.sites[number].clock.settling.entry(id.clone()).or_insert(settling);
+    }
+
     /// A node has refused a commit. If the reason is a clock, the refusal is a violation unless this node's
     /// clock or another one was wrong recently.
     pub(super) fn clock_refused(&mut self, number: usize, attempt: &AttemptId, why: &Refusal) {
@@ -199,13 +213,14 @@ impl World<'_> {
             return;
         }
         let settling = self.sites[number].clock.settling.get(&attempt.transaction_id());
-        let elapsed = settling.copied().unwrap_or(self.elapsed);
+        let elapsed = settling.map_or(self.elapsed, |settling| settling.at);
         let others = self.sites.iter().enumerate().filter(|(site, _)| *site != number);
         let wrong = others.filter(|(_, site)| !site.clock.is_right(elapsed)).count();
         // A commit that is ahead of all right clocks can stop transactions that touch its keys.
         let may_be_ahead = is_ahead
             && (self.is_anything_ahead()
                 || self.was_anything_ahead()
+                || settling.is_some_and(|settling| settling.is_announced_ahead)
                 || self.is_announced_ahead(number));
         // To a node, a pause that only its wall clock shows is a step of that clock, until it hears of other clocks again.
         let has_stepped = !is_ahead && self.returns_from_hidden_absence(number, elapsed);

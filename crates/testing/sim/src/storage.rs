@@ -34,7 +34,7 @@ pub(super) type CommitWaiters = BTreeMap<AttemptId, Vec<RequestId>>;
 impl World<'_> {
     pub(super) fn store_is_asked(&mut self, site: usize, op: OpId, request: StoreRequest) {
         if let StoreRequest::SettleAborted(id) = &request {
-            self.sites[site].clock.settling.entry(id.clone()).or_insert(self.elapsed);
+            self.note_settling(site, id);
         }
         if self.options.flaw == Some(Flaw::StaleLatestVersion)
             && let StoreRequest::LatestVersions(keys) | StoreRequest::ReadLatest(keys, _) = &request
