@@ -257,6 +257,8 @@ def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):
         ("UPDATE batch SET id = concat((SELECT pg_temp.asks('a')), (SELECT pg_temp.asks('a')))", True),
         ('SELECT FROM batch, "odd-name" WHERE aft.once(id)', True),
         ("TABLE asked", True),
+        ("SELECT ARRAY(TABLE asked)", True),
+        ("CREATE TEMP TABLE answers AS TABLE asked", True),
         ("SELECT pg_temp.cents(1) FROM batch WHERE aft.once(id)", False),
         ("DO $$ BEGIN WHILE pg_temp.asks('a') LOOP UPDATE batch SET id = ''; END LOOP; END $$", False),
     ],

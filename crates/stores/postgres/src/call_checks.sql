@@ -364,7 +364,7 @@ DECLARE
     one_name CONSTANT text := $r$^[^\w()]*(?:\w+"?[.]"?)*(\w+)[^\w()]*[)]$r$;
     -- A function may ask twice on purpose, as in a loop or a trigger.
     single_question CONSTANT text := $r$ at (?:IF|CASE|assignment|RETURN|PERFORM)$|^SQL (?:expression|assignment)|^SQL statement "SELECT\s+\S*once\M$r$;
-    word_of_rows CONSTANT text := $r$\m(?:where|from|values|union)\M|^\s*(?:insert|update|with|table)\M$r$;
+    word_of_rows CONSTANT text := $r$\m(?:where|from|values|union|table)\M|^\s*(?:insert|update|with)\M$r$;
     problem CONSTANT text := 'PostgreSQL has called once twice with one text, for two rows or after a wait, and only the first call is true';
     advice CONSTANT text := replace('Unless the rows are duplicates, write (SELECT aft.once($1)), or a statement of its own.', '"', '');
     code text;
