@@ -171,11 +171,34 @@ BEGIN
 END
 $$;
 
+-- Counts the characters of the client's text that the checks of this statement have read, and tells whether they may read more.
+CREATE OR REPLACE FUNCTION aft.check_may_read_query() RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 800000;
+    -- Enough for all checks of two places, however long the text is.
+    reads_min CONSTANT integer := 8;
+    statement CONSTANT bigint := date_part('epoch', statement_timestamp()) * 1000000;
+    noted CONSTANT bigint[] := nullif(current_setting('aft_call.read', true), '');
+    so_far CONSTANT bigint := CASE noted[1] WHEN statement THEN noted[2] ELSE 0 END;
+    ignored text;
+BEGIN
+    IF so_far >= characters_max THEN
+        RETURN false;
+    END IF;
+    ignored := set_config('aft_call.read', ARRAY[statement, so_far + least(octet_length(current_query()), characters_max / reads_min)]::text, true);
+    RETURN true;
+END
+$$;
+
 -- The statements that run: the start of the client's text, and those of the call stack.
 CREATE OR REPLACE FUNCTION aft.check_statements(stack text, characters_max integer) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-    code text := left(coalesce(current_query(), ''), characters_max);
+    code text := '';
 BEGIN
+    -- With dynamic SQL, each row of a long statement can bring another stack. The client's text is the same for all of them.
+    IF strpos(stack, '"') = 0 OR aft.check_may_read_query() THEN
+        code := left(coalesce(current_query(), ''), characters_max);
+    END IF;
     IF code ~* $r$^\s*execute\s$r$ THEN
         SELECT coalesce(min(statement), '') INTO code FROM pg_prepared_statements
         WHERE lower(name) = substring(lower(code) FROM $r$execute\s+"?(\w+)$r$);
@@ -277,6 +300,24 @@ BEGIN
 END
 $$;
 
+-- Puts check_call's note on the last place aside, and returns the note on another place of this statement, or NULL.
+-- The places of a trigger take turns in each row, and each would otherwise count as new.
+CREATE OR REPLACE FUNCTION aft.check_swap_note(routine text, last_note bigint[], digest bigint) RETURNS bigint[] LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 4000;
+    setting CONSTANT text := 'aft_call.places_of_' || routine;
+    statement CONSTANT text := (date_part('epoch', statement_timestamp()) * 1000000)::bigint;
+    written text := nullif(current_setting(setting, true), '');
+    notes jsonb := written;
+BEGIN
+    IF notes ->> 'statement' IS DISTINCT FROM statement OR length(written) > characters_max THEN
+        notes := jsonb_build_object('statement', statement);
+    END IF;
+    written := set_config(setting, (notes || jsonb_build_object(last_note[1], last_note::text))::text, true);
+    RETURN notes ->> digest::text;
+END
+$$;
+
 -- Warns once in a statement that may evaluate a call of this routine again, and fails if the statement does so.
 CREATE OR REPLACE FUNCTION aft.check_call(routine text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -286,6 +327,8 @@ DECLARE
     -- Otherwise a 0 follows when nothing is left to check.
     setting CONSTANT text := 'aft_call.' || routine;
     noted bigint[] := nullif(current_setting(setting, true), '');
+    -- At the other levels, the statement fails after such a wait.
+    can_recheck CONSTANT boolean := current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable');
     stack text;
     digest bigint;
     risk text := 'none';
@@ -294,19 +337,22 @@ DECLARE
     steps bigint;
     ignored text;
 BEGIN
-    -- At these levels, the statement fails after such a wait.
-    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-        RETURN;
-    END IF;
     GET DIAGNOSTICS stack = PG_CONTEXT;
     digest := hashtextextended(stack, (date_part('epoch', statement_timestamp()) * 1000000)::bigint);
-    IF noted[1] IS DISTINCT FROM digest THEN
-        risk := aft.check_risk(routine, stack);
+    IF noted[1] <> digest THEN
+        noted := aft.check_swap_note(routine, noted, digest);
+        ignored := set_config(setting, coalesce(noted::text, ''), true);
+    END IF;
+    IF noted IS NULL THEN
+        IF routine = 'once' THEN
+            ignored := aft.check_upsert(stack);
+        END IF;
+        risk := CASE WHEN can_recheck THEN aft.check_risk(routine, stack) ELSE 'none' END;
         noted := CASE WHEN risk = 'visible' THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
         ignored := set_config(setting, noted::text, true);
     ELSIF cardinality(noted) = 1 THEN
         ignored := aft.check_offset(routine, stack);
-        risk := CASE WHEN aft.check_may_repeat(routine, stack) THEN 'hidden' ELSE 'none' END;
+        risk := CASE WHEN can_recheck AND aft.check_may_repeat(routine, stack) THEN 'hidden' ELSE 'none' END;
         ignored := set_config(setting, ARRAY[digest, 0]::text, true);
     END IF;
     IF cardinality(noted) <= 3 AND risk = 'none' THEN
@@ -356,6 +402,7 @@ $$;
 CREATE OR REPLACE FUNCTION aft.check_second_once() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     characters_max CONSTANT integer := 1000000;
+    places_max CONSTANT integer := 64;
     any_call CONSTANT text := $r$(?:"?\w+"?[.]"?)?\monce"?\s*[(]$r$;
     -- Parameters, and the names of arguments, of types and of functions that give one value. Literals are gone by then.
     no_column CONSTANT text :=
@@ -378,11 +425,12 @@ BEGIN
     GET DIAGNOSTICS stack = PG_CONTEXT;
     -- A long batch can have many duplicates.
     place := md5(stack || statement_timestamp());
-    IF current_setting('aft_call.second', true) = place THEN
+    IF strpos(current_setting('aft_call.second', true), place) > 0 THEN
         RETURN;
     END IF;
-    PERFORM set_config('aft_call.second', place, true);
-    code := aft.check_bare(aft.check_statements('', characters_max));
+    PERFORM set_config('aft_call.second', left(concat(place, current_setting('aft_call.second', true)), places_max * length(place)), true);
+    -- The statement that has fired a trigger says nothing of the trigger's calls.
+    code := CASE pg_trigger_depth() WHEN 0 THEN aft.check_bare(aft.check_statements('', characters_max)) END;
     around := regexp_split_to_array(code, any_call, 'i');
     arguments := regexp_replace(around[2], no_column, ' ', 'gi');
     only_name := substring(arguments FROM one_name);
@@ -392,7 +440,7 @@ BEGIN
     END LOOP;
     IF caller <> '' THEN
         -- There, the text does not tell a variable from a column. A statement can call the function for each row, too.
-        IF caller ~* single_question AND concat(CASE pg_trigger_depth() WHEN 0 THEN code END, ' ', stack) !~* word_of_rows THEN
+        IF caller ~* single_question AND concat(code, ' ', stack) !~* word_of_rows THEN
             RETURN;
         END IF;
     -- A name is no column if it is a reserved word, or the type in front of a literal.
@@ -418,13 +466,34 @@ CREATE OR REPLACE FUNCTION aft.check_offset(routine text, stack text) RETURNS vo
 DECLARE
     characters_max CONSTANT integer := 100000;
     call_before_offset CONSTANT text := $r$\u0001[^;]*(?<![."])\moffset\s+(?!0\M)$r$;
+    -- Without a fitting index, the server tests all rows before it sorts them.
+    condition_before_page CONSTANT text := $r$\m(?:from|where)\M[^;]*\u0001[^;]*\m(?:order|group)\s+by\M[^;]*(?<![."])\m(?:limit|fetch)\M$r$;
+    advice CONSTANT text := 'Choose the rows in a subquery.';
     code CONSTANT text := aft.check_statements(stack, characters_max);
+    levels text;
 BEGIN
-    IF code !~* $r$\moffset\M$r$ THEN
+    IF code !~* $r$\m(?:offset|limit|fetch)\M$r$ THEN
         RETURN;
     END IF;
-    IF aft.check_levels(code, format($r$\m%s"?\s*[(]$r$, routine), is_strict => false) ~* call_before_offset THEN
-        RAISE WARNING 'PostgreSQL calls % also for the rows that OFFSET skips', routine USING HINT = 'Choose the rows in a subquery.';
+    levels := aft.check_levels(code, format($r$\m%s"?\s*[(]$r$, routine), is_strict => false);
+    IF levels ~* call_before_offset THEN
+        RAISE WARNING 'PostgreSQL calls % also for the rows that OFFSET skips', routine USING HINT = advice;
+    ELSIF levels ~* condition_before_page THEN
+        RAISE WARNING 'PostgreSQL may call % also for the rows that LIMIT leaves out', routine USING HINT = advice;
+    END IF;
+END
+$$;
+
+-- Warns if once guards only the update of an upsert. The insert then leaves no mark, and its duplicate updates the row.
+CREATE OR REPLACE FUNCTION aft.check_upsert(stack text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 100000;
+    call_in_update CONSTANT text := $r$\mon\s+conflict\M[^;]*\mdo\s+update\M(?:(?!\m(?:returning|loop)\M)[^;])*[\u0001\u0002]$r$;
+    code CONSTANT text := aft.check_statements(stack, characters_max);
+BEGIN
+    IF code ~* $r$\mconflict\M$r$ AND aft.check_levels(code, $r$\monce"?\s*[(]$r$, is_strict => false) ~* call_in_update THEN
+        RAISE WARNING 'PostgreSQL does not call once in DO UPDATE for a row that it inserts, so the first duplicate counts'
+            USING HINT = replace('Write INSERT ... SELECT ... WHERE (SELECT aft.once($1)) ON CONFLICT ...', '"', '');
     END IF;
 END
 $$;
@@ -445,5 +514,6 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_may_be_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers,
-    aft.check_views_as_calls, aft.check_early_call, aft.check_statements, aft.check_may_repeat, aft.check_risk, aft.check_relations,
-    aft.check_call, aft.check_hides_once, aft.check_second_once, aft.check_offset, aft.check_text_payload TO PUBLIC;
+    aft.check_views_as_calls, aft.check_early_call, aft.check_may_read_query, aft.check_statements, aft.check_may_repeat, aft.check_risk,
+    aft.check_relations, aft.check_swap_note, aft.check_call, aft.check_hides_once, aft.check_second_once, aft.check_offset,
+    aft.check_upsert, aft.check_text_payload TO PUBLIC;

@@ -120,7 +120,8 @@ BEGIN
     IF key_bytes <> '' THEN
         id := id || '~k' || translate(encode(key_bytes, 'base64'), '+/=' || chr(10), '-_');
     END IF;
-    RETURN id || CASE WHEN strpos(id, '~') > 0 THEN '~' ELSE '-' END || left(random, 8);
+    -- A variable takes the collation of the arguments, and not each collation can search a text.
+    RETURN id || CASE WHEN strpos(id COLLATE "C", '~') > 0 THEN '~' ELSE '-' END || left(random, 8);
 END
 $$;
 
@@ -150,7 +151,7 @@ DECLARE
     -- The NULL replaces a domain by its base type.
     payload_type CONSTANT regtype := pg_typeof(coalesce(payload, NULL));
     message aft.emitted;
-    message_id text;
+    message_id text COLLATE "C";
     address tid;
     ignored text := aft.check_call('emit');
 BEGIN

@@ -1,0 +1,116 @@
+"""`aft.emit` and `aft.once` at several places of one statement, and at places that miss rows."""
+
+import aft
+import psycopg
+import pytest
+
+from postgres_server import Postgres
+
+CALLS = "SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = %s"
+
+
+@pytest.fixture(scope="module")
+def url():
+    server = Postgres()
+    try:
+        aft.start(server.start().url).close()
+        yield server.url
+    finally:
+        server.close()
+
+
+@pytest.fixture
+def warnings():
+    return []
+
+
+@pytest.fixture
+def database(url, warnings):
+    """A connection whose work is rolled back."""
+    with psycopg.connect(url) as connection:
+        connection.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+        connection.execute("""
+            SET track_functions = 'pl';
+            CREATE TEMP TABLE orders (id int PRIMARY KEY, note text);
+            INSERT INTO orders SELECT generate_series(1, 60)
+        """)
+        connection.commit()
+        yield connection
+        connection.rollback()
+
+
+def update_with_trigger(database, body, note=""):
+    database.execute(f"""
+        CREATE FUNCTION pg_temp.tell() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN {body}; RETURN NULL; END $$;
+        CREATE TRIGGER tell AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION pg_temp.tell()
+    """)
+    database.execute(f"UPDATE orders SET note = '{note}'")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "PERFORM aft.emit('a', NEW.id); PERFORM aft.emit('b', NEW.id)",
+        "IF NEW.id % 2 = 0 THEN PERFORM aft.emit('a', 0); ELSE PERFORM aft.emit('b', 1); END IF",
+        "PERFORM aft.once('a'); PERFORM aft.once('b')",
+    ],
+)
+def test_the_places_of_a_trigger_are_not_checked_for_each_row(database, warnings, body):
+    update_with_trigger(database, body)
+    assert database.execute(CALLS, ["check_statements"]).fetchone()[0] <= 8
+    assert warnings == []
+
+
+def test_dynamic_sql_does_not_read_a_long_statement_for_each_row(database, warnings):
+    update_with_trigger(database, "EXECUTE format('SELECT aft.emit(%L, %s)', 'a', NEW.id)", "x" * 99_000)
+    assert database.execute(CALLS, ["check_levels"]).fetchone()[0] <= 10
+    assert warnings == []
+
+
+@pytest.mark.parametrize("level", ["read committed", "serializable"])
+@pytest.mark.parametrize(
+    ("statement", "cause"),
+    [
+        ("SELECT FROM orders WHERE aft.once(id::text) ORDER BY note LIMIT 5", "LIMIT"),
+        ("SELECT aft.emit('t', id) FROM orders OFFSET 5", "OFFSET"),
+        (
+            "INSERT INTO orders VALUES (1)"
+            " ON CONFLICT (id) DO UPDATE SET note = '' WHERE (SELECT aft.once('a'))",
+            "DO UPDATE",
+        ),
+    ],
+)
+def test_a_call_for_the_wrong_rows_gets_a_warning(database, warnings, statement, cause, level):
+    database.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
+    database.execute(statement)
+    assert [cause in warning for warning in warnings] == [True]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "WITH page AS MATERIALIZED (SELECT * FROM orders ORDER BY note LIMIT 5)"
+        " SELECT FROM page WHERE aft.once(id::text)",
+        "SELECT FROM (SELECT * FROM orders ORDER BY note LIMIT 5) AS page WHERE aft.once(id::text)",
+        "SELECT aft.once(id::text) FROM orders WHERE id > 0 ORDER BY note LIMIT 5",
+        "INSERT INTO orders SELECT id FROM generate_series(58, 62) AS id WHERE aft.once(id::text)"
+        " ON CONFLICT (id) DO UPDATE SET note = ''",
+    ],
+)
+def test_a_call_for_the_chosen_rows_gets_none(database, warnings, statement):
+    assert database.execute(statement).rowcount == 5
+    assert database.execute("SELECT count(*) FROM aft.marks").fetchone() == (5,)
+    assert warnings == []
+
+
+def test_a_column_that_ignores_case_can_be_sent(url, database):
+    database.execute("""
+        CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TEMP TABLE users AS SELECT 'Ann@Shop' COLLATE caseless AS email;
+        SELECT aft.emit(email, email, key => email) FROM users
+    """)
+    database.commit()
+    with aft.start(url) as client:
+        sent = [(message.key, message.payload) for message in client.consume("Ann@Shop", "mailer")]
+    assert sent == [("Ann@Shop", b"Ann@Shop")]
