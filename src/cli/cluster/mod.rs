@@ -75,6 +75,9 @@ struct UpArgs {
     /// Store of a new cluster [default: redis if Redis or Valkey is installed, else anna]
     #[arg(long, value_name = "STORE", value_enum)]
     store: Option<StoreKind>,
+    /// Take Anna as the store of a new cluster, with all isolation levels
+    #[arg(long)]
+    anna_isolation: bool,
     /// Offset of the TCP ports of the nodes. Each node has an IP address of its own
     #[arg(long, env = "AFT_CLUSTER_OFFSET", value_name = "N", default_value_t = 20_000)]
     port_offset: u16,
@@ -109,7 +112,9 @@ pub fn run(args: ClusterArgs) -> ExitCode {
         Ok(Some(cluster)) => {
             output::print(status::of(Some(&cluster)).render());
             if let Action::Up(up) = &args.action {
-                if up.store.is_none() && cluster.store_kind() == StoreKind::Anna {
+                let lacks_levels =
+                    cluster.store_kind() == StoreKind::Anna && !cluster.state.anna_isolation;
+                if up.store.is_none() && lacks_levels {
                     output::print_error(store::anna_warning());
                 }
                 let export = dev::export_line(&cluster.ipc_dir(1));
@@ -139,6 +144,9 @@ fn act(path: &Path, action: &Action) -> Result<Option<Cluster>> {
 }
 
 fn up(path: &Path, args: &UpArgs) -> Result<Cluster> {
+    if args.anna_isolation && args.store == Some(StoreKind::Redis) {
+        return Err(Failure("Redis has all levels, and takes no --anna-isolation".to_owned()));
+    }
     if args.namespaces {
         network::require_root()?;
     }
@@ -152,8 +160,10 @@ fn up(path: &Path, args: &UpArgs) -> Result<Cluster> {
 /// Starts a new cluster. If one process cannot start, nothing stays.
 fn create(directory: Directory, args: &UpArgs) -> Result<Cluster> {
     let network = Network::new(directory.path(), args.namespaces);
-    let (nodes, redis) = (args.nodes.unwrap_or(3), Redis::choose(args.store)?);
-    let mut cluster = Cluster::new(directory, network, nodes, args.port_offset, redis)?;
+    let nodes = args.nodes.unwrap_or(3);
+    let redis = if args.anna_isolation { None } else { Redis::choose(args.store)? };
+    let mut cluster =
+        Cluster::new(directory, network, nodes, args.port_offset, redis, args.anna_isolation)?;
     let connected = cluster.state.network.create(cluster.state.nodes);
     match connected.and_then(|()| start_missing(&mut cluster)) {
         Ok(()) => Ok(cluster),
@@ -168,7 +178,8 @@ fn create(directory: Directory, args: &UpArgs) -> Result<Cluster> {
 fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
     let nodes = cluster.state.nodes;
     let lacks_namespaces = args.namespaces && !cluster.state.network.has_namespaces();
-    let has_other_store = args.store.is_some_and(|wanted| wanted != cluster.store_kind());
+    let has_other_store = args.store.is_some_and(|wanted| wanted != cluster.store_kind())
+        || (args.anna_isolation && !cluster.state.anna_isolation);
     if args.nodes.is_some_and(|wanted| wanted != nodes) || lacks_namespaces || has_other_store {
         let why = format!("another cluster of {nodes} is up already; run aft cluster down first");
         return Err(Failure(why));

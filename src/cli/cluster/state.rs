@@ -64,6 +64,8 @@ pub(super) struct State {
     /// `None` if the store is Anna.
     #[serde(default)]
     redis: Option<Redis>,
+    #[serde(default)]
+    pub(super) anna_isolation: bool,
     /// Port offset that Anna has chosen at its first start. A restarted store must have the same ports.
     store_offset: Option<String>,
     /// The latest process of each member, by the member's name. The process may have ended.
@@ -127,14 +129,23 @@ impl Cluster {
         nodes: u8,
         port_offset: u16,
         redis: Option<Redis>,
+        anna_isolation: bool,
     ) -> Result<Self> {
         let path = directory.path();
         if fs::read_dir(path).map_err(Failure::of_file(path))?.next().is_some() {
             return Err(Failure(format!("{} is not empty; choose another --dir", path.display())));
         }
         let (partitioned, store_offset, processes) = Default::default();
-        let state =
-            State { nodes, network, partitioned, port_offset, redis, store_offset, processes };
+        let state = State {
+            nodes,
+            network,
+            partitioned,
+            port_offset,
+            redis,
+            anna_isolation,
+            store_offset,
+            processes,
+        };
         let cluster = Self { directory, state };
         cluster_key::create(&cluster.key_file(), None).map_err(Failure)?;
         cluster.save()?;
@@ -251,6 +262,7 @@ impl Cluster {
                 "--anna-routing",
                 routing.trim_start_matches("tcp://"),
             ]);
+            command.args(self.state.anna_isolation.then_some("--anna-isolation"));
         }
         Ok(command)
     }

@@ -21,7 +21,7 @@ const INSTALL: &str = "install Redis or Valkey, on Debian with: apt-get install 
 pub(super) enum StoreKind {
     /// The Redis or Valkey that is installed. It supports all isolation levels
     Redis,
-    /// aft anna-server. It supports read-atomic transactions only
+    /// aft anna-server. Without --anna-isolation, it supports read-atomic transactions only
     Anna,
 }
 
@@ -67,8 +67,8 @@ impl Redis {
 /// What a user who has not asked for Anna should know.
 pub(super) fn anna_warning() -> String {
     format!(
-        "the store of this cluster is Anna, which supports no isolation level but read-atomic; for all levels, {INSTALL}, \
-         and run aft cluster down and aft cluster up"
+        "the store of this cluster is Anna, with no isolation level but read-atomic; for all levels, run aft cluster down, \
+         and then aft cluster up --anna-isolation, or {INSTALL}"
     )
 }
 

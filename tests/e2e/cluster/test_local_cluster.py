@@ -123,6 +123,15 @@ def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCl
     assert "is up already" in local.refusal("up", "--store", "anna")
 
 
+def test_a_cluster_on_anna_counts_with_isolation(local):
+    assert "Redis has all" in local.refusal("up", "--store", "redis", "--anna-isolation")
+    local.nodes("up", "2", "--anna-isolation")
+    local.nodes("restart", "1")
+    for node in 1, 2:
+        with aft.Client(local.directory / f"{node}/ipc", deadline=WAIT_S) as client:
+            assert client.run(lambda txn: txn.increment("count")).value == node
+
+
 def test_a_cluster_without_redis_warns_and_keeps_its_anna(local: LocalCluster) -> None:
     path, local.environment["PATH"] = local.environment["PATH"], "/nonexistent"
     assert "install Redis" in local.refusal("up", "1", "--store", "redis")
