@@ -31,6 +31,9 @@ class Failed {
 /** After such an error, only a new try of the whole chain can commit. */
 const spendsTokens = (error: unknown): boolean => error instanceof AftError && !!error.spendsTokens;
 
+/** The steps of this process that have no token yet. */
+const runningSteps = new Set<ChainStep>();
+
 /** The tries of one call of `run` or `finish`. */
 class Run<T> {
   readonly call: Call;
@@ -117,6 +120,10 @@ export function finish<T>(
 ): Promise<Result<T>> {
   const name = checkedName(options.name) ?? (work.name || "finish");
   const tokens = readTokensOfStep(texts, true);
+  for (const step of runningSteps) {
+    if (step.tokens?.[0]?.attempt !== tokens[0]?.attempt) continue;
+    warn(`finish commits without a run of the step ${JSON.stringify(step.name)}, which has not ended: await its token`);
+  }
   return untilDone(new Run(sidecar, work, options, { name, tokens, handsOn: false, keepsOpen: true }));
 }
 
@@ -139,15 +146,17 @@ export function runStep<T>(
 ): Promise<{ value: T; token: string }> {
   const charsMax =
     whole("tokenCharsMax", options.tokenCharsMax, 2000, 4 << 20) ?? (options.name ? NAMED_TOKEN_CHARS : TOKEN_CHARS);
-  return runPart(sidecar, options, true, async (attempt) => {
+  const step = chainStepOf(options, true);
+  if (step.name !== undefined && step.tokens) runningSteps.add(step);
+  return runPart(sidecar, options, step, async (attempt) => {
     const value = await attempt.perform(() => work(new Transaction(attempt)));
     return { value, token: await attempt.handOn(charsMax) };
-  });
+  }).finally(() => runningSteps.delete(step));
 }
 
 /** @internal */
 export function runLast<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions): Promise<Result<T>> {
-  return runPart(sidecar, options, false, async (attempt, call) => {
+  return runPart(sidecar, options, chainStepOf(options, false), async (attempt, call) => {
     const value = await attempt.perform(() => work(new Transaction(attempt)));
     const reply = await attempt.commit(stored(value));
     if (reply?.replayed) throw replayError(reply, attempt, call);
@@ -192,10 +201,9 @@ function callOfStep(options: RunOptions, { name, tokens = [] }: ChainStep): Call
 async function runPart<T>(
   sidecar: Sidecar,
   options: StepOptions,
-  handsOn: boolean,
+  step: ChainStep,
   action: (attempt: Attempt, call: Call) => Promise<T>,
 ): Promise<T> {
-  const step = chainStepOf(options, handsOn);
   const { tokens } = step;
   const call = callOfStep(options, step);
   const attempt = new Attempt(sidecar, call, onceOf(options), step);

@@ -84,6 +84,10 @@ export class Transaction {
    */
   async add(key: string, amount: Amount = 1, options: AddOptions = {}): Promise<void> {
     this.#attempt.checked(() => checkNoMore("add", arguments, 3));
+    this.#attempt.checked(() => {
+      // A misspelt property would otherwise add 1.
+      if (arguments.length > 1 && arguments[1] === undefined) throw invalid("amount", "the amount of add is undefined");
+    });
     await this.#write(() => accumulateStep(key, amount, checkOptions("add", options, OPTIONS.add)));
   }
 

@@ -192,3 +192,16 @@ onBoth("a token of the greatest size goes on", async (client) => {
   await client.finish(token, nothing);
   assert.ok(large.equals((await client.get("large"))!));
 });
+
+onBoth("finish inside of a step gets a warning", async (client) => {
+  const reserved = await first(client);
+  const warned = once(process, "warning");
+  await Promise.allSettled([next(client, reserved, "charge", () => client.finish(reserved, nothing))]);
+  assert.match((await warned)[0].message, /without a run of the step "charge"/);
+});
+
+onBoth("an undefined amount is refused", async (client) => {
+  const order: { amount?: number } = {};
+  const added = client.run((txn) => txn.add("revenue", order.amount));
+  await assert.rejects(added, { reason: "amount" });
+});
