@@ -554,7 +554,8 @@ class TransactionScope(Generic[V]):
         block.close(has_failed=error is not None and not is_abandoned)
         try:
             # Released programs may begin a task in a step, and expect that only its calls are refused.
-            if self._driver.has_tasks and error is None and not self._hands_on:
+            is_unnamed_step = self._hands_on and not (self._step and self._step.is_named)
+            if self._driver.has_tasks and error is None and not is_unnamed_step:
                 self._driver.drive(block.attempt.leave_tasks())
             request = block.attempt.plain_commit() if error is None and not self._hands_on else None
             if request is None:

@@ -122,3 +122,17 @@ def test_a_codec_that_misreads_counters_does_not_count_silently(caplog):
     client.run(lambda txn: txn.with_codec(aft.JSON).add("sold", 5))
     assert client.increment("sold") == 6
     assert "MSGPACK" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("value", "warns"), [(b"-2", True), (b"0", False), (b"a", False), (None, False)]
+)
+def test_a_put_outside_of_the_bounds_that_it_replaces_gets_a_warning(world, caplog, value, warns):
+    client = world.client
+    with client.transaction() as txn:
+        txn.add("lamps", -1, at_least=0)
+        txn.update("lamps", lambda _: value)
+    with client.step(id="order", name="reserve") as txn:
+        txn.add("desks", -1, at_least=0)
+    client.finish(txn.token, lambda txn: txn.update("desks", lambda _: value))
+    assert caplog.text.count("bounds_replaced") == 2 * warns

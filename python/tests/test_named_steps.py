@@ -354,3 +354,15 @@ def test_run_dag_reports_the_replay_in_the_result_of_another_process(world, runs
             return [client.finish(token, nothing) for _ in range(runs)][-1]
 
     assert client.run_dag(functions, id="order").replayed == (runs == 2)
+
+
+@ON_ONE_WAY
+def test_a_chain_that_outlasts_the_loop_of_its_message_fails_at_once(world):
+    client = world.client
+    client.run(lambda txn: txn.emit("orders", b""))
+    for message in client.consume("orders", "shop"):
+        with client.step(id="order", name="reserve") as txn:
+            txn.ack(message)
+    with pytest.raises(aft.Conflict, match="must commit before") as raised:
+        client.finish(txn.token, charge, retries=3)
+    assert (raised.value.attempts, raised.value.step) == (1, "reserve")

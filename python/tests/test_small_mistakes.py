@@ -1,5 +1,6 @@
 """A small mistake of a program gives the right result, an error or a warning."""
 
+import asyncio
 import collections
 import dataclasses
 import io
@@ -145,3 +146,35 @@ def test_two_groups_with_one_id_get_a_warning(client, caplog, has_scope):
             scope = group if has_scope else None
             client.run(lambda txn: txn.add("total"), id=message.idempotency_key, scope=scope)
     assert ("another group" in caplog.text) != has_scope
+
+
+def test_a_named_step_that_does_not_await_its_calls_gives_no_token():
+    async def order(client):
+        with pytest.raises(aft.InvalidRequest, match="await each call"):
+            async with client.step(id="order", name="reserve") as txn:
+                forgotten = asyncio.gather(txn.add("lamps"), return_exceptions=True)
+        await forgotten
+        async with client.step(id="order", name="reserve") as txn:
+            await txn.add("lamps")
+        return (await client.finish(txn.token, lambda txn: txn.get("lamps"))).value
+
+    assert asyncio.run(order(FakeAft().async_client())) == b"1"
+
+
+def test_a_function_that_always_conflicts_reaches_its_deadline(client):
+    def count_twice(txn):
+        txn.increment("count")
+        client.run(lambda rival: rival.increment("count"), nested="separate")
+
+    with pytest.raises(aft.Conflict) as raised:
+        client.run(count_twice, deadline=1, retries=2000)
+    assert raised.value.attempts < 2000
+
+
+def test_an_abort_in_a_plan_names_its_function(client):
+    @client.function
+    def decline(txn):
+        txn.abort()
+
+    with pytest.raises(aft.InvalidRequest, match=r"decline.* raise an exception"):
+        dag.run(lambda: dag.call(decline), client=client)

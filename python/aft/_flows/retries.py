@@ -32,6 +32,9 @@ CONFLICT_PAUSE_TRIES = 8
 CONFLICT_PAUSE_MAX_S = 0.2
 """The longest pause after a conflict, however long the try took, in seconds."""
 
+TIMELESS_TRIES_MAX = 1000
+"""On the fake's clock, a try takes no time. Further tries pause, so that they reach the deadline."""
+
 
 PAUSES_S = (0.05, 0.25)
 """The shortest and the longest pause between two looks for the next sidecar, in seconds.
@@ -145,6 +148,8 @@ def pause_s(
         return None
     draw = settings.draw()
     if error is not None and any(isinstance(one, Conflict) for one in single_errors(error)):
+        if not took_s and failures > TIMELESS_TRIES_MAX:
+            return min(CONFLICT_PAUSE_MAX_S, left_s)
         return min(draw * min(took_s * CONFLICT_PAUSE_TRIES, CONFLICT_PAUSE_MAX_S), left_s)
     if is_restart(error):
         return min(max(poll_pause_s(draw), draw * min(took_s, policy.longest_pause_s)), left_s)

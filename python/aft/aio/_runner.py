@@ -155,7 +155,7 @@ class AsyncRunner(Generic[V]):
 
         If the block raises, the transaction stays open, and the function can run again with the same
         tokens. ``txn.abort()`` ends the transaction, and so does an exception with ``abort_on_error``.
-        If the exception rests on outdated reads, ``Conflict`` takes its place.
+        Above ``"read-atomic"``, ``Conflict`` replaces an exception that rests on outdated reads.
 
         The text of the token has at most ``token_chars_max`` characters, from 2,000, the default, to
         4,194,304. Writes that do not fit wait in the store, which costs a commit and a read.

@@ -237,7 +237,11 @@ class Task:
             if self.reads == "row":
                 txn._attempt.record_uses()
             value = self._call(txn)
-        return value, txn.token, txn._attempt.uses
+        try:
+            return value, txn.token, txn._attempt.uses
+        except InvalidRequest as error:
+            why = f"{self.name} has returned, but {error.message}: raise an exception to end a plan"
+            raise InvalidRequest(why, error.id) from None
 
     def _call(self, txn: Transaction[Any]) -> Any:
         def refuse(*_: object, **__: object) -> NoReturn:

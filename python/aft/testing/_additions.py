@@ -59,6 +59,16 @@ class Addition:
         """Give what remains when an increment has taken the amount into its sum."""
         return Addition(0, v1.Accumulate(keep_ttl=True), self.at_least, self.at_most)
 
+    def warning_of_put(self, change: v1.Change) -> v1.Warning | None:
+        """Tell of a put whose number lies outside of the bounds that it replaces."""
+        if not _NUMBER.fullmatch(change.value) or self.at_least <= int(change.value) <= self.at_most:
+            return None
+        why = (
+            f"a put or an update lets the value of {quoted(change.key)} leave the bounds of an earlier "
+            "addition, and replaces them: use add or increment, which keep them"
+        )
+        return v1.Warning(reason="bounds_replaced", detail=why, key=change.key)
+
     def check(self, key: str, total: int) -> None:
         """Refuse a final value outside of the bounds."""
         if self.at_least <= total <= self.at_most:

@@ -56,7 +56,7 @@ class Node:
             served.serve()
         except Refusal as refusal:
             refusal.failure.key = refusal.failure.key or served.key
-            del reply.results[:]
+            del reply.results[:], reply.warnings[:]
             reply.error.CopyFrom(refusal.failure)
             reply.state = refusal.state or reply.state  # type: ignore[assignment]
         return reply
@@ -331,6 +331,7 @@ class _Served:
                         self._node.outbox.check_unacknowledged(step.ack.receipt)
                         raise Refusal("PRECONDITION_FAILED", "message_lost", _MESSAGE_LOST)
                     self._view().acks.append(step.ack)
+                    self._view().run.receipts.add(step.ack.receipt)
             case "emit":
                 result.message_id, change = self._node.outbox.message_for(step.emit)
                 self._put([change])
@@ -338,6 +339,7 @@ class _Served:
 
     def _put(self, changes: Sequence[v1.Change]) -> None:
         with self._work("put") as work:
+            self.reply.warnings.extend(work.warnings_of_put(changes)[:1])
             work.put(changes)
 
     def _store_record(self) -> None:
@@ -388,7 +390,7 @@ class _Served:
             tries.check_outdated_updates(cluster, view)
             acks = [self._node.outbox.acknowledged_by(ack) for ack in view.acks]
             if None in acks:
-                raise Refusal("CONFLICT", "conflict", _MESSAGE_LOST)
+                raise tries.lost_delivery(view, view.acks[acks.index(None)].receipt, _MESSAGE_LOST)
             for name, token in view.fences:
                 self._node.locks.check(name, token, self._attempt)
             self._check_guards(view)

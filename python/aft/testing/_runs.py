@@ -55,6 +55,8 @@ class Run:
     incremented: set[str] = field(default_factory=set)
     ranges: set[Range] = field(default_factory=set)
     effects: dict[str, Effect] = field(default_factory=dict)
+    #: The deliveries that it has acknowledged.
+    receipts: set[str] = field(default_factory=set)
     #: The keys with a newer version than the moment has shown.
     passed_over: set[str] = field(default_factory=set)
     #: Whether a run without a name has left the moment for the commits of its client.

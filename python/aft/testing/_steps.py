@@ -130,6 +130,12 @@ class Work:
         view.writes.update(totals)
         view.additions.clear()
 
+    def warnings_of_put(self, changes: Sequence[v1.Change]) -> list[v1.Warning]:
+        """Give the warnings of the additions that these changes would replace."""
+        additions = self._view.additions
+        replacing = (change for change in changes if change.key in additions)
+        return list(filter(None, (additions[change.key].warning_of_put(change) for change in replacing)))
+
     def put(self, changes: Sequence[v1.Change]) -> None:
         """Write and delete keys, all or none."""
         writes = {change.key: self._stored(change) for change in changes}

@@ -157,6 +157,15 @@ def _binding_reader(cluster: Cluster, view: View, runs: list[Run], key: str) -> 
     return next((run for run in runs if any(map(run.has_read, older))), view.run)
 
 
+def lost_delivery(view: View, receipt: str, why: str) -> Refusal:
+    """Make the conflict of an acknowledgement. That of an earlier step makes the tokens useless."""
+    for run in in_order([*view.run.parents, *view.joined_runs]):
+        if receipt in run.receipts:
+            why += ". A job or a loop acknowledges when it returns: a chain must commit before that"
+            return Refusal("CONFLICT", "conflict", why).caused_by(run.function)
+    return Refusal("CONFLICT", "conflict", why)
+
+
 def blame_adder(view: View, refusal: Refusal) -> Refusal:
     """Name the step whose addition has left its bounds."""
     earlier = reversed(in_order([*view.run.parents, *view.joined_runs]))

@@ -80,7 +80,8 @@ pub(crate) fn name_acknowledged_message(failure: &mut Failure) {
     } else if failure.reason == Refusal::Conflict(Key::unknown()).label() {
         failure.detail = format!(
             "the delivery of the message {id}, which this transaction acknowledges, has changed meanwhile; the transaction \
-             was not committed, start it again"
+             was not committed, start it again. A job or a loop acknowledges its message when it returns, and the message then \
+             does not come again: a chain must commit before that"
         );
     }
 }

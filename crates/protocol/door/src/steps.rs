@@ -369,6 +369,8 @@ pub(crate) struct Work<'a> {
     pub(crate) failed_step: Option<usize>,
     /// The value that the only step has read from a commit in flight.
     pub(crate) followed: Option<ReadValue>,
+    /// The first doubt about these steps.
+    pub(crate) warning: Option<v1::Warning>,
 }
 
 impl<'a> Work<'a> {
@@ -388,6 +390,7 @@ impl<'a> Work<'a> {
             has_written,
             failed_step,
             followed,
+            warning: None,
         }
     }
 
@@ -538,9 +541,12 @@ impl<'a> Work<'a> {
             if kept.is_empty() { Vec::new() } else { self.read(kept).await? }.into_iter();
         for change in changes {
             let before = if change.keep_ttl { before.next() } else { None };
-            self.additions
-                .iter_mut()
-                .for_each(|additions| additions.note_write(&change.key, false));
+            if let Some(additions) = &mut self.additions {
+                if self.warning.is_none() {
+                    self.warning = additions.warning_of_put(&change.key, &change.new.value);
+                }
+                additions.note_write(&change.key, false);
+            }
             self.write(change, change.new.value.clone(), before.as_ref());
         }
         Ok(())

@@ -14,7 +14,7 @@ use crate::counter::Amount;
 use crate::failure::invalid;
 use crate::lifetime;
 use aft_api::ErrorCode;
-use aft_api::v1::{self, Failure};
+use aft_api::v1::{self, Failure, Warning};
 use aft_core::{Key, Timestamp, abbreviated};
 use aft_node::{Lifetime, NewValue, ReadValue};
 
@@ -111,15 +111,33 @@ impl Addition {
         Amount(self.amount.clone()).added_to(key, before.value.as_deref()).map(Bytes::from)
     }
 
+    /// The last function may have no right to read the key, so these words do not tell the number.
+    fn violation(&self, number: &IBig) -> Option<String> {
+        match (&self.at_least, &self.at_most) {
+            (Some(least), _) if number < least => Some(format!("fall below {least}")),
+            (_, Some(most)) if number > most => Some(format!("rise above {most}")),
+            _ => None,
+        }
+    }
+
+    /// A put replaces the bounds. If its number lies outside of them, the program has probably relied on them.
+    fn warning_of_put(&self, key: &Key, value: &[u8]) -> Option<Warning> {
+        let violation = self.violation(&crate::counter::number(value)?)?;
+        let key = abbreviated(key.as_str()).to_string();
+        let detail = format!(
+            "a put or an update lets the value of {key:?} {}, and replaces that bound of an earlier addition: use add or \
+             increment, which keep it",
+            abbreviated(&violation)
+        );
+        Some(Warning { reason: "bounds_replaced".to_owned(), detail, key })
+    }
+
     /// The value that a commit may store.
     fn bounded_sum(&self, key: &Key, before: &ReadValue) -> Result<NewValue, Failure> {
         let value = self.sum(key, before)?;
         let sum = crate::counter::number(&value).unwrap_or_default();
-        // The last function may have no right to read the key, so the failure does not tell the sum.
-        let violation = match (&self.at_least, &self.at_most) {
-            (Some(least), _) if sum < *least => format!("fall below {least}"),
-            (_, Some(most)) if sum > *most => format!("rise above {most}"),
-            _ => return Ok(NewValue { value, lifetime: self.lifetime_after(before) }),
+        let Some(violation) = self.violation(&sum) else {
+            return Ok(NewValue { value, lifetime: self.lifetime_after(before) });
         };
         let why = format!(
             "the value of {:?} would {}; the transaction was not committed",

@@ -123,6 +123,10 @@ impl<'a> Overlay<'a> {
         self.changes.insert(key.clone(), Pending { inherited, own });
     }
 
+    pub(crate) fn warning_of_put(&self, key: &Key, value: &[u8]) -> Option<v1::Warning> {
+        self.pending(key)?.all()?.warning_of_put(key, value)
+    }
+
     /// Notes a write of a key. A put replaces the additions. An increment has them in its sum, and `keeps_bounds`.
     pub(crate) fn note_write(&mut self, key: &Key, keeps_bounds: bool) {
         let Some(pending) = self.pending(key) else { return };

@@ -41,6 +41,7 @@ pub(super) async fn take_steps(
         None => {}
     }
     reply.results = work.take(&plan.steps).await?;
+    reply.warnings.extend(work.warning.take());
     reply.result = once::write_with(task, plan, attempt, work, &reply.results).await?;
     let Some(function) = function else { return Ok(()) };
     function.note(&plan.steps);
