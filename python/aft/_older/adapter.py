@@ -66,6 +66,7 @@ _FEATURES = {
     "locks": "workers",
     "manage": "jobs",
     "watch": "watch",
+    "accumulate": "additions",
 }
 
 
@@ -118,7 +119,12 @@ class Spelling(Keys):
         request, end = self._request, self._request.WhichOneof("end")
         if (newer := next(filter(None, map(_feature_of, request.steps)), None)) is not None:
             self._refuse(newer)
+        elif request.HasField("resume"):
+            self._refuse("tokens")
         elif request.HasField("begin"):
+            # The client has chosen this request's options for the features of the last sidecar.
+            if self.sidecar.features:
+                self._check_is_older()
             self._begin_and_go_on()
         elif request.attempt:
             self._name_attempt(request.attempt, self._id or id_of_attempt(request.attempt))
@@ -136,10 +142,14 @@ class Spelling(Keys):
 
     def _refuse(self, feature: str) -> None:
         """Fail a request that needs a newer sidecar. Such a sidecar may be restarting."""
+        self._check_is_older()
+        raise Unsupported(f"the sidecar is too old for the option {feature} [client {VERSION}]")
+
+    def _check_is_older(self) -> None:
         self._tell_limits()
         version = self.reply.limits.version
         if [int(part) for part in re.findall(r"\d+", version)[:2]] < [0, 4]:
-            raise Unsupported(f"the sidecar is too old for the option {feature} [client {VERSION}]")
+            return
         # The sidecar has come back since the transport looked for it.
         error = not_sent("the sidecar is restarting", None)
         error.is_restart = True
