@@ -62,6 +62,8 @@ class Functions:
         except FUNCTION_ERRORS:
             self.references.forget()
             raise
+        finally:
+            self.references.forget_written(transaction.has_put)
 
     def run_in_batch_of_one(
         self, name: str, function: Any, transaction: Transaction, arguments: List[Any], library: Any

@@ -141,6 +141,10 @@ class Transaction:
         """Whether another function of the call may run beside this one."""
         return self.plan.has_branches and not self._is_last
 
+    def has_put(self, key: str) -> bool:
+        """Whether the try may have written a key."""
+        return not self._footprint.unwritten([key])
+
     def is_behind(self, entries: Dict[str, Any]) -> bool:
         """Whether this function prefers old versions, but has got one that is younger than its try."""
         return self._has_version_after(self.placed_at, entries)

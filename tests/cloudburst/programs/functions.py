@@ -27,6 +27,11 @@ def obey(library, orders, *inputs):
             if not read[words[0]]:
                 continue
             verb, *words = words[1:]
+        if verb == "count in input":
+            inputs[0][0] += 1
+            for key in words:
+                library.put(key, inputs[0])
+            return inputs[0][0]
         if verb == "compare input":
             is_same = bool(_last_inputs) and _last_inputs[0] is inputs[0]
             _last_inputs[:] = inputs

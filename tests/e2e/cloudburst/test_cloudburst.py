@@ -278,6 +278,22 @@ def test_a_child_of_a_function_writes_in_its_transaction(cloudburst: Cloudburst,
     assert cloudburst.result(prefix) == 1
 
 
+def test_no_call_sees_what_another_has_changed_in_a_large_reference(cloudburst, prefix):
+    dag = cloudburst.dag("ab")
+
+    def run(first, second=()):
+        call = dag.call({"a": first, "b": list(second)})
+        call.function_args[dag.name + "a"].values.append(dump(Reference(prefix)))
+        return cloudburst.run_directly(call)
+
+    cloudburst.result(cloudburst.single([["put", prefix, [0] * 50_000]]))
+    assert [run([["count in input"]])["inputs"] for _ in range(4)] == [[1]] * 4
+    cloudburst.result(cloudburst.single([["put", prefix, [7] * 50_000]]))
+    assert [run([["compare input"]])["inputs"][1] for _ in range(5)] == [False] + [True] * 4
+    assert "no luck" in error_of(run([["count in input", prefix]], [["raise", "no luck"]]))
+    assert run([["count in input", prefix]])["inputs"] == [8]
+
+
 def test_a_large_reference_is_decoded_once_for_each_version(cloudburst: Cloudburst, prefix: str) -> None:
     dag = cloudburst.dag("a")
 
