@@ -6,7 +6,7 @@ from typing import Callable, Optional
 from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
 from ._futures import may_be_plain
 from ._history import CONFLICT
-from ._link import ABANDONED, GRANTED, YIELD, Intent, Link
+from ._link import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, YIELD, Intent, Link
 from ._plan import Plan
 from ._session import encode
 from ._siblings import SiblingNews
@@ -104,8 +104,10 @@ class Answers:
         except TemporaryError as error:
             self._put_elsewhere(plan, key, result, error)
 
-    def _put_elsewhere(self, plan: Plan, key: str, value: bytes, error: Exception) -> None:
-        if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value):
+    def _put_elsewhere(
+        self, plan: Plan, key: str, value: bytes, error: Exception, kind: bytes = PUT
+    ) -> None:
+        if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value, kind):
             _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 
     def commit_for_message(
@@ -147,12 +149,12 @@ class Answers:
             if name:
                 self._link.tell_outcome(name, token, ended_try)
 
-    def put(self, plan: Plan, key: str, value: bytes) -> None:
+    def put(self, plan: Plan, key: str, value: bytes, replaces: bool = True) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
         try:
-            self._link.tell_commit(self._sidecar.put(key, value).token)
+            self._link.tell_commit(self._sidecar.put(key, value, replaces).token)
         except (TemporaryError, Refused) as error:
-            self._put_elsewhere(plan, key, value, error)
+            self._put_elsewhere(plan, key, value, error, PUT if replaces else PUT_IF_MISSING)
 
     def error(self, plan: Plan, text: str, code: Optional[int] = None) -> Optional[bytes]:
         """Keep the call from running again, and give its error tuple. ``None`` if that is too late."""

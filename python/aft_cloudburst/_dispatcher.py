@@ -293,8 +293,8 @@ class Dispatcher:
                 self._watched[more[0].decode()] = more[1].decode()
             elif kind == link.TAKEN:
                 self._relay.taken(name, sender)
-            elif kind == link.PUT:
-                self._relay.add(more[0].decode(), more[1], is_awaited=False)
+            elif kind in (link.PUT, link.PUT_IF_MISSING):
+                self._relay.add(more[0].decode(), more[1], is_awaited=False, kind=kind)
             else:
                 self._relay.answered(kind, name, more[0].decode())
         if needs_answer:

@@ -47,6 +47,8 @@ REPORT, ISOLATION = b"report", b"isolation"
 OFFER, TAKEN = b"offer", b"taken"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
 PUT = b"put"
+#: The same, but a value that the key has stays.
+PUT_IF_MISSING = b"put if missing"
 #: To a scheduler, with the name of a put, and then the timestamp of its commit, or the text of an error.
 STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
 
@@ -225,11 +227,11 @@ class Link:
         """Tell the schedulers that this executor has no sidecar."""
         self._tell(AWAY, self._location)
 
-    def put_elsewhere(self, scheduler: str, key: str, value: bytes) -> bool:
+    def put_elsewhere(self, scheduler: str, key: str, value: bytes, kind: bytes) -> bool:
         """Ask a scheduler to commit a value through another executor. ``False`` if none can be asked."""
         with self._lock:
             socket = self._sockets.get(scheduler) or next(iter(self._sockets.values()), None)
-            return socket is not None and send(socket, PUT, self._next_name(), key.encode(), value)
+            return socket is not None and send(socket, kind, self._next_name(), key.encode(), value)
 
     def call_again(self, scheduler: str, port: int, call: bytes) -> bytes:
         """Send a call as a client does. The response is empty if the scheduler is still busy."""

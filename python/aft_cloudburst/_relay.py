@@ -25,8 +25,9 @@ _log = logging.getLogger("aft_cloudburst")
 class Job:
     """A value on its way."""
 
-    def __init__(self, key: str, value: bytes, within_s: float) -> None:
+    def __init__(self, key: str, value: bytes, within_s: float, kind: bytes) -> None:
         self.key, self.value = key, value
+        self.kind = kind
         #: When the value is offered next, and when it is given up.
         self.due, self.until = 0.0, time.monotonic() + within_s
         self.offers = 0
@@ -58,9 +59,10 @@ class Relay:
         """Whether `send_due` has something to do later."""
         return bool(self._jobs)
 
-    def add(self, key: str, value: bytes, is_awaited: bool) -> Job:
+    def add(self, key: str, value: bytes, is_awaited: bool, kind: bytes = link.PUT) -> Job:
         """Add a value."""
-        name, job = uuid.uuid4().bytes, Job(key, value, _AWAITED_S if is_awaited else self._unawaited_s)
+        name = uuid.uuid4().bytes
+        job = Job(key, value, _AWAITED_S if is_awaited else self._unawaited_s, kind)
         self._jobs[name] = job
         if len(self._jobs) > _JOBS_MAX:
             self._end(name)
@@ -82,7 +84,7 @@ class Relay:
         job = self._jobs.get(name)
         if job is None or job.taker is not None:
             return
-        if link.send(self._socket, sender, link.PUT, name, job.key.encode(), job.value):
+        if link.send(self._socket, sender, job.kind, name, job.key.encode(), job.value):
             job.taker = sender
             job.taken_until = time.monotonic() + OUTCOME_S
             job.why = "the executor has not answered; the value may have been written"

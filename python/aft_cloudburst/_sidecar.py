@@ -40,6 +40,8 @@ _BY_CODE = {
 }
 #: Anna may have lost the secret of a token. The next try makes a new one.
 _BY_REASON = {"lifetime": Refused, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
+#: Begins the error of a call whose id has the result of another one. It travels as a text.
+ID_REUSED = "a call with other arguments has taken effect under this client_id"
 #: Only these words tell the store's lasting refusals of a commit from those that pass.
 _HOPELESS, _OF_FUTURE = "a retry cannot succeed: ", " is the key of a future"
 
@@ -105,8 +107,10 @@ class Sidecar:
         add_get(request, keys, known)
         return list(self.ask(request).results[0].entries)
 
-    def put(self, key: str, value: bytes) -> Any:
+    def put(self, key: str, value: bytes, replaces: bool = True) -> Any:
         """Write a key in a transaction of its own. Returns the response."""
+        if not replaces and has_value(self.get([key], is_fresh=True)[0]):
+            return wire.TransactResponse()
         request = wire.TransactRequest()
         add_change(request.steps.add().put.changes, key, value)
         return self.ask(request, OUTCOME_S)
@@ -175,7 +179,8 @@ def _lasting_refusal(detail: str) -> Refused:
 def _error_of(failure: Any) -> Exception:
     if failure.code == "ID_REUSED":
         return Refused(
-            "a call with other arguments has taken effect under this client_id; "
+            f"{ID_REUSED}; equal arguments can differ when serialized; "
+            "unless this call repeats that one, "
             "give each call an id of its own, or start the schedulers with --client-id client"
         )
     if failure.reason == "not_stored" and _HOPELESS in failure.detail:

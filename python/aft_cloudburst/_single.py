@@ -127,5 +127,6 @@ class SingleCalls:
     def _fail(self, call: Any, plan: Plan, text: str, code: Optional[int] = None) -> None:
         error = self._answers.error(plan, text, code)
         if error is not None:
-            self._answers.put(plan, call.response_key, error)
+            # A try in doubt may have written its result.
+            self._answers.put(plan, call.response_key, error, replaces=not plan.is_in_doubt)
             self._answers.tell_end(plan)

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple, Sequence, Set
 from . import _messages as wire
 from ._answers import Answers
 from ._errors import Abandoned, Refused, TemporaryError
-from ._history import History
+from ._history import CONFLICT, History
 from ._members import members_in
 from ._plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
 from ._replicas import FILL_LIST
 from ._session import decode
-from ._sidecar import has_value
+from ._sidecar import ID_REUSED, has_value
 from ._store import Store
 from ._transaction import Transaction, large_result
 from ._variants import Cloudburst
@@ -49,6 +49,11 @@ class Step(NamedTuple):
     def has_chosen_key(self) -> bool:
         """Whether the result belongs under a key that other calls may use, too."""
         return self.has_future and self.output_key != self.call_id
+
+    @property
+    def may_have_result(self) -> bool:
+        """Whether a value under the output key counts as the result of a commit that is in doubt."""
+        return self.plan.is_in_doubt and bool(self.plan.fingerprint or not self.has_chosen_key)
 
     def respond(self, result: bytes) -> None:
         """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
@@ -197,6 +202,9 @@ class Sink:
             ):
                 return
             why += "; the scheduler has refused the next try"
+        # Only a conflict shows that no earlier call has committed under the caller's id.
+        if step.plan.fingerprint and CONFLICT not in history.causes:
+            step = step._replace(plan=step.plan._replace(is_in_doubt=True))
         self._fail(step, step.plan.giving_up(why))
 
     def _fail(self, step: Step, why: str) -> None:
@@ -208,6 +216,7 @@ class Sink:
             if step.schedule.response_address:
                 step.respond(result)
             elif not self._would_hide_set(step):
-                self._answers.put(step.plan, step.output_key, result)
+                may_have_result = step.may_have_result or ID_REUSED in why
+                self._answers.put(step.plan, step.output_key, result, replaces=not may_have_result)
         finally:
             self._answers.tell_end(step.plan)

@@ -58,8 +58,8 @@ class Watcher:
                     kind, *frames = socket.recv_multipart()
                     if kind == link.OFFER:
                         link.send(socket, link.TAKEN, *frames)
-                    elif kind == link.PUT:
-                        self._put(socket, sockets, *frames)
+                    elif kind in (link.PUT, link.PUT_IF_MISSING):
+                        self._put(socket, sockets, kind == link.PUT, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")
 
@@ -94,10 +94,16 @@ class Watcher:
             transaction.keep_alive()
 
     def _put(
-        self, socket: Any, schedulers: Sequence[Any], name: bytes, key: bytes, value: bytes
+        self,
+        socket: Any,
+        schedulers: Sequence[Any],
+        replaces: bool,
+        name: bytes,
+        key: bytes,
+        value: bytes,
     ) -> None:
         try:
-            response = self._sidecar.put(key.decode(), value)
+            response = self._sidecar.put(key.decode(), value, replaces)
         except (TemporaryError, Refused) as error:
             kind = link.REFUSED if isinstance(error, Refused) else link.NOT_STORED
             link.send(socket, kind, name, str(error).encode())

@@ -116,3 +116,28 @@ def test_a_future_expires_and_an_output_key_stays(prefix: str) -> None:
             cloudburst.stored(futures[-1])
         until(lambda: not any(map(cloudburst.store.lww, futures)), PATIENCE_S)
         assert (cloudburst.result(prefix + "output"), cloudburst.result(prefix)) == (1, 2)
+
+
+def test_a_duplicate_that_fails_leaves_the_result_of_its_id(prefix):
+    with running(Installation(), "--deadline", "1") as cloudburst:
+        dag = cloudburst.dag("a")
+
+        def submit(amount, key):
+            cloudburst.submit(dag.call({"a": [["return", amount]]}, client_id="one", output_key=key))
+
+        submit(30, prefix)
+        assert cloudburst.result(prefix) == 30
+        # Duplicates run in their order, so the later answer shows that the earlier call has ended.
+        submit(31, prefix)
+        submit(31, prefix + "refused")
+        assert "other arguments" in error_of(cloudburst.result(prefix + "refused"))
+        assert cloudburst.result(prefix) == 30
+        for node in cloudburst.nodes:
+            node.daemon.kill()
+        submit(30, prefix)
+        submit(30, prefix + "in doubt")
+        until(lambda: cloudburst.logs().count("gave up") >= 2, PATIENCE_S)
+        for node in cloudburst.nodes:
+            node.restart()
+        assert "may have taken effect" in error_of(cloudburst.result(prefix + "in doubt"))
+        assert cloudburst.result(prefix) == 30
