@@ -336,7 +336,7 @@ class Attempt(Operations):
         if not self.name:
             self._sidecar.keep_id(reply.next_id)
             self._note_reply(reply)
-        if self.function is not None:
+        if reply.warnings:
             self._log_warnings(reply)
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
