@@ -32,6 +32,7 @@ def database(url, warnings):
         connection.execute("""
             SET track_functions = 'pl';
             CREATE TEMP TABLE orders (id int PRIMARY KEY, note text);
+            CREATE FUNCTION pg_temp.asks(int) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1::text)';
             INSERT INTO orders SELECT generate_series(1, 60)
         """)
         connection.commit()
@@ -42,7 +43,7 @@ def database(url, warnings):
 def update_with_trigger(database, body, note=""):
     database.execute(f"""
         CREATE FUNCTION pg_temp.tell() RETURNS trigger LANGUAGE plpgsql
-            AS $$ BEGIN {body}; RETURN NULL; END $$;
+            AS $$ BEGIN {body}; RETURN NEW; END $$;
         CREATE TRIGGER tell AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION pg_temp.tell()
     """)
     database.execute(f"UPDATE orders SET note = '{note}'")
@@ -54,11 +55,12 @@ def update_with_trigger(database, body, note=""):
         "PERFORM aft.emit('a', NEW.id); PERFORM aft.emit('b', NEW.id)",
         "IF NEW.id % 2 = 0 THEN PERFORM aft.emit('a', 0); ELSE PERFORM aft.emit('b', 1); END IF",
         "PERFORM aft.once('a'); PERFORM aft.once('b')",
+        "DELETE FROM orders WHERE id = NEW.id AND (SELECT aft.once(NEW.id::text))",
     ],
 )
 def test_the_places_of_a_trigger_are_not_checked_for_each_row(database, warnings, body):
     update_with_trigger(database, body)
-    assert database.execute(CALLS, ["check_statements"]).fetchone()[0] <= 8
+    assert database.execute(CALLS, ["check_statements"]).fetchone()[0] <= 10
     assert warnings == []
 
 
@@ -74,6 +76,22 @@ def test_dynamic_sql_does_not_read_a_long_statement_for_each_row(database, warni
     [
         ("SELECT FROM orders WHERE aft.once(id::text) ORDER BY note LIMIT 5", "LIMIT"),
         ("SELECT aft.emit('t', id) FROM orders OFFSET 5", "OFFSET"),
+        ("SELECT FROM orders WHERE pg_temp.asks(id) ORDER BY note LIMIT 5", "LIMIT"),
+        ("SELECT DISTINCT aft.emit('t', id / 10) FROM orders", "DISTINCT"),
+        ("SELECT FROM orders JOIN orders b USING (id) WHERE aft.once(b.id::text)", "a join"),
+        ("SELECT FROM orders a, orders b WHERE a.id = b.id AND aft.once(b.id::text)", "a join"),
+        ("SELECT FROM orders WHERE id IN (SELECT id / 2 FROM orders) AND pg_temp.asks(id)", "a subquery"),
+        (
+            "DO $$ DECLARE sent text; BEGIN"
+            " FOR sent IN SELECT aft.emit('t', id) FROM orders OFFSET 5 LOOP END LOOP; END $$",
+            "OFFSET",
+        ),
+        (
+            "MERGE INTO orders USING (SELECT 1 AS id) AS sale ON sale.id = orders.id"
+            " WHEN MATCHED AND (SELECT pg_temp.asks(1)) THEN UPDATE SET note = ''"
+            " WHEN NOT MATCHED THEN INSERT VALUES (1)",
+            "WHEN MATCHED",
+        ),
         (
             "INSERT INTO orders VALUES (1)"
             " ON CONFLICT (id) DO UPDATE SET note = '' WHERE (SELECT aft.once('a'))",
@@ -93,6 +111,8 @@ def test_a_call_for_the_wrong_rows_gets_a_warning(database, warnings, statement,
         "WITH page AS MATERIALIZED (SELECT * FROM orders ORDER BY note LIMIT 5)"
         " SELECT FROM page WHERE aft.once(id::text)",
         "SELECT FROM (SELECT * FROM orders ORDER BY note LIMIT 5) AS page WHERE aft.once(id::text)",
+        "WITH chosen AS MATERIALIZED (SELECT id FROM orders JOIN orders b USING (id) WHERE id < 6)"
+        " SELECT FROM chosen WHERE aft.once(id::text)",
         "SELECT aft.once(id::text) FROM orders WHERE id > 0 ORDER BY note LIMIT 5",
         "INSERT INTO orders SELECT id FROM generate_series(58, 62) AS id WHERE aft.once(id::text)"
         " ON CONFLICT (id) DO UPDATE SET note = ''",

@@ -20,6 +20,7 @@ BEGIN
     IF EXISTS (
         SELECT FROM regexp_matches(code, qualifier, 'g') AS parts
         WHERE sources !~ ($r$\m$r$ || parts[1] || after_source) AND around ~ ($r$\m$r$ || parts[1] || $r$\M(?![.]|\s+(?:in|record)\M)$r$)
+            AND NOT (parts[1] IN ('new', 'old') AND pg_trigger_depth() > 0)
     ) THEN
         RETURN true;
     ELSIF words <@ '{select}' THEN
@@ -68,7 +69,7 @@ BEGIN
 END
 $$;
 
--- The query levels of some SQL, with semicolons in between. The character 1 stands for each match of `calls`.
+-- The query levels of some SQL, with semicolons in between. The character 1 stands for each match of `calls`, and 3 for each subquery.
 --
 -- The server keeps the value of a subquery over a wait only at the top level. So the character 2 stands for a subquery with a call,
 -- and counts as a call at all other levels.
@@ -107,7 +108,7 @@ BEGIN
             code := replace(code, correlated, correlated || chr(1));
         END LOOP;
         code := regexp_replace(code, subquery_with_deep_call, $r$\&$r$ || chr(1), 'gi');
-        code := regexp_replace(regexp_replace(code, subquery_with_call, $r$\&$r$ || chr(2), 'gi'), subquery, ' ', 'gi');
+        code := regexp_replace(regexp_replace(code, subquery_with_call, $r$\&$r$ || chr(2), 'gi'), subquery, chr(3), 'gi');
     END LOOP;
     IF is_strict THEN
         code := regexp_replace(code, call_at_start, chr(1), 'gi');
@@ -198,6 +199,8 @@ BEGIN
     -- With dynamic SQL, each row of a long statement can bring another stack. The client's text is the same for all of them.
     IF strpos(stack, '"') = 0 OR aft.check_may_read_query() THEN
         code := left(coalesce(current_query(), ''), characters_max);
+        -- A cut inside of a subquery would make its call a bare one.
+        code := CASE length(code) WHEN characters_max THEN code || '))' ELSE code END;
     END IF;
     IF code ~* $r$^\s*execute\s$r$ THEN
         SELECT coalesce(min(statement), '') INTO code FROM pg_prepared_statements
@@ -211,18 +214,14 @@ BEGIN
 END
 $$;
 
--- Whether the second call at one place of a statement may repeat the first, although check_risk has seen no reason.
--- This also reads the bodies of functions, views and cursors, which is too slow for each statement. In doubt, it is true.
-CREATE OR REPLACE FUNCTION aft.check_may_repeat(routine text, stack text) RETURNS boolean LANGUAGE plpgsql AS $$
+-- The statements that run, with the bodies of their functions, views and cursors. This is too slow for each statement.
+-- `callers` has the names of the user's functions in the stack, with | in between.
+CREATE OR REPLACE FUNCTION aft.check_all_code(stack text, characters_max integer, OUT code text, OUT callers text) LANGUAGE plpgsql AS $$
 DECLARE
-    characters_max CONSTANT integer := 1000000;
     first_user_oid CONSTANT oid := 16384;
-    locking_word CONSTANT text := $r$\m(?<!do\s+)(?:update|delete|merge|share)\M$r$;
     own_schema CONSTANT oid := (SELECT relnamespace FROM pg_class WHERE oid = 'aft.marks'::regclass);
-    code text := aft.check_statements(stack, characters_max);
-    callers text;
-    calls text;
 BEGIN
+    code := aft.check_statements(stack, characters_max);
     -- The server may have translated the stack, so each of its words counts.
     SELECT concat_ws(E'\n;', code, string_agg(CASE prosrc WHEN '' THEN pg_get_functiondef(oid) ELSE prosrc END, E'\n;')),
         string_agg(proname, '|') INTO code, callers
@@ -234,6 +233,20 @@ BEGIN
     WHERE lower(name) IN (SELECT parts[1] FROM regexp_matches(lower(code), $r$\mexecute\s+"?(\w+)$r$, 'g') AS parts);
     SELECT concat_ws(E'\n;', code, string_agg(pg_get_viewdef(oid), E'\n;')) INTO code FROM pg_class
     WHERE relkind = 'v' AND oid >= first_user_oid AND oid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid()));
+END
+$$;
+
+-- Whether the second call at one place of a statement may repeat the first, although check_risk has seen no reason.
+-- In doubt, it is true.
+CREATE OR REPLACE FUNCTION aft.check_may_repeat(routine text, stack text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 1000000;
+    locking_word CONSTANT text := $r$\m(?<!do\s+)(?:update|delete|merge|share)\M$r$;
+    code text;
+    callers text;
+    calls text;
+BEGIN
+    SELECT * INTO code, callers FROM aft.check_all_code(stack, characters_max);
     IF code !~* locking_word THEN
         RETURN false;
     END IF;
@@ -351,7 +364,7 @@ BEGIN
         noted := CASE WHEN risk = 'visible' THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;
         ignored := set_config(setting, noted::text, true);
     ELSIF cardinality(noted) = 1 THEN
-        ignored := aft.check_offset(routine, stack);
+        ignored := aft.check_surplus_calls(routine, stack);
         risk := CASE WHEN can_recheck AND aft.check_may_repeat(routine, stack) THEN 'hidden' ELSE 'none' END;
         ignored := set_config(setting, ARRAY[digest, 0]::text, true);
     END IF;
@@ -461,43 +474,6 @@ BEGIN
 END
 $$;
 
--- Warns if the server makes a call also for the rows that it then skips.
-CREATE OR REPLACE FUNCTION aft.check_offset(routine text, stack text) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    characters_max CONSTANT integer := 100000;
-    call_before_offset CONSTANT text := $r$\u0001[^;]*(?<![."])\moffset\s+(?!0\M)$r$;
-    -- Without a fitting index, the server tests all rows before it sorts them.
-    condition_before_page CONSTANT text := $r$\m(?:from|where)\M[^;]*\u0001[^;]*\m(?:order|group)\s+by\M[^;]*(?<![."])\m(?:limit|fetch)\M$r$;
-    advice CONSTANT text := 'Choose the rows in a subquery.';
-    code CONSTANT text := aft.check_statements(stack, characters_max);
-    levels text;
-BEGIN
-    IF code !~* $r$\m(?:offset|limit|fetch)\M$r$ THEN
-        RETURN;
-    END IF;
-    levels := aft.check_levels(code, format($r$\m%s"?\s*[(]$r$, routine), is_strict => false);
-    IF levels ~* call_before_offset THEN
-        RAISE WARNING 'PostgreSQL calls % also for the rows that OFFSET skips', routine USING HINT = advice;
-    ELSIF levels ~* condition_before_page THEN
-        RAISE WARNING 'PostgreSQL may call % also for the rows that LIMIT leaves out', routine USING HINT = advice;
-    END IF;
-END
-$$;
-
--- Warns if once guards only the update of an upsert. The insert then leaves no mark, and its duplicate updates the row.
-CREATE OR REPLACE FUNCTION aft.check_upsert(stack text) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    characters_max CONSTANT integer := 100000;
-    call_in_update CONSTANT text := $r$\mon\s+conflict\M[^;]*\mdo\s+update\M(?:(?!\m(?:returning|loop)\M)[^;])*[\u0001\u0002]$r$;
-    code CONSTANT text := aft.check_statements(stack, characters_max);
-BEGIN
-    IF code ~* $r$\mconflict\M$r$ AND aft.check_levels(code, $r$\monce"?\s*[(]$r$, is_strict => false) ~* call_in_update THEN
-        RAISE WARNING 'PostgreSQL does not call once in DO UPDATE for a row that it inserts, so the first duplicate counts'
-            USING HINT = replace('Write INSERT ... SELECT ... WHERE (SELECT aft.once($1)) ON CONFLICT ...', '"', '');
-    END IF;
-END
-$$;
-
 -- Some drivers spell bytes in hexadecimal digits, and give them no type. The server then takes them for a text.
 CREATE OR REPLACE FUNCTION aft.check_text_payload(payload text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -515,5 +491,5 @@ $$;
 
 GRANT EXECUTE ON FUNCTION aft.check_is_correlated, aft.check_may_be_correlated, aft.check_bare, aft.check_levels, aft.check_wrappers,
     aft.check_views_as_calls, aft.check_early_call, aft.check_may_read_query, aft.check_statements, aft.check_may_repeat, aft.check_risk,
-    aft.check_relations, aft.check_swap_note, aft.check_call, aft.check_hides_once, aft.check_second_once, aft.check_offset,
-    aft.check_upsert, aft.check_text_payload TO PUBLIC;
+    aft.check_relations, aft.check_swap_note, aft.check_call, aft.check_hides_once, aft.check_second_once, aft.check_all_code,
+    aft.check_text_payload TO PUBLIC;

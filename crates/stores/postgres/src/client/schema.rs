@@ -21,6 +21,7 @@ const READY: &str = concat!(
 const JOBS: &str = concat!(
     include_str!("../hints.sql"),
     include_str!("../call_checks.sql"),
+    include_str!("../row_checks.sql"),
     include_str!("../jobs.sql")
 );
 /// The last step of [`Amendment::WideLock`]. It waits for the commits that still run in replaced functions, and know only the older
