@@ -271,3 +271,18 @@ def test_a_letter_that_its_handler_has_acknowledged_is_not_redriven(world: World
     emit(client, "pay", b"1")
     worker.drain()
     assert redriven == [0]
+
+
+@ON_ONE_WAY
+def test_an_exit_in_a_task_of_a_job_fails_only_that_job(world):
+    worker, handled = aft.Worker(world.client, "shop"), []
+
+    @worker.on("pay", tries=1, timeout=10)
+    async def pay(message):
+        if message.payload == b"exit":
+            await asyncio.gather(asyncio.to_thread(sys.exit))
+        handled.append(message.payload)
+
+    emit(world.client, "pay", b"exit", b"1")
+    worker.drain()
+    assert (handled, status(world.client).dead_letters) == ([b"1"], 1)

@@ -150,6 +150,7 @@ export async function explain(
 /** A request without ids stands for all dead letters, so an empty list makes no request. */
 function batchesOf(ids: RedriveOptions["ids"]): string[][] {
   if (ids === undefined) return [[]];
+  if (ids === null) throw invalid("ids", "ids must be a list of the ids of messages");
   const [left, batches] = [[...ids], [] as string[][]];
   if (left.some((id) => typeof id !== "string")) throw invalid("ids", "ids must be a list of the ids of messages");
   while (left.length > 0) batches.push(left.splice(0, IDS_MAX));

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 
 from aft import _django
@@ -31,6 +32,7 @@ class OwnLoop:
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self._paused = threading.Event()
 
     def get(self, jobs_max: int) -> asyncio.AbstractEventLoop:
         """Give the loop, which runs from now on."""
@@ -42,26 +44,37 @@ class OwnLoop:
                 self._loop.set_default_executor(executor)
                 weakref.finalize(self, _close, self._loop)
             if self._thread is None:
+                self._paused = threading.Event()
                 self._thread = threading.Thread(
-                    target=self._run, args=(self._loop,), name="aft-loop", daemon=True
+                    target=self._run, args=(self._loop, self._paused), name="aft-loop", daemon=True
                 )
                 self._thread.start()
             return self._loop
 
-    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
-        loop.run_forever()
+    def _run(self, loop: asyncio.AbstractEventLoop, paused: threading.Event) -> None:
+        _run_until(loop, paused.is_set)
         # Jobs that have timed out may still clean up, and would otherwise stay overdue for ever.
-        loop.run_until_complete(_end_of_jobs())
+        end = loop.create_task(_end_of_jobs())
+        end.add_done_callback(lambda _: loop.stop())
+        _run_until(loop, end.done)
 
     def pause(self) -> None:
         """End the loop's thread."""
         with self._lock:
             if self._loop is not None and self._thread is not None:
+                self._paused.set()
                 self._loop.call_soon_threadsafe(self._loop.stop)
                 self._thread.join(PAUSE_WAIT_S)
                 if self._thread.is_alive():
                     self._loop = None
                 self._thread = None
+
+
+def _run_until(loop: asyncio.AbstractEventLoop, is_over: Callable[[], bool]) -> None:
+    while not is_over():
+        # These leave the loop from any task. The job that awaits that task gets them, too.
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
 
 
 def _close(loop: asyncio.AbstractEventLoop) -> None:
