@@ -17,6 +17,7 @@ from aft._wire import v1_pb2 as v1
 from aft.errors import (
     InvalidRequest,
     TransactionAborted,
+    Unsupported,
     UsedAfterCommit,
     WrongType,
     quoted,
@@ -88,8 +89,8 @@ def resume_request(settings: Settings, sidecar: Sidecar, tokens: Sequence[Token]
         session.tell_times(resume.session_times)
     if step.name:
         request.function.CopyFrom(step.message())
-    # The sidecar may have been upgraded since it has told its features.
-    if "tokens" not in sidecar.features:
+    # Another release may serve by now. Only on a socket does each new sidecar tell its features.
+    if "tokens" not in sidecar.features or (step.is_named and not sidecar.is_local):
         request.wants_limits = True
     return request
 
@@ -103,6 +104,8 @@ def check_resumed(settings: Settings, sidecar: Sidecar, reply: Reply, id: str, s
         used = UsedAfterCommit(why, id, outcomes.note_commit(settings, reply))
         used.reason = "already_committed"
         raise used
+    if step.is_named and "steps" not in sidecar.features:
+        raise Unsupported(f"the sidecar is now too old for a named step [client {VERSION}]", id)
     if "tokens" not in sidecar.features and reply.error.code in ("", "ABORTED", "UNSUPPORTED"):
         why = f"this function's sidecar is too old to go on from a token [client {VERSION}]"
         raise TransactionAborted(why, id)

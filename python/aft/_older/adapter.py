@@ -127,6 +127,9 @@ class Spelling(Keys):
                 self._check_is_older()
             self._begin_and_go_on()
         elif request.attempt:
+            # A request for a token or a confirmation has no single step that would miss the sidecar.
+            if request.HasField("seal") or (request.confirm and end is None):
+                self._check_is_older()
             self._name_attempt(request.attempt, self._id or id_of_attempt(request.attempt))
             self._catch_up(request.after)
             self._go_on()

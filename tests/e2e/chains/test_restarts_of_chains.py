@@ -24,3 +24,21 @@ def test_a_function_in_the_gap_keeps_its_token(start, caplog, end):
         until(lambda: "restarts" in caplog.text)
         start()
         assert finished.result().value == 2
+
+
+def test_a_step_that_ends_in_the_gap_can_run_again(start):
+    daemon = start()
+    with aft.Client(daemon.ipc) as client:
+        with client.step(id="order", name="reserve") as reserved:
+            reserved.add("sold")
+
+        def charge(meanwhile):
+            with client.step(reserved.token, name="charge") as txn:
+                txn.increment("revenue", 30)
+                meanwhile()
+            return txn.token
+
+        with pytest.raises(aft.SidecarAway):
+            charge(daemon.kill)
+        start()
+        assert client.finish(charge(lambda: None), lambda txn: txn.get("revenue")).value == b"30"

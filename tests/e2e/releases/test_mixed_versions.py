@@ -18,6 +18,7 @@ import pytest
 from children import SHARED, Stores, options_of
 from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, Served, until
+from ports import free_port
 from redis_server import Redis
 from releases import RELEASES, ROOT, extract, start_program
 from restarts import PATIENCE_S, Load, Site, sites_on
@@ -353,3 +354,22 @@ def test_an_old_worker_on_a_new_sidecar_runs_two_copies_of_a_hung_message(
         client.run(lambda txn: txn.emit("call", b""))
         until(lambda: any(group.dead_letters for group in client.groups("call")), 120)
         assert (client.get("copies"), client.groups("call")[0].overdue) == (b"2", 2)
+
+
+@pytest.mark.parametrize("way", ["call", "grpc"])
+def test_a_named_step_notices_a_rollback(start, launch, way):
+    options = ("--grpc", f"127.0.0.1:{free_port()}")
+    daemon = start(*options)
+    with aft.Client(daemon.ipc if way == "call" else daemon.url(way)) as client:
+        client.put("balance", b"100")
+        daemon.terminate()
+        launch(*options, program=OLD).wait_until_ready()
+
+        def order(order_id):
+            with client.step(id=order_id, name="reserve") as txn:
+                txn.put("balance", b"90")
+            client.finish(txn.token, lambda txn: None)
+
+        with pytest.raises(aft.Unsupported):
+            client.run_dag(order)
+        assert client.get("balance") == b"100"
