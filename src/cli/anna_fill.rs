@@ -63,7 +63,8 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
     let lines = match args.keys.as_deref().map(read_keys).transpose() {
-        Ok(lines) => lines.or(args.no_other_keys.then(Vec::new)),
+        // An empty file confirms nothing: the command that should write it may have failed.
+        Ok(lines) => lines.filter(|lines| !lines.is_empty()).or(args.no_other_keys.then(Vec::new)),
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
     let keys: Option<Vec<_>> = lines

@@ -102,6 +102,7 @@ def test_a_fill_finds_used_keys_and_dags_and_asks_for_the_rest(replicas, start):
         unsure = fill(replicas.routing)
         assert (unsure.returncode, MAY_RESTART in unsure.stdout) == (1, False)
         assert "--keys" in unsure.stderr
+        assert fill(replicas.routing, "--keys", "/dev/null").returncode == 1
         assert MAY_RESTART in fill(replicas.routing, "--no-other-keys").stdout
     with aft.Client(start(*options(replicas.routing)).ipc) as client:
         assert client.get_many(list(used | dags)) == used | dags
