@@ -93,12 +93,16 @@ class Functions:
                 self.run_in_batch_of_one(name, _row_of, transaction, own, library)
                 for transaction, own in zip(transactions, arguments)
             ]
+            # Columns would drop the arguments that only some of the calls have.
+            if len(set(map(len, rows))) > 1:
+                return None
             columns = list(map(list, zip(*rows)))
             results = _listed(
                 self._store.run_inside(name, transactions, lambda: function(library, *columns))
             )
         except NeedsOwnRun:
             self._unbatched.add(name)
+            self.references.forget()
             return None
         except MissingReferences:
             return None

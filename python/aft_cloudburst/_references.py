@@ -10,8 +10,10 @@ from ._errors import MissingReferences
 from ._sidecar import COMMITS_BEGIN, has_value
 from ._store import Store, lattice_of
 
-#: A smaller value is decoded for each call, so that no call sees what another one has changed in it.
+#: A smaller value is read for each call.
 _KEPT_BYTES_MIN = 64 << 10
+#: A smaller value is decoded for each call, so that no call sees what another one has changed in it.
+_SHARED_BYTES_MIN = 1 << 20
 #: Up to this size, the stored bytes are kept, too. They show whether a function has changed the value.
 _COMPARED_BYTES_MAX = 16 << 20
 #: The size of all kept values, before they were decoded.
@@ -90,6 +92,8 @@ class References:
         since = before.since if before and before.version == version else now
         kept_s = max(_FOREIGN_KEPT_S, now - since) if version < COMMITS_BEGIN else float("inf")
         size = entry.ByteSize()
+        if size < _SHARED_BYTES_MIN and not isinstance(value, (str, bytes)):
+            return _Kept(version, value, size, since, now + kept_s, entry, is_shared=False)
         # Other objects, such as models, may fill caches of their own, and should stay shared.
         is_data = isinstance(value, (dict, list, tuple, set, bytearray)) or hasattr(
             type(value), "__array__"

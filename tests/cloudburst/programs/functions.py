@@ -14,7 +14,9 @@ _last_inputs = []
 def obey(library, orders, *inputs):
     if isinstance(orders, list):
         results = [obey(library, *call) for call in zip(orders, *inputs)]
-        return [dict(result, batch=len(orders)) for result in results]
+        return [
+            dict(result, batch=len(orders)) if isinstance(result, dict) else result for result in results
+        ]
     read = {}
     for verb, *words in orders["steps"]:
         if verb == "return":

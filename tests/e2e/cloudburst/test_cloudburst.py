@@ -286,12 +286,14 @@ def test_no_call_sees_what_another_has_changed_in_a_large_reference(cloudburst, 
         call.function_args[dag.name + "a"].values.append(dump(Reference(prefix)))
         return cloudburst.run_directly(call)
 
-    cloudburst.result(cloudburst.single([["put", prefix, [0] * 50_000]]))
+    cloudburst.result(cloudburst.single([["put", prefix, [0] * 600_000]]))
     assert [run([["count in input"]])["inputs"] for _ in range(4)] == [[1]] * 4
-    cloudburst.result(cloudburst.single([["put", prefix, [7] * 50_000]]))
+    cloudburst.result(cloudburst.single([["put", prefix, [7] * 600_000]]))
     assert [run([["compare input"]])["inputs"][1] for _ in range(5)] == [False] + [True] * 4
     assert "no luck" in error_of(run([["count in input", prefix]], [["raise", "no luck"]]))
     assert run([["count in input", prefix]])["inputs"] == [8]
+    cloudburst.result(cloudburst.single([["put", prefix, [0] * 50_000]]))
+    assert [run([["compare input"]])["inputs"][1] for _ in range(4)] == [False] * 4
 
 
 def test_a_large_reference_is_decoded_once_for_each_version(cloudburst: Cloudburst, prefix: str) -> None:

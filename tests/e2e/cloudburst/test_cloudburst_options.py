@@ -146,3 +146,29 @@ def test_a_call_without_writes_leaves_nothing_in_the_store(cloudburst: Cloudburs
     assert calls > 0
     assert store_calls(cloudburst) - calls < 5
     assert cloudburst.server.status()["bytes"] - size < len(large)
+
+
+@pytest.mark.parametrize("does", ["changes", "differs"])
+def test_a_batch_leaves_each_call_its_own_arguments(cloudburst, prefix, tmp_path, does):
+    dag = cloudburst.dag("a", batching=True)
+    cloudburst.result(cloudburst.single([["put", prefix, [0] * 600_000]]))
+
+    def submit(steps, *inputs):
+        call = dag.call({"a": steps})
+        call.function_args[dag.name + "a"].values.extend(map(dump, inputs))
+        return cloudburst.submit(call)
+
+    try:
+        submit(gate(tmp_path))
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        if does == "changes":
+            futures = [submit([["count in input", prefix]], Reference(prefix)) for _ in range(5)]
+        else:
+            futures = [submit([], *range(count)) for count in (1, 0, 2, 1)]
+    finally:
+        (tmp_path / "open").touch()
+    results = [cloudburst.result(future) for future in futures]
+    if does == "changes":
+        assert results[0] == 1
+    else:
+        assert [result["inputs"] for result in results] == [[0], [], [0, 1], [0]]
