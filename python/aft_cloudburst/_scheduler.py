@@ -2,6 +2,7 @@
 
 import hashlib
 import logging
+import time
 import uuid
 from argparse import Namespace
 from importlib import import_module
@@ -12,6 +13,7 @@ from . import _messages as wire
 from ._answers import error_tuple
 from ._calls import DagCall, SingleCall, Tools
 from ._client import PUT_OBJECT, STORED_AT
+from ._continuations import Unregistered, check_continuations
 from ._dispatcher import Dispatcher
 from ._errors import Refused
 from ._link import PORT
@@ -27,6 +29,8 @@ from ._tries import Try
 from ._variants import Cloudburst
 
 _Call = Union[DagCall, SingleCall]
+#: How often a continuation looks for its DAG.
+_REGISTRATION_POLL_S = 0.25
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -35,6 +39,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     repair_policy()
     server, own = cloudburst.server, conf["scheduler"]
     anna = change_scheduler(server, cloudburst.messages, store)
+    check_continuations(server, cloudburst.messages)
     calls = _Calls(cloudburst, anna, conf["ip"], options)
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
     policy = server.DefaultCloudburstSchedulerPolicy
@@ -89,6 +94,11 @@ class _Calls:
         policy: Any,
         request_id: Optional[str] = None,
     ) -> Any:
+        if isinstance(dags[call.name][0], Unregistered):
+            continuation = dags.pop(call.name)[0].continuation
+            _log.warning("a continuation waits for the registration of the DAG %r", call.name)
+            self._await_dag(continuation, pushers, dags, policy, time.monotonic() + self._deadline_s)
+            return None
         shape = self._shape(call.name, dags)
         tools = Tools(self._cloudburst, self._call_dag, policy, pushers, self.presence)
         plan = Plan.decode(call.client_id) if call.client_id else None
@@ -110,6 +120,23 @@ class _Calls:
             # A direct response names its call by this id. An output key may serve many calls.
             response.response_id = call_id
         return response
+
+    def _await_dag(
+        self, continuation: Any, pushers: Any, dags: Dict[str, Any], policy: Any, until: float
+    ) -> None:
+        call = continuation.call
+        if call.name in dags:
+            for source in dags[call.name][1]:
+                call.function_args[source].values.add().ParseFromString(continuation.result)
+            self.call_dag(call, pushers, dags, policy, continuation.id)
+        elif time.monotonic() < until:
+            self._main_loop.add(
+                lambda: self._await_dag(continuation, pushers, dags, policy, until), _REGISTRATION_POLL_S
+            )
+        else:
+            why = f"the call has taken effect, but its continuation {call.name!r} is no registered DAG"
+            _log.error("the call %s has failed: %s", continuation.id, why)
+            self._send_error(call, continuation.id, pushers, error_tuple(self._cloudburst, Plan(), why))
 
     def _place(self, call: _Call, plan: Plan, is_accepted: bool = False) -> Any:
         """Start a try, and return Cloudburst's response. ``is_accepted``: no caller reads a refusal."""
@@ -156,18 +183,23 @@ class _Calls:
     def _fail(self, call: _Call, plan: Plan, why: str) -> None:
         _log.error("the call %s has failed: %s", call.call_id, why)
         self._dispatcher.end_call(plan.transaction_id, call.call_id)
-        error = error_tuple(self._cloudburst, plan, why)
+        self._send_error(
+            call, call.call_id, call.tools.pushers, error_tuple(self._cloudburst, plan, why)
+        )
+
+    def _send_error(self, call: Any, call_id: str, pushers: Any, error: bytes) -> None:
         if call.response_address:
-            note = wire.Note(text=call.call_id).SerializeToString()
-            call.tools.pushers.get(call.response_address).send(error + note)
+            note = wire.Note(text=call_id).SerializeToString()
+            pushers.get(call.response_address).send(error + note)
         else:
             # No executor may be left. And with the lowest timestamp, the error replaces no result.
-            self._anna.put(call.output_key, import_module("anna.lattices").LWWPairLattice(0, error))
+            lattice = import_module("anna.lattices").LWWPairLattice(0, error)
+            self._anna.put(call.output_key or call_id, lattice)
 
     def _first_plan(self, call: Any, plan: Plan) -> Plan:
         if call.consistency != self._messages.NORMAL:
             why = "transactions replace causal consistency; call the DAG with the consistency NORMAL"
-            return plan._replace(refusal=why)
+            plan = plan._replace(refusal=why)
         if call.client_id and self._ids_name_calls:
             once = transaction_id("dag", call.name, call.client_id)
             return plan._replace(transaction_id=once, fingerprint=_fingerprint(call))

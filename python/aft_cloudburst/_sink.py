@@ -53,7 +53,10 @@ class Step(NamedTuple):
     @property
     def may_have_result(self) -> bool:
         """Whether a value under the output key counts as the result of a commit that is in doubt."""
-        return self.plan.is_in_doubt and bool(self.plan.fingerprint or not self.has_chosen_key)
+        if self.plan.fingerprint:
+            # A refused call has not asked for its id.
+            return self.plan.is_in_doubt or bool(self.plan.refusal)
+        return self.plan.is_in_doubt and not self.has_chosen_key
 
     def respond(self, result: bytes) -> None:
         """Send a direct response. It names the call in a field that Cloudburst's own client skips."""

@@ -122,13 +122,16 @@ def test_a_duplicate_that_fails_leaves_the_result_of_its_id(prefix):
     with running(Installation(), "--deadline", "1") as cloudburst:
         dag = cloudburst.dag("a")
 
-        def submit(amount, key):
-            cloudburst.submit(dag.call({"a": [["return", amount]]}, client_id="one", output_key=key))
+        def submit(amount, key, **fields):
+            cloudburst.submit(
+                dag.call({"a": [["return", amount]]}, client_id="one", output_key=key, **fields)
+            )
 
         submit(30, prefix)
         assert cloudburst.result(prefix) == 30
         # Duplicates run in their order, so the later answer shows that the earlier call has ended.
         submit(31, prefix)
+        submit(30, prefix, consistency=1)
         submit(31, prefix + "refused")
         assert "other arguments" in error_of(cloudburst.result(prefix + "refused"))
         assert cloudburst.result(prefix) == 30
@@ -141,3 +144,11 @@ def test_a_duplicate_that_fails_leaves_the_result_of_its_id(prefix):
             node.restart()
         assert "may have taken effect" in error_of(cloudburst.result(prefix + "in doubt"))
         assert cloudburst.result(prefix) == 30
+
+
+def test_a_continuation_without_a_dag_fails_only_its_call(prefix):
+    with running(Installation(), "--deadline", "1") as cloudburst:
+        dag = cloudburst.dag("a")
+        call = dag.call({"a": [["count", prefix]]}, continuation={"name": "misspelt"})
+        assert "'misspelt'" in error_of(cloudburst.run(call))
+        assert cloudburst.run(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 1}

@@ -17,6 +17,8 @@ from cloudburst.shared.proto import cloudburst_pb2 as messages
 #: Seconds between two reads of the caches' reports.
 METADATA_THRESHOLD = float(os.environ.get("STANDIN_REPORTS_S", "5"))
 
+Continuation = messages.Continuation
+
 
 def _pick(policy, *name):
     return "{}:{}".format(*policy.pick_executor([], *name))
@@ -92,7 +94,9 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
         socket.send(call_dag(request, sockets, dags, policy).SerializeToString())
 
     def go_on(socket):
-        continuation = messages.Continuation.FromString(socket.recv())
+        continuation = Continuation()
+        continuation.ParseFromString(socket.recv())
+        continuation.call.name = continuation.name
         for source in dags[continuation.name][1]:
             continuation.call.function_args[source].values.add().ParseFromString(continuation.result)
         call_dag(continuation.call, sockets, dags, policy, continuation.id)
