@@ -33,6 +33,7 @@ def database(url, warnings):
             SET track_functions = 'pl';
             CREATE TEMP TABLE orders (id int PRIMARY KEY, note text);
             CREATE FUNCTION pg_temp.asks(int) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1::text)';
+            CREATE TEMP VIEW joined AS SELECT id FROM orders JOIN orders b USING (id);
             INSERT INTO orders SELECT generate_series(1, 60)
         """)
         connection.commit()
@@ -40,13 +41,13 @@ def database(url, warnings):
         connection.rollback()
 
 
-def update_with_trigger(database, body, note=""):
+def update_with_trigger(database, body):
     database.execute(f"""
         CREATE FUNCTION pg_temp.tell() RETURNS trigger LANGUAGE plpgsql
             AS $$ BEGIN {body}; RETURN NEW; END $$;
         CREATE TRIGGER tell AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION pg_temp.tell()
     """)
-    database.execute(f"UPDATE orders SET note = '{note}'")
+    database.execute("UPDATE orders SET note = ''")
 
 
 @pytest.mark.parametrize(
@@ -56,6 +57,7 @@ def update_with_trigger(database, body, note=""):
         "IF NEW.id % 2 = 0 THEN PERFORM aft.emit('a', 0); ELSE PERFORM aft.emit('b', 1); END IF",
         "PERFORM aft.once('a'); PERFORM aft.once('b')",
         "DELETE FROM orders WHERE id = NEW.id AND (SELECT aft.once(NEW.id::text))",
+        "DELETE FROM orders USING orders b WHERE b.id = orders.id AND (SELECT aft.once(NEW.id::text))",
     ],
 )
 def test_the_places_of_a_trigger_are_not_checked_for_each_row(database, warnings, body):
@@ -65,7 +67,12 @@ def test_the_places_of_a_trigger_are_not_checked_for_each_row(database, warnings
 
 
 def test_dynamic_sql_does_not_read_a_long_statement_for_each_row(database, warnings):
-    update_with_trigger(database, "EXECUTE format('SELECT aft.emit(%L, %s)', 'a', NEW.id)", "x" * 99_000)
+    database.execute(f"""
+        DO $$ BEGIN
+            UPDATE orders SET note = '{"x" * 99_000}';
+            FOR id IN 1..60 LOOP EXECUTE format('SELECT aft.emit(%L, %s)', 'a', id); END LOOP;
+        END $$
+    """)
     assert database.execute(CALLS, ["check_levels"]).fetchone()[0] <= 10
     assert warnings == []
 
@@ -78,9 +85,19 @@ def test_dynamic_sql_does_not_read_a_long_statement_for_each_row(database, warni
         ("SELECT aft.emit('t', id) FROM orders OFFSET 5", "OFFSET"),
         ("SELECT FROM orders WHERE pg_temp.asks(id) ORDER BY note LIMIT 5", "LIMIT"),
         ("SELECT DISTINCT aft.emit('t', id / 10) FROM orders", "DISTINCT"),
+        ("SELECT FROM joined WHERE id = 1 AND aft.once(id::text)", "a join"),
+        ("SELECT FROM (SELECT id FROM orders NATURAL JOIN joined) c WHERE aft.once(id::text)", "a join"),
+        (
+            "WITH chosen AS (SELECT id FROM orders JOIN orders b USING (id))"
+            " SELECT FROM chosen WHERE aft.once(id::text)",
+            "a join",
+        ),
         ("SELECT FROM orders JOIN orders b USING (id) WHERE aft.once(b.id::text)", "a join"),
         ("SELECT FROM orders a, orders b WHERE a.id = b.id AND aft.once(b.id::text)", "a join"),
-        ("SELECT FROM orders WHERE id IN (SELECT id / 2 FROM orders) AND pg_temp.asks(id)", "a subquery"),
+        (
+            "SELECT FROM orders WHERE id IN (SELECT id / 2 FROM orders) AND pg_temp.asks(id)",
+            "a subquery",
+        ),
         (
             "DO $$ DECLARE sent text; BEGIN"
             " FOR sent IN SELECT aft.emit('t', id) FROM orders OFFSET 5 LOOP END LOOP; END $$",

@@ -39,7 +39,7 @@ $$;
 -- Whether a subquery has a name that may belong to the row, and that no catalog has: the row itself, or a column of a further source.
 CREATE OR REPLACE FUNCTION aft.check_may_be_correlated(subquery text, code text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    no_column CONSTANT text := $r$(?:::|\mas\M)\s*\w+|\w*[.]?\u0001|\m(?:select|cast|from)\M$r$;
+    no_column CONSTANT text := $r$(?:::|\mas\M)\s*\w+|\w*[.]?\u0001|\m(?:new|old)[.]\w+|\m(?:select|cast|from)\M$r$;
     no_source CONSTANT text := $r$\m(?:delete|distinct)\s+from\M$r$;
     target CONSTANT text := $r$\m(?:update|delete)\M((?:(?!\m(?:set|where)\M).)*)$r$;
     names CONSTANT text[] := ARRAY(
@@ -194,10 +194,12 @@ $$;
 -- The statements that run: the start of the client's text, and those of the call stack.
 CREATE OR REPLACE FUNCTION aft.check_statements(stack text, characters_max integer) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
+    bulk_bytes_min CONSTANT integer := 2000;
     code text := '';
 BEGIN
+    -- A long statement that fires a trigger is bulk data, and would take longer to check than to run.
     -- With dynamic SQL, each row of a long statement can bring another stack. The client's text is the same for all of them.
-    IF strpos(stack, '"') = 0 OR aft.check_may_read_query() THEN
+    IF (pg_trigger_depth() = 0 OR octet_length(current_query()) < bulk_bytes_min) AND (strpos(stack, '"') = 0 OR aft.check_may_read_query()) THEN
         code := left(coalesce(current_query(), ''), characters_max);
         -- A cut inside of a subquery would make its call a bare one.
         code := CASE length(code) WHEN characters_max THEN code || '))' ELSE code END;
@@ -358,7 +360,7 @@ BEGIN
     END IF;
     IF noted IS NULL THEN
         IF routine = 'once' THEN
-            ignored := aft.check_upsert(stack);
+            ignored := aft.check_first_once(stack);
         END IF;
         risk := CASE WHEN can_recheck THEN aft.check_risk(routine, stack) ELSE 'none' END;
         noted := CASE WHEN risk = 'visible' THEN ARRAY[digest, NULL, NULL] || aft.check_relations() ELSE ARRAY[digest] END;

@@ -17,7 +17,20 @@ BEGIN
 END
 $$;
 
--- Follows the second call at one place. Warns if the server may make it for rows that it then leaves out.
+-- Whether a call filters a view, a subquery or a query of WITH that the planner can merge into the call's own level.
+CREATE OR REPLACE FUNCTION aft.check_filters_query(levels text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    filtered_source CONSTANT text := $r$\mfrom\s*(?:"?\w+"?[.])?"?(\w+|\u0003)[^;]*\mwhere\M[^;]*\u0001$r$;
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM regexp_matches(levels, filtered_source, 'gi') AS parts
+        WHERE parts[1] = chr(3) OR levels ~* ($r$\m$r$ || parts[1] || $r$\M[\w\s,"]*\mas\s*(?:not\s+materialized\s*)?\u0003$r$)
+            OR EXISTS (SELECT FROM pg_class WHERE relname IN (parts[1]::name, lower(parts[1])::name) AND relkind = 'v')
+    );
+END
+$$;
+
+-- Warns once in a statement if the server may make a call for rows that it then leaves out.
 CREATE OR REPLACE FUNCTION aft.check_surplus_calls(routine text, stack text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     words CONSTANT text := $r$\m(?:offset|limit|fetch|from)\M$r$;
@@ -34,15 +47,21 @@ DECLARE
     beside_join CONSTANT text :=
         $r$\mjoin\M[^;]*\m(?:on|where)\M[^;]*\u0001|\mfrom\s+(?!unnest|generate_series)[\w."]+(?:\s+as)?(?:\s+"?[^\W\d]\w*"?)?,[^;]*\mwhere\M[^;]*\u0001$r$;
     beside_subquery CONSTANT text := $r$\mfrom\M[^;]*\mwhere\M[^;]*(?:\u0003[^;]*\u0001|\u0001[^;]*\u0003)$r$;
+    -- No condition moves below a LIMIT.
+    mergeable_join CONSTANT text :=
+        $r$(?:^|;)\s*select\M(?![^;]*\m(?:limit|offset|fetch)\M)[^;]*\mfrom\M(?:[^;]*\mjoin\M|[^;]*,[^;]*\mwhere\M|[^;]*\mwhere\M[^;]*\u0003)$r$;
+    statement CONSTANT text := (date_part('epoch', statement_timestamp()) * 1000000)::bigint;
     cause CONSTANT text := CASE
         WHEN levels ~* before_offset THEN 'OFFSET'
         WHEN levels ~* before_page THEN 'LIMIT'
         WHEN selects ~* before_distinct THEN 'DISTINCT'
         WHEN selects ~* beside_join THEN 'a join'
         WHEN selects ~* beside_subquery THEN 'a subquery'
+        WHEN selects ~* mergeable_join AND aft.check_filters_query(selects) THEN 'a join'
     END;
 BEGIN
-    IF cause IS NOT NULL THEN
+    IF cause IS NOT NULL AND current_setting('aft_call.surplus', true) IS DISTINCT FROM statement THEN
+        PERFORM set_config('aft_call.surplus', statement, true);
         RAISE WARNING 'PostgreSQL may call % also for the rows that % leaves out', routine, cause
             USING HINT = 'Choose the rows first: WITH chosen AS MATERIALIZED (SELECT ...) SELECT ... FROM chosen.';
     END IF;
@@ -52,18 +71,12 @@ $$;
 -- Warns if once guards only the update of an upsert. The insert then leaves no mark, and its duplicate updates the row.
 CREATE OR REPLACE FUNCTION aft.check_upsert(stack text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    characters_max CONSTANT integer := 100000;
     words CONSTANT text := $r$\mdo\s+update\M|\mmatched\M$r$;
     call_in_update CONSTANT text := $r$\mon\s+conflict\M[^;]*\mdo\s+update\M(?:(?!\m(?:returning|loop)\M)[^;])*[\u0001\u0002]$r$;
     call_in_match CONSTANT text := $r$\mwhen\s+matched\M[^;]*[\u0001\u0002]$r$;
     insert_without_call CONSTANT text := $r$\mwhen\s+not\s+matched\M[^;\u0001\u0002]*\mthen\s+insert\M$r$;
-    levels text;
+    levels CONSTANT text := aft.check_levels_with(words, 'once', stack);
 BEGIN
-    -- The stack has the statements of PL/pgSQL, but only the names of SQL functions.
-    IF strpos(stack, 'SQL function "') = 0 AND aft.check_statements(stack, characters_max) !~* words THEN
-        RETURN;
-    END IF;
-    levels := aft.check_levels_with(words, 'once', stack);
     IF levels ~* call_in_update OR levels ~* call_in_match AND levels ~* insert_without_call THEN
         RAISE WARNING 'PostgreSQL does not call once in DO UPDATE or WHEN MATCHED for a row that it inserts, so the first duplicate counts'
             USING HINT = replace('Write INSERT ... SELECT ... WHERE (SELECT aft.once($1)) ON CONFLICT ...', '"', '');
@@ -71,4 +84,24 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.check_levels_with, aft.check_surplus_calls, aft.check_upsert TO PUBLIC;
+-- A single call of once can be for the wrong row. Each statement comes here, so a look at its text decides on the checks.
+CREATE OR REPLACE FUNCTION aft.check_first_once(stack text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    characters_max CONSTANT integer := 100000;
+    -- Any function may be one that calls once.
+    function_in_update CONSTANT text := $r$\m(?:do\s+update|matched)\M.*[\w"][(]|\m(?:do\s+update|matched)\M.*\monce\M$r$;
+    function_in_condition CONSTANT text := $r$\mfrom\M.*\m(?:where|and|on)[\s(]+[\w".]+[(]$r$;
+    -- The stack has the statements of PL/pgSQL, but only the names of SQL functions.
+    is_hidden CONSTANT boolean := strpos(stack, 'SQL function "') > 0;
+    code CONSTANT text := aft.check_statements(stack, characters_max);
+BEGIN
+    IF is_hidden OR code ~* function_in_update THEN
+        PERFORM aft.check_upsert(stack);
+    END IF;
+    IF is_hidden OR code ~* function_in_condition THEN
+        PERFORM aft.check_surplus_calls('once', stack);
+    END IF;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION aft.check_levels_with, aft.check_filters_query, aft.check_surplus_calls, aft.check_upsert, aft.check_first_once TO PUBLIC;
