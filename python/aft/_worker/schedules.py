@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from aft.client import Client
     from aft.transaction import Transaction
 
+HOUR_S = 3600
+
 LATE_TIMES_MAX = 100
 """A running worker that is behind by more times than this treats them as missed."""
 
@@ -83,8 +85,16 @@ class Schedule:
         # when the clocks change. One for all hours keeps its intervals.
         for match in self._matches(local.replace(tzinfo=None) if self._names_hours else local):
             time_s = self._first_moment_of(match) if self._names_hours else match.timestamp()
+            if not self._names_hours and (self._offset_s(time_s) - self._offset_s(after_s)) % HOUR_S:
+                # cronsim jumps to the next minute that fits, and so over a change by half an hour.
+                start = datetime.fromtimestamp(time_s - HOUR_S - 1, self._zone)
+                if after_s < (skipped_s := next(self._matches(start)).timestamp()):
+                    yield (after_s := skipped_s)
             if time_s > after_s:
                 yield (after_s := time_s)
+
+    def _offset_s(self, time_s: float) -> float:
+        return (datetime.fromtimestamp(time_s, self._zone).utcoffset() or timedelta()).total_seconds()
 
     def _first_moment_of(self, wall: datetime) -> float:
         """Give the first moment at which the zone's clocks show a time, or have jumped over it."""
