@@ -286,3 +286,21 @@ def test_an_exit_in_a_task_of_a_job_fails_only_that_job(world):
     emit(world.client, "pay", b"exit", b"1")
     worker.drain()
     assert (handled, status(world.client).dead_letters) == ([b"1"], 1)
+
+
+@ON_ONE_WAY
+def test_a_worker_stops_when_its_loop_is_closed(world, caplog):
+    worker, loop, handled = aft.Worker(world.client, "shop"), asyncio.new_event_loop(), asyncio.Event()
+
+    @worker.on("pay", tries=2)
+    async def pay(message):
+        handled.set()
+        await asyncio.Event().wait()
+
+    emit(world.client, "pay", b"1", b"2")
+    running = loop.create_task(worker.run_async())
+    loop.run_until_complete(handled.wait())
+    loop.close()
+    until(lambda: "event loop has ended" in caplog.text and not status(world.client).held)
+    assert (status(world.client).backlog, status(world.client).dead_letters) == (2, 0)
+    running.get_coro().close()

@@ -19,6 +19,9 @@ from aft._worker.executor_calls import ExecutorCalls
 PAUSE_WAIT_S = 1.0
 """The longest wait for an event loop to stop, in seconds. A job that has timed out may hold it up."""
 
+LOOP_LOOK_S = 1.0
+"""How often a job's thread looks whether the event loop has ended, in seconds."""
+
 SPARE_THREADS = min(32, (os.cpu_count() or 1) + 4)
 """The size of asyncio's default executor. A worker's loop has one more thread for each job."""
 
@@ -70,6 +73,11 @@ class OwnLoop:
                 self._thread = None
 
 
+def has_ended(loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether a user's loop will run nothing more: it is closed, or the program has left it and ends."""
+    return loop.is_closed() or not (loop.is_running() or threading.main_thread().is_alive())
+
+
 def _run_until(loop: asyncio.AbstractEventLoop, is_over: Callable[[], bool]) -> None:
     while not is_over():
         # These leave the loop from any task. The job that awaits that task gets them, too.
@@ -98,10 +106,14 @@ class Job:
         #: Tells of a return in time at once. Another job may block the loop before the task has ended.
         self._success: Future[BaseException | None] = Future()
 
-    def failure_on(self, loop: asyncio.AbstractEventLoop) -> BaseException | None:
+    def failure_on(
+        self, loop: asyncio.AbstractEventLoop, has_loop_ended: Callable[[], bool]
+    ) -> BaseException | None:
         """Wait in this thread until the job has ended. Gives its exception."""
         ended = asyncio.run_coroutine_threadsafe(self._within_timeout(), loop)
-        wait([ended, self._success], return_when=FIRST_COMPLETED)
+        while not wait([ended, self._success], LOOP_LOOK_S, FIRST_COMPLETED).done:
+            if has_loop_ended():
+                return RuntimeError("the event loop has ended before the job")
         failure = None if self._success.done() else ended.result()
         # A job that ends in time may leave work in the background on purpose.
         if failure is not None and self._left_s() == 0:

@@ -96,6 +96,7 @@ class Crew:
         routes: list[Route],
         lease_s: float | None,
         event_loop: Callable[[], asyncio.AbstractEventLoop],
+        users_loop: asyncio.AbstractEventLoop | None,
     ) -> None:
         transport = client._driver.transport
         self._driver = Driver(transport, transport.sleep)
@@ -105,6 +106,7 @@ class Crew:
         self._routes = routes
         self._lease_s = lease_s
         self._event_loop = event_loop
+        self._users_loop = users_loop
         self._slots = [_Slot(route) for route in routes for _ in range(route.threads)]
         self._gate = Gate(lambda: self._waits.is_closed)
         #: Wakes the caller's thread. A signal handler may use this kind of queue.
@@ -179,6 +181,7 @@ class Crew:
         """Wait a moment, and note the jobs that have timed out."""
         with contextlib.suppress(queue.Empty):
             self._wake_ups.get(timeout=LOOK_S)
+        self._stop_if_loop_has_ended()
         now_s, transport = time.monotonic(), self._driver.transport
         for slot in self._slots:
             if (job := slot.job) is not None and not job.is_overdue and job.ends_s <= now_s:
@@ -188,6 +191,14 @@ class Crew:
                     transport.sleep(max(job.ends_by_client_s - self._settings.clock(), 0) + 0.002)
                 job.is_overdue = True
                 self._gate.leave(slot)
+
+    def _stop_if_loop_has_ended(self) -> bool:
+        """Without its loop, the worker would fail or hold each message that it takes."""
+        has_ended = self._users_loop is not None and coroutines.has_ended(self._users_loop)
+        if has_ended and not self._waits.is_closed:
+            _telemetry.logger().warning("a worker stops, because its event loop has ended")
+            self.stop()
+        return has_ended
 
     def _guarded(self, work: Callable[..., None], *arguments: object) -> None:
         """Let an error of a thread end the run. A worker that served only some topics would hide it."""
@@ -226,6 +237,8 @@ class Crew:
 
     def _try_job(self, slot: _Slot, own: Driver, consumer: WorkerConsumer, message: Message) -> bool:
         """Run a job, if the gate lets it begin."""
+        if self._stop_if_loop_has_ended():
+            return False
         try:
             if consumer.must_run_alone:
                 if not (self._gate.enter_alone(slot) and own.drive(consumer.begin_alone())):
@@ -258,7 +271,8 @@ class Crew:
                 return None
             if slot.job is not None:
                 slot.job.ends_s += CANCELLATION_S
-            return coroutines.Job(result, began_s, timeout_s).failure_on(self._event_loop())
+            job = coroutines.Job(result, began_s, timeout_s)
+            return job.failure_on(self._event_loop(), self._stop_if_loop_has_ended)
         except BaseException as error:
             # Also `SystemExit`: one message must not end all workers, one after the other.
             return error

@@ -7,7 +7,7 @@ import contextlib
 import inspect
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from aft._flows.consumers import JOB_TIMEOUT_BOUNDS_S, LEASE_BOUNDS_S
@@ -182,7 +182,7 @@ class Worker:
         try:
             jobs_max = sum(route.threads for route in self._routes.values())
             event_loop = (lambda: self._own_loop.get(jobs_max)) if loop is None else lambda: loop
-            self._crew = Crew(self._client, list(self._routes.values()), self._lease_s, event_loop)
+            self._crew = Crew(self._client, list(self._routes.values()), self._lease_s, event_loop, loop)
             yield self._crew
         finally:
             self._crew, self._stops_next_run = None, False
@@ -198,10 +198,20 @@ def _check_handler(handler: object) -> None:
 
 
 async def _in_thread(crew: Crew, work: Callable[[], None]) -> None:
-    # The threads of the loop's default executor are for the jobs.
-    executor = ThreadPoolExecutor(1, "aft-run")
-    running = asyncio.get_running_loop().run_in_executor(executor, work)
-    executor.shutdown(wait=False)
+    end: Future[None] = Future()
+    end.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            work()
+        except BaseException as error:
+            end.set_exception(error)
+        else:
+            end.set_result(None)
+
+    # Python waits for the thread of an executor before that thread can see the end of the program.
+    threading.Thread(target=run, name="aft-run").start()
+    running = asyncio.wrap_future(end)
     try:
         await asyncio.shield(running)
     except asyncio.CancelledError:
