@@ -1,12 +1,14 @@
 """A token outlasts the restart of its sidecar, also for a function that begins in the gap."""
 
 import logging
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import aft
 import pytest
 
 from daemon import until
+from redis_server import Redis
 
 
 @pytest.mark.parametrize("end", ["kill", "terminate"])
@@ -42,3 +44,21 @@ def test_a_step_that_ends_in_the_gap_can_run_again(start):
             charge(daemon.kill)
         start()
         assert client.finish(charge(lambda: None), lambda txn: txn.get("revenue")).value == b"30"
+
+
+def test_a_step_whose_writes_the_store_refuses_can_run_again(start, place, request):
+    redis = Redis(place).start()
+    request.addfinalizer(redis.kill)
+    with aft.Client(start("--storage", "redis", "--redis-url", redis.url).ipc) as client:
+        with client.step(id="order", name="reserve") as reserved:
+            reserved.add("sold")
+
+        def attach(memory_max):
+            with client.step(reserved.token, name="attach") as txn:
+                redis.cli("config", "set", "maxmemory", memory_max)
+                txn.put("invoice", os.urandom(9000))
+            return txn.token
+
+        with pytest.raises(aft.StoreUnavailable):
+            attach("1")
+        assert client.finish(attach("0"), lambda txn: len(txn["invoice"])).value == 9000

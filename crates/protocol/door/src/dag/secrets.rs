@@ -13,7 +13,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::foreign;
-use super::staging::{is_lost, read_own_keys, without_unknown_outcome};
+use super::staging::{is_lost, read_own_keys, without_outcome};
 use crate::failure::{mismatch, refused};
 use crate::task::Task;
 use crate::turns::Subject;
@@ -176,7 +176,7 @@ impl Secret {
                 let record = Bytes::copy_from_slice(&random::<{ NAME_BYTES + KEY_BYTES }>(task)?);
                 let secret = Self::parse(&record).ok_or_else(mismatch)?;
                 let writes = [key, key_of(secret.name)?].map(|key| (key, record.clone().into()));
-                task.put(None, writes.into()).await.map_err(without_unknown_outcome)?;
+                task.put(None, writes.into()).await.map_err(without_outcome)?;
                 secret
             }
         };

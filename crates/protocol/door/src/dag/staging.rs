@@ -206,7 +206,7 @@ impl Stage {
             task.consult(move |_, node| keys.into_iter().for_each(|key| node.note_new_key(key)))
                 .await;
         }
-        task.put(None, writes).await.map(drop).map_err(without_unknown_outcome)
+        task.put(None, writes).await.map(drop).map_err(without_outcome)
     }
 }
 
@@ -315,9 +315,14 @@ pub(super) async fn read_own_keys(
     read(keys).await
 }
 
-/// The unknown outcome of a commit of the door would tell the client that its own transaction may have committed.
-pub(super) fn without_unknown_outcome(mut failure: Failure) -> Failure {
-    if failure.error_code() == ErrorCode::OutcomeUnknown {
+/// The outcome of a commit of the door would tell the client that its own transaction may have committed, or is aborted.
+pub(super) fn without_outcome(mut failure: Failure) -> Failure {
+    let lasting = aft_storage::StorageError::Unsuitable(String::new()).to_string();
+    let is_refused = failure.reason == "not_stored" && !failure.detail.contains(&lasting);
+    if is_refused && let Some((_, cause)) = failure.detail.split_once(": ") {
+        failure.detail = format!("what the token needs could not be stored: {cause}");
+    }
+    if is_refused || failure.error_code() == ErrorCode::OutcomeUnknown {
         failure.code = ErrorCode::StoreUnavailable.name().to_owned();
     }
     failure.key.clear();
