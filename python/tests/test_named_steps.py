@@ -366,3 +366,14 @@ def test_a_chain_that_outlasts_the_loop_of_its_message_fails_at_once(world):
     with pytest.raises(aft.Conflict, match="must commit before") as raised:
         client.finish(txn.token, charge, retries=3)
     assert (raised.value.attempts, raised.value.step) == (1, "reserve")
+
+
+def test_finish_under_a_lock_relies_on_no_read_from_before_an_earlier_holder(world):
+    client = world.client
+    client.put_many({"title": b"Sale", "open": b"yes"})
+    shown = first(client, lambda txn: txn.get("title"))
+    with client.lock("auction") as lock:
+        client.run(lambda txn: txn.put_many({"title": b"Ended", "open": b"no"}), lock=lock)
+    with client.lock("auction") as lock, pytest.raises(aft.Conflict) as raised:
+        client.finish(shown, lambda txn: txn.put("bid", txn["open"]), lock=lock)
+    assert (raised.value.step, client.get("bid")) == ("reserve", None)

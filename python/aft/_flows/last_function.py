@@ -54,7 +54,7 @@ class Finish(Run):
         blocks.adopt_dag(attempt)
         # Earlier steps have read without the fence, so an earlier holder may have changed their keys.
         if options.fence:
-            attempt.raise_level(Level.UPDATE_ATOMIC)
+            attempt.raise_level(Level.SERIALIZABLE)
         if self._is_fresh:
             attempt.read_fresh_from_now()
         yield from attempt.begin(self._keys, fence=options.fence)

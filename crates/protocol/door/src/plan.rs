@@ -293,14 +293,14 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Raises the level of a named step that takes a lock. The earlier steps have read without that lock, so only guards keep their
-    /// writes from erasing those of an earlier holder.
+    /// Raises the level of a named step that takes a lock. The earlier steps have read without that lock, and bind later reads to old
+    /// versions. So only guards on all reads show that the chain has seen the commits of earlier holders.
     pub(crate) fn guard_reads_before_lock(&mut self) {
         let is_later_step = self.resume.is_some() || self.past.function.is_some();
         let is_named = self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0);
         if is_later_step && is_named && self.steps.iter().any(|step| matches!(step, Step::Fence(_)))
         {
-            self.isolation = self.isolation.max(Isolation::UpdateAtomic);
+            self.isolation = Isolation::Serializable;
         }
     }
 
