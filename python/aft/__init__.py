@@ -53,6 +53,7 @@ if TYPE_CHECKING:
         TransactionAborted,
         UnexpectedValue,
         Unsupported,
+        UsedAfterCommit,
         WrongType,
     )
     from aft.ids import base_of, new_id
@@ -112,6 +113,7 @@ __all__ = [
     "Uncommitted",
     "UnexpectedValue",
     "Unsupported",
+    "UsedAfterCommit",
     "Worker",
     "WrongType",
     "base_of",

@@ -188,6 +188,7 @@ class Schedule:
         self._reads: Reads = reads
         self._is_row = reads == "row"
         self._row = Row()
+        self._has_unchecked_call = False
         #: The attempt id, which is the same in all functions.
         self.attempt = token.attempt
         #: The bits of the calls that come before or after each other call so far.
@@ -388,6 +389,12 @@ class Schedule:
 
     def _check_row(self, ended: _Call, reply: Reply) -> None:
         """Refuse an update that is lost although the calls run in a row."""
+        if self._is_row and reply._uses is None and not self._has_unchecked_call:
+            self._has_unchecked_call = True
+            _telemetry.logger().warning(
+                "the calls of a plan overlap and may lose an update: %s has run on an older worker",
+                name_of(ended.function),
+            )
         lost = reply._uses and self._row.add(ended.number, ended.ancestors, reply._uses)
         if not lost:
             return
