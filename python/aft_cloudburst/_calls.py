@@ -119,6 +119,10 @@ class DagCall:
         #: The key of the future, if no other call can write it.
         self.own_future = call_id if self.has_future and self.output_key == call_id else ""
 
+    def is_of(self, dags: Dict[str, Any]) -> bool:
+        """Whether the registration that this call has used is among these."""
+        return dags.get(self._request.name, (None,))[0] is self._shape.registered
+
     def place(self, plan: Plan) -> Placement:
         """Choose the executors of a try."""
         tools = self.tools

@@ -1,5 +1,6 @@
 """The executor: Cloudburst's own main loop, with calls that run as transactions."""
 
+import signal
 from argparse import Namespace
 from typing import Any
 
@@ -16,6 +17,9 @@ from ._store import Store
 from ._variants import Cloudburst
 from ._waiting import Waiting
 from ._watcher import Watcher
+
+#: How long an executor may take to end after the deletion of its DAG.
+_EXIT_S = 3
 
 
 def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
@@ -58,4 +62,12 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     )
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
-    server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)
+    try:
+        server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)
+    except SystemExit as end:
+        # ZeroMQ waits for ever with a message to a missing peer. Meanwhile, the calls of this executor
+        # would keep their keys. The status 1 must stay, since it keeps the start script from a restart.
+        if not end.code:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(_EXIT_S)
+        raise

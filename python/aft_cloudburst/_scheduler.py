@@ -62,6 +62,8 @@ class _Calls:
         self._ids_name_calls = options.client_id != "client"
         self._future_lifetime_s: Optional[float] = options.future_lifetime
         self._shapes: Dict[str, Shape] = {}
+        #: The main loop's own table, from the first call on.
+        self._dags: Dict[str, Any] = {}
         self._main_loop = MainLoop(cloudburst, ip)
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
         self._dispatcher = Dispatcher(address, options.deadline, self._main_loop, self._take_over)
@@ -94,6 +96,7 @@ class _Calls:
         policy: Any,
         request_id: Optional[str] = None,
     ) -> Any:
+        self._dags = dags
         if isinstance(dags[call.name][0], Unregistered):
             continuation = dags.pop(call.name)[0].continuation
             _log.warning("a continuation waits for the registration of the DAG %r", call.name)
@@ -172,13 +175,22 @@ class _Calls:
     def _retry(self, call: _Call, failed: Plan, why: str) -> None:
         plan = failed.next_try(self._deadline_s)
         if plan is None:
-            # An executor that only seems dead can commit for as long as the id has no outcome.
-            is_in_doubt = failed.is_in_doubt or bool(failed.transaction_id)
-            self._fail(call, failed._replace(is_in_doubt=is_in_doubt), failed.giving_up(why))
+            self._give_up(call, failed, failed.giving_up(why))
             return
         _log.warning("try %d of the call %s has failed: %s", plan.failures, call.call_id, why)
         unpaused = plan._replace(pause_s=0.0)
-        self._main_loop.add(lambda: self._place(call, unpaused, is_accepted=True), plan.pause_s)
+        self._main_loop.add(lambda: self._rescue(call, unpaused), plan.pause_s)
+
+    def _rescue(self, call: _Call, plan: Plan) -> None:
+        if isinstance(call, DagCall) and not call.is_of(self._dags):
+            # A try would pin the old functions again, and they would serve a new DAG with their names.
+            self._give_up(call, plan, "its DAG was deleted before the call had ended")
+        else:
+            self._place(call, plan, is_accepted=True)
+
+    def _give_up(self, call: _Call, plan: Plan, why: str) -> None:
+        # An executor that only seems dead can commit for as long as the id has no outcome.
+        self._fail(call, plan._replace(is_in_doubt=plan.is_in_doubt or bool(plan.transaction_id)), why)
 
     def _fail(self, call: _Call, plan: Plan, why: str) -> None:
         _log.error("the call %s has failed: %s", call.call_id, why)

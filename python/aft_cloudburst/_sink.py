@@ -204,7 +204,7 @@ class Sink:
                 plan, self._cloudburst.ports.DAG_CALL_PORT, call.SerializeToString()
             ):
                 return
-            why += "; the scheduler has refused the next try"
+            why += "; the scheduler has refused the next try: register the DAG, and repeat the call"
         # Only a conflict shows that no earlier call has committed under the caller's id.
         if step.plan.fingerprint and CONFLICT not in history.causes:
             step = step._replace(plan=step.plan._replace(is_in_doubt=True))

@@ -60,6 +60,17 @@ def test_a_retry_does_not_take_its_own_member_for_old(cloudburst, prefix, tmp_pa
     assert (result["inputs"][0]["read"][voters], sorted(result["read"][voters])) == ([0], [0, 1])
 
 
+def test_a_call_does_not_pin_the_functions_of_a_deleted_dag(cloudburst, tmp_path):
+    dag = cloudburst.dag("a")
+    future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
+    wait_at_gate(tmp_path)
+    cloudburst.delete(dag)
+    cloudburst.kill_executor(int((tmp_path / "arrived").read_text()))
+    (tmp_path / "open").touch()
+    assert "was deleted" in error_of(cloudburst.result(future))
+    assert "again, because it has no executor" not in cloudburst.logs()
+
+
 def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("a")
     process = process_of(cloudburst, dag, "a")

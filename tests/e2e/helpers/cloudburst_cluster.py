@@ -41,6 +41,7 @@ OLD_PYTHON = os.environ.get("AFT_TEST_PYTHON36")
 PATIENCE_S = 180
 #: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
 _STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
+_DELETE_DAG = 5006
 
 
 @dataclass(frozen=True)
@@ -277,6 +278,9 @@ class Cloudburst:
         assert self._ask(_CREATE_DAG, message).success
         return dag
 
+    def delete(self, dag: Dag) -> None:
+        assert self._ask(_DELETE_DAG, dag.name.encode()).success
+
     def submit(self, call: Any) -> str:
         """Send a `DagCall` or a `FunctionCall`, and return the key of its future."""
         is_dag = isinstance(call, messages().DagCall)
@@ -323,7 +327,7 @@ class Cloudburst:
         with self.store.context.socket(zmq.REQ) as socket:
             socket.linger = 0
             socket.connect(f"tcp://{self.ip}:{port}")
-            socket.send(request.SerializeToString())
+            socket.send(request if isinstance(request, bytes) else request.SerializeToString())
             until(lambda: self._checked(socket.poll(100)), PATIENCE_S)
             return messages().GenericResponse.FromString(socket.recv())
 

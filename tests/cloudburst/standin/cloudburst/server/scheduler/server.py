@@ -93,6 +93,10 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
             return
         socket.send(call_dag(request, sockets, dags, policy).SerializeToString())
 
+    def delete(socket):
+        del dags[socket.recv_string()]
+        socket.send(messages.GenericResponse(success=True).SerializeToString())
+
     def go_on(socket):
         continuation = Continuation()
         continuation.ParseFromString(socket.recv())
@@ -113,6 +117,7 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
         zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", lambda one: create_dag(one, kvs, dags, policy)
     )
     sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CALL_PORT}", call)
+    sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_DELETE_PORT}", delete)
     sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)
     sockets.listen(
         zmq.PULL,
