@@ -33,7 +33,8 @@ $$;
 -- Warns once in a statement if the server may make a call for rows that it then leaves out.
 CREATE OR REPLACE FUNCTION aft.check_surplus_calls(routine text, stack text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    words CONSTANT text := $r$\m(?:offset|limit|fetch|from)\M$r$;
+    -- The server keeps only 32 compiled patterns. So a plain statement must not reach the others.
+    words CONSTANT text := $r$\m(?:offset|limit|fetch|distinct|join)\M|\mfrom\s[\w\s."]+,|\mwhere\M[^;]*[(]\s*select\M$r$;
     -- In PL/pgSQL, a statement also begins without a semicolon.
     next_query CONSTANT text := $r$\m(?:loop|returning|on\s+conflict)\M|\m(?:then|else)\s+(?:select|perform|for|if|update|insert)\M$r$;
     levels CONSTANT text := regexp_replace(aft.check_levels_with(words, routine, stack), next_query, ';', 'gi');
