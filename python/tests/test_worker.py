@@ -289,7 +289,8 @@ def test_an_exit_in_a_task_of_a_job_fails_only_that_job(world):
 
 
 @ON_ONE_WAY
-def test_a_worker_stops_when_its_loop_is_closed(world, caplog):
+@pytest.mark.parametrize("end", ["closed", "left"])
+def test_a_worker_stops_when_its_loop_has_ended(world, caplog, end):
     worker, loop, handled = aft.Worker(world.client, "shop"), asyncio.new_event_loop(), asyncio.Event()
 
     @worker.on("pay", tries=2)
@@ -299,8 +300,12 @@ def test_a_worker_stops_when_its_loop_is_closed(world, caplog):
 
     emit(world.client, "pay", b"1", b"2")
     running = loop.create_task(worker.run_async())
-    loop.run_until_complete(handled.wait())
-    loop.close()
+    if end == "closed":
+        loop.run_until_complete(handled.wait())
+        loop.close()
+    else:
+        threading.Thread(target=loop.run_until_complete, args=[handled.wait()]).start()
     until(lambda: "event loop has ended" in caplog.text and not status(world.client).held)
     assert (status(world.client).backlog, status(world.client).dead_letters) == (2, 0)
     running.get_coro().close()
+    loop.close()

@@ -73,9 +73,9 @@ class OwnLoop:
                 self._thread = None
 
 
-def has_ended(loop: asyncio.AbstractEventLoop) -> bool:
-    """Whether a user's loop will run nothing more: it is closed, or the program has left it and ends."""
-    return loop.is_closed() or not (loop.is_running() or threading.main_thread().is_alive())
+def has_ended(loop: asyncio.AbstractEventLoop, thread: threading.Thread) -> bool:
+    """Whether a user's loop will run nothing more: it is closed, or its thread has left it for good."""
+    return loop.is_closed() or not (loop.is_running() or thread.is_alive())
 
 
 def _run_until(loop: asyncio.AbstractEventLoop, is_over: Callable[[], bool]) -> None:

@@ -107,6 +107,7 @@ class Crew:
         self._lease_s = lease_s
         self._event_loop = event_loop
         self._users_loop = users_loop
+        self._users_thread = threading.current_thread()
         self._slots = [_Slot(route) for route in routes for _ in range(route.threads)]
         self._gate = Gate(lambda: self._waits.is_closed)
         #: Wakes the caller's thread. A signal handler may use this kind of queue.
@@ -194,7 +195,8 @@ class Crew:
 
     def _stop_if_loop_has_ended(self) -> bool:
         """Without its loop, the worker would fail or hold each message that it takes."""
-        has_ended = self._users_loop is not None and coroutines.has_ended(self._users_loop)
+        loop = self._users_loop
+        has_ended = loop is not None and coroutines.has_ended(loop, self._users_thread)
         if has_ended and not self._waits.is_closed:
             _telemetry.logger().warning("a worker stops, because its event loop has ended")
             self.stop()

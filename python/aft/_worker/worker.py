@@ -210,7 +210,8 @@ async def _in_thread(crew: Crew, work: Callable[[], None]) -> None:
             end.set_result(None)
 
     # Python waits for the thread of an executor before that thread can see the end of the program.
-    threading.Thread(target=run, name="aft-run").start()
+    # As a daemon, the thread would not keep the program until its jobs have ended.
+    threading.Thread(target=run, name="aft-run", daemon=False).start()
     running = asyncio.wrap_future(end)
     try:
         await asyncio.shield(running)
