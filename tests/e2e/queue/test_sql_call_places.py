@@ -85,6 +85,13 @@ def test_dynamic_sql_does_not_read_a_long_statement_for_each_row(database, warni
         ("SELECT aft.emit('t', id) FROM orders OFFSET 5", "OFFSET"),
         ("SELECT FROM orders WHERE pg_temp.asks(id) ORDER BY note LIMIT 5", "LIMIT"),
         ("SELECT DISTINCT aft.emit('t', id / 10) FROM orders", "DISTINCT"),
+        ("SELECT DISTINCT ON (note) id FROM orders WHERE aft.once(id::text)", "DISTINCT"),
+        ("DELETE FROM orders a USING orders b WHERE a.id = b.id AND aft.once(a.id::text)", "may call"),
+        (
+            "WITH fresh AS (SELECT FROM orders WHERE aft.once(id::text) AND id IN ( -- few\n"
+            " SELECT id / 2 FROM orders)) TABLE fresh",
+            "a subquery",
+        ),
         ("SELECT FROM joined WHERE id = 1 AND aft.once(id::text)", "a join"),
         ("SELECT FROM (SELECT id FROM orders NATURAL JOIN joined) c WHERE aft.once(id::text)", "a join"),
         (

@@ -98,7 +98,7 @@ BEGIN
     WHILE code IS DISTINCT FROM before LOOP
         before := code;
         code := regexp_replace(code, '[(](?!' || query_start || ')([^()]*)[)]', $r$ \1 $r$, 'gi');
-        code := regexp_replace(code, subquery_behind_call, $r$\1 \2 $r$, 'gi');
+        code := regexp_replace(code, subquery_behind_call, $r$\1 $r$ || chr(3) || $r$ \2 $r$, 'gi');
         levels := levels || ';' || array_to_string(ARRAY(SELECT parts[1] FROM regexp_matches(code, subquery, 'gi') AS parts), ';');
         code := regexp_replace(code, subquery_with_call_in_condition, $r$\& $r$ || chr(1), 'gi');
         FOR correlated IN

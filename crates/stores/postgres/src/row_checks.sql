@@ -9,7 +9,7 @@ DECLARE
     callers text;
 BEGIN
     SELECT * INTO code, callers FROM aft.check_all_code(stack, characters_max);
-    IF code !~* words THEN
+    IF aft.check_bare(code) !~* words THEN
         RETURN NULL;
     END IF;
     callers := concat_ws('|', aft.check_wrappers(routine, code), callers);
@@ -24,7 +24,7 @@ DECLARE
 BEGIN
     RETURN EXISTS (
         SELECT FROM regexp_matches(levels, filtered_source, 'gi') AS parts
-        WHERE parts[1] = chr(3) OR levels ~* ($r$\m$r$ || parts[1] || $r$\M[\w\s,"]*\mas\s*(?:not\s+materialized\s*)?\u0003$r$)
+        WHERE parts[1] = chr(3) OR levels ~* ($r$\m$r$ || parts[1] || $r$\M(?:(?!\mas\M)[\w\s,"])*\mas\s*(?:not\s+materialized\s*)?\u0003$r$)
             OR EXISTS (SELECT FROM pg_class WHERE relname IN (parts[1]::name, lower(parts[1])::name) AND relkind = 'v')
     );
 END
@@ -34,7 +34,8 @@ $$;
 CREATE OR REPLACE FUNCTION aft.check_surplus_calls(routine text, stack text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     -- The server keeps only 32 compiled patterns. So a plain statement must not reach the others.
-    words CONSTANT text := $r$\m(?:offset|limit|fetch|distinct|join)\M|\mfrom\s[\w\s."]+,|\mwhere\M[^;]*[(]\s*select\M$r$;
+    words CONSTANT text := $r$\m(?:offset|limit|fetch|distinct|join)\M|\mfrom\s[\w\s."]+,|\mwhere\M[^;]*[(]\s*select\M$r$
+        || $r$|\m(?:update\M[^;]*\mfrom|using)\M[^;]*\monce\M$r$;
     -- In PL/pgSQL, a statement also begins without a semicolon.
     next_query CONSTANT text := $r$\m(?:loop|returning|on\s+conflict)\M|\m(?:then|else)\s+(?:select|perform|for|if|update|insert)\M$r$;
     levels CONSTANT text := regexp_replace(aft.check_levels_with(words, routine, stack), next_query, ';', 'gi');
@@ -43,11 +44,14 @@ DECLARE
     before_offset CONSTANT text := $r$\u0001[^;]*(?<![."])\moffset\s+(?!0\M)$r$;
     -- Without a fitting index, the server tests all rows before it sorts them.
     before_page CONSTANT text := $r$\m(?:from|where)\M[^;]*\u0001[^;]*\m(?:order|group)\s+by\M[^;]*(?<![."])\m(?:limit|fetch)\M$r$;
-    before_distinct CONSTANT text := $r$\mselect\s+distinct\M(?!\s+on\M)(?:(?!\mfrom\M)[^;])*\u0001$r$;
+    before_distinct CONSTANT text := $r$\mselect\s+distinct\M(?!\s+on\M)(?:(?!\mfrom\M)[^;])*\u0001|\mselect\s+distinct\M[^;]*\mwhere\M[^;]*\u0001$r$;
     -- The server tests the conditions of one table before it joins, and cheap ones before subqueries.
     beside_join CONSTANT text :=
         $r$\mjoin\M[^;]*\m(?:on|where)\M[^;]*\u0001|\mfrom\s+(?!unnest|generate_series)[\w."]+(?:\s+as)?(?:\s+"?[^\W\d]\w*"?)?,[^;]*\mwhere\M[^;]*\u0001$r$;
     beside_subquery CONSTANT text := $r$\mfrom\M[^;]*\mwhere\M[^;]*(?:\u0003[^;]*\u0001|\u0001[^;]*\u0003)$r$;
+    -- At read committed, check_call warns of each bare call in such a statement.
+    in_joined_change CONSTANT text := $r$\m(?:update\M[^;]*\mfrom|delete\M[^;]*\musing)\M[^;]*\mwhere\M[^;]*\u0001$r$
+        || $r$|\mupdate\M[^;]*\mwhere\M[^;]*(?:\u0003[^;]*\u0001|\u0001[^;]*\u0003)$r$;
     -- No condition moves below a LIMIT.
     mergeable_join CONSTANT text :=
         $r$(?:^|;)\s*select\M(?![^;]*\m(?:limit|offset|fetch)\M)[^;]*\mfrom\M(?:[^;]*\mjoin\M|[^;]*,[^;]*\mwhere\M|[^;]*\mwhere\M[^;]*\u0003)$r$;
@@ -58,6 +62,7 @@ DECLARE
         WHEN selects ~* before_distinct THEN 'DISTINCT'
         WHEN selects ~* beside_join THEN 'a join'
         WHEN selects ~* beside_subquery THEN 'a subquery'
+        WHEN current_setting('transaction_isolation') <> 'read committed' AND selects ~* in_joined_change THEN 'a join'
         WHEN selects ~* mergeable_join AND aft.check_filters_query(selects) THEN 'a join'
     END;
 BEGIN
