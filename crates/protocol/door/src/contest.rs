@@ -61,6 +61,14 @@ impl Contest {
         }
     }
 
+    /// Gives a later function that runs again without the earlier ones what a first function would get.
+    pub(crate) async fn enter_rerun(&mut self, task: &Task, plan: &Plan, attempt: &Attempt) {
+        self.retry = task.state().take_loss_for_rerun(attempt).map(Box::new);
+        if self.retry.is_some() {
+            Box::pin(self.enter(task, plan, attempt, true)).await;
+        }
+    }
+
     /// Lets a later function go on with the losses of its transaction.
     pub(crate) fn take_over(&mut self, task: &Task, attempt: &Attempt) {
         if self.retry.is_none() {

@@ -3,8 +3,8 @@
 //!
 //! The door knows the next attempt by its id. Guarded work that comes again under a new id is known by its connection.
 //!
-//! In a transaction that travels in tokens, the first function gets the precedence, and the last one loses. The loss waits
-//! here between the two.
+//! In a transaction that travels in tokens, the first function that runs again gets the precedence, and the last one loses.
+//! The loss waits here between the two.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -44,6 +44,8 @@ pub(crate) struct Loss {
     /// How long the last attempt ran.
     took: Duration,
     reliance: Reliance,
+    /// Whether the next try has begun, and goes on in a token.
+    is_handed_on: bool,
 }
 
 /// An attempt of work that has lost before.
@@ -69,7 +71,13 @@ impl Loss {
 impl Retry {
     /// The loss of a try that goes on in a token. As a [`Retry`], it has the same beginning again.
     pub(crate) fn handed_on(self, attempt: &Attempt) -> Loss {
-        Loss { id: attempt.name.clone(), connection: None, last: self.began, ..self.loss }
+        Loss {
+            id: attempt.name.clone(),
+            connection: None,
+            last: self.began,
+            is_handed_on: true,
+            ..self.loss
+        }
     }
 }
 
@@ -100,6 +108,11 @@ impl State {
     /// Takes the loss of the transaction that a later function ends.
     pub(crate) fn take_loss_of(&mut self, attempt: &Attempt) -> Option<Retry> {
         self.take_last_loss(|loss| loss.id == attempt.name).map(Retry::from)
+    }
+
+    /// Takes the loss of a transaction whose next try begins with a later function.
+    pub(crate) fn take_loss_for_rerun(&mut self, attempt: &Attempt) -> Option<Retry> {
+        self.take_last_loss(|loss| loss.id == attempt.name && !loss.is_handed_on).map(Retry::from)
     }
 
     fn take_last_loss(&mut self, is_it: impl Fn(&Loss) -> bool) -> Option<Loss> {
@@ -135,6 +148,7 @@ impl Task {
             last: elapsed,
             took,
             reliance,
+            is_handed_on: false,
         }
     }
 

@@ -295,13 +295,21 @@ impl Plan {
 
     /// Raises the level of a named step that takes a lock. The earlier steps have read without that lock, and bind later reads to old
     /// versions. So only guards on all reads show that the chain has seen the commits of earlier holders.
-    pub(crate) fn guard_reads_before_lock(&mut self) {
+    /// A step without a name keeps the level that release 0.6.0 has given it, and gets a warning.
+    pub(crate) fn guard_reads_before_lock(&mut self) -> Option<v1::Warning> {
         let is_later_step = self.resume.is_some() || self.past.function.is_some();
-        let is_named = self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0);
-        if is_later_step && is_named && self.steps.iter().any(|step| matches!(step, Step::Fence(_)))
-        {
+        if !is_later_step || !self.steps.iter().any(|step| matches!(step, Step::Fence(_))) {
+            return None;
+        }
+        if self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0) {
             self.isolation = Isolation::Serializable;
         }
+        let detail = "earlier steps have read without the lock, so this one may miss the commits of earlier holders: give it a name";
+        (self.isolation < Isolation::Serializable).then(|| v1::Warning {
+            reason: "late_fence".to_owned(),
+            detail: detail.to_owned(),
+            key: String::new(),
+        })
     }
 
     /// The function of a chain that the attempt is.

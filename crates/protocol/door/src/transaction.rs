@@ -76,8 +76,9 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         Ok(opened) => (opened.map(Box::new), None),
         Err(failure) => (None, Some(failure)),
     };
-    plan.guard_reads_before_lock();
-    let (reply, function) = (TransactResponse::default(), plan.past.function.clone());
+    let warnings = plan.guard_reads_before_lock().into_iter().collect();
+    let reply = TransactResponse { warnings, ..TransactResponse::default() };
+    let function = plan.past.function.clone();
     let mut request = Request { task, plan: &plan, reply, left: None, contest, opened, function };
     let mut result = match refusal {
         Some(failure) => Err(failure),

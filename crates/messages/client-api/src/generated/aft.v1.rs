@@ -1253,7 +1253,7 @@ pub struct TransactResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {
-    /// `parallel_writes`, `bounds_replaced` or `no_token`.
+    /// `parallel_writes`, `bounds_replaced`, `late_fence` or `no_token`.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
     /// The cause and the cure, in words.

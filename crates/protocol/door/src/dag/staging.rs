@@ -322,7 +322,11 @@ pub(super) fn without_outcome(mut failure: Failure) -> Failure {
     if is_refused && let Some((_, cause)) = failure.detail.split_once(": ") {
         failure.detail = format!("what the token needs could not be stored: {cause}");
     }
-    if is_refused || failure.error_code() == ErrorCode::OutcomeUnknown {
+    let is_unknown = failure.error_code() == ErrorCode::OutcomeUnknown;
+    if is_unknown {
+        "the store has not confirmed what the token needs".clone_into(&mut failure.detail);
+    }
+    if is_refused || is_unknown {
         failure.code = ErrorCode::StoreUnavailable.name().to_owned();
     }
     failure.key.clear();

@@ -69,6 +69,7 @@ impl Request<'_> {
         };
         self.inherit(&attempt, *opened).await?;
         self.name(&attempt);
+        self.contest.enter_rerun(&self.task, plan, &attempt).await;
         let result = self.step_and_end(&attempt).await;
         match &mut self.left {
             Some(left) => left.is_new = true,
