@@ -64,7 +64,9 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
     };
     let lines = match args.keys.as_deref().map(read_keys).transpose() {
         // An empty file confirms nothing: the command that should write it may have failed.
-        Ok(lines) => lines.filter(|lines| !lines.is_empty()).or(args.no_other_keys.then(Vec::new)),
+        Ok(lines) => lines
+            .filter(|lines| !lines.iter().all(|line| is_blank(line)))
+            .or(args.no_other_keys.then(Vec::new)),
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
     let keys: Option<Vec<_>> = lines
@@ -107,6 +109,10 @@ fn read_keys(file: &Path) -> std::io::Result<Vec<String>> {
         std::io::Error::new(error.kind(), format!("cannot read --keys {}: {error}", file.display()))
     })?;
     Ok(text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect())
+}
+
+fn is_blank(line: &str) -> bool {
+    line.chars().all(|letter| letter.is_whitespace() || matches!(letter, '\u{feff}' | '"'))
 }
 
 /// The keys that a line can mean. Editors and spreadsheets add spaces, quotes and a byte order mark, but a key may have them, too.

@@ -255,6 +255,10 @@ def test_a_chain_over_http_takes_the_tokens_of_python(start):
     first = post({"begin": {}, "steps": put("a"), "hand_on": {}, "seal": {}})["next_token"]
     second = str(step(client, aft.Token.parse(first), lambda txn: txn.put("b", txn["a"])))
     last = {"resume": {"tokens": [second]}, "steps": put("c"), "commit": {}}
+    with client.lock("till") as lock:
+        fence = {"fence": {"name": "till", "token": str(lock.token)}}
+        fenced = post({"resume": last["resume"], "steps": [fence], "hand_on": {}, "seal": {}})
+    assert [warning["reason"] for warning in fenced["warnings"]] == ["late_fence"]
     assert post(last)["state"] == "committed"
     assert post(last)["replayed"]
     assert dict(client.items()) == dict.fromkeys("abc", b"1")
