@@ -1,7 +1,6 @@
 """Reads the references among a function's arguments, and keeps large values by their versions."""
 
 import logging
-import pickle
 import time
 from collections import OrderedDict
 from typing import Any, Callable, Dict, List, NamedTuple, Tuple
@@ -114,10 +113,17 @@ class References:
             return kept
         stored = self._value_of(name, kept.entry)
         if kept.is_shared:
-            if not _differ(kept.value, stored):
+            if not self._differ(kept.value, stored):
                 return kept
             _log.warning("a function has changed the reference %r: each call now decodes it", name[0])
         return kept._replace(value=stored, is_shared=False)
+
+    def _differ(self, used: object, stored: object) -> bool:
+        try:
+            return bool(self._serializer.dump(used) != self._serializer.dump(stored))
+        except Exception:
+            # The stored value could be serialized, so a function has put something else into it.
+            return True
 
     def _keep(self, name: _Name, one: _Kept) -> None:
         if name in self._kept:
@@ -127,11 +133,3 @@ class References:
             self._bytes += one.size
         while self._bytes > _BYTES_MAX:
             self._bytes -= self._kept.pop(next(iter(self._kept))).size
-
-
-def _differ(used: object, stored: object) -> bool:
-    try:
-        return pickle.dumps(used) != pickle.dumps(stored)
-    except Exception:
-        # Such a value has functions or classes that only cloudpickle can write.
-        return False
