@@ -111,6 +111,7 @@ class DagCall:
         self.tools = tools
         self._request = request
         self._shape = shape
+        self.name: str = request.name
         self.call_id = call_id
         self.response_address: str = request.response_address
         self.has_continuation = bool(request.continuation.name)
@@ -121,7 +122,7 @@ class DagCall:
 
     def is_of(self, dags: Dict[str, Any]) -> bool:
         """Whether the registration that this call has used is among these."""
-        return dags.get(self._request.name, (None,))[0] is self._shape.registered
+        return dags.get(self.name, (None,))[0] is self._shape.registered
 
     def place(self, plan: Plan) -> Placement:
         """Choose the executors of a try."""

@@ -127,6 +127,12 @@ class Dispatcher:
             self._hot_keys.release(plan.try_name)
             return self._tries.hand_back(plan)
 
+    def call_of(self, try_name: str) -> Any:
+        """Give the call of a running try. ``None`` if this scheduler has not placed it."""
+        with self._lock:
+            placed = self._tries.running.get(try_name)
+            return placed and placed.call
+
     def end_call(self, transaction_id: str, call_id: str) -> None:
         """Let the next duplicate start, after the scheduler itself has answered a call."""
         with self._lock:

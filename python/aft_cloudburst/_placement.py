@@ -3,7 +3,7 @@
 import contextlib
 import logging
 import time
-from typing import Any, Collection, Dict, Iterator, Optional, Set
+from typing import Any, Callable, Collection, Dict, Iterator, Optional, Set
 
 from ._presence import Executor, Presence
 
@@ -21,6 +21,7 @@ def avoiding(policy: Any, presence: Presence) -> Any:
     pick, pin = policy.pick_executor, policy.pin_function
     process_status = policy.process_status
     pinned_here: Set[str] = set()
+    policy.deleted_functions = set()
     unreported: Dict[Executor, Dict[str, float]] = {}
 
     def pick_executor(references: Any, name: Optional[str] = None, *more: Any) -> Any:
@@ -36,6 +37,7 @@ def avoiding(policy: Any, presence: Presence) -> Any:
         if free <= presence.dead():
             return function.name not in pinned_here and _adopt_pin(policy, dag_name, function.name)
         pinned_here.add(function.name)
+        policy.deleted_functions.discard(function.name)
         with _without(free, presence.dead()), _without(free, presence.away()):
             return pin(dag_name, function, *more)
 
@@ -52,6 +54,22 @@ def avoiding(policy: Any, presence: Presence) -> Any:
     policy.pick_executor, policy.pin_function = pick_executor, pin_function
     policy.process_status = process_and_repair
     return policy
+
+
+def noting_deletions(delete_dag: Callable[..., None]) -> Callable[..., None]:
+    """Wrap Cloudburst's ``delete_dag``, which takes a DAG's functions from all other DAGs, too."""
+
+    def delete(socket: Any, dags: Dict[str, Any], policy: Any, call_counts: Dict[str, int]) -> None:
+        before = set(call_counts)
+        delete_dag(socket, dags, policy, call_counts)
+        used = {function.name for dag, _ in dags.values() for function in dag.functions}
+        for name in (before - set(call_counts)) & used:
+            _log.warning("another DAG uses the deleted function %s: register a DAG with it", name)
+            policy.deleted_functions.add(name)
+            # Without this entry, the next call of that DAG would end the scheduler.
+            call_counts[name] = 0
+
+    return delete
 
 
 def _forget_lost_pins(policy: Any, status: Any, missed_at: Dict[str, float]) -> None:
@@ -86,7 +104,8 @@ def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
     away = presence.away()
     for function in dag.functions:
         locations = policy.function_locations.get(function.name, ())
-        if locations and not away:
+        # A pin of the old code would stay beside that of the next registration.
+        if (locations and not away) or function.name in policy.deleted_functions:
             continue
         is_stranded = all(away.get(one, 0) >= _PINNED_ELSEWHERE_AFTER_S for one in locations)
         # In local mode, the pin of a batching function ends an executor that has other functions.

@@ -18,7 +18,7 @@ from ._dispatcher import Dispatcher
 from ._errors import Refused
 from ._link import PORT
 from ._main_loop import RUN_JOBS, MainLoop
-from ._placement import avoiding
+from ._placement import avoiding, noting_deletions
 from ._plan import Note, Plan, transaction_id
 from ._repairs import repair_policy
 from ._replicas import change_scheduler
@@ -40,6 +40,8 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     server, own = cloudburst.server, conf["scheduler"]
     anna = change_scheduler(server, cloudburst.messages, store)
     check_continuations(server, cloudburst.messages)
+    if hasattr(server, "delete_dag"):
+        server.delete_dag = noting_deletions(server.delete_dag)
     calls = _Calls(cloudburst, anna, conf["ip"], options)
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
     policy = server.DefaultCloudburstSchedulerPolicy
@@ -158,8 +160,9 @@ class _Calls:
 
     def _place_again(self, call: _Call, asked: Plan) -> Any:
         """Place the try that an executor asks for."""
+        earlier = self._dispatcher.call_of(asked.try_name)
         plan = self._dispatcher.hand_back(asked)
-        if plan is not None:
+        if plan is not None and not self._fails_by_deletion(earlier, plan):
             self._place(call, plan, is_accepted=True)
         return self._messages.GenericResponse(success=True)
 
@@ -182,11 +185,15 @@ class _Calls:
         self._main_loop.add(lambda: self._rescue(call, unpaused), plan.pause_s)
 
     def _rescue(self, call: _Call, plan: Plan) -> None:
-        if isinstance(call, DagCall) and not call.is_of(self._dags):
-            # A try would pin the old functions again, and they would serve a new DAG with their names.
-            self._give_up(call, plan, "its DAG was deleted before the call had ended")
-        else:
+        if not self._fails_by_deletion(call, plan):
             self._place(call, plan, is_accepted=True)
+
+    def _fails_by_deletion(self, call: Optional[_Call], plan: Plan) -> bool:
+        """Answer a call whose DAG is gone. A new DAG of that name may take other arguments."""
+        if not isinstance(call, DagCall) or call.is_of(self._dags):
+            return False
+        self._give_up(call, plan, f"the DAG {call.name!r} was deleted before the call had ended")
+        return True
 
     def _give_up(self, call: _Call, plan: Plan, why: str) -> None:
         # An executor that only seems dead can commit for as long as the id has no outcome.

@@ -68,7 +68,21 @@ def test_a_call_does_not_pin_the_functions_of_a_deleted_dag(cloudburst, tmp_path
     cloudburst.kill_executor(int((tmp_path / "arrived").read_text()))
     (tmp_path / "open").touch()
     assert "was deleted" in error_of(cloudburst.result(future))
-    assert "again, because it has no executor" not in cloudburst.logs()
+    assert "again, because it has no executor" not in cloudburst.logs("scheduler")
+
+
+def test_a_call_does_not_pin_a_function_that_went_with_another_dag(tmp_path):
+    with running(Installation(), "--deadline", "5") as cloudburst:
+        dag = cloudburst.dag("a")
+        process = process_of(cloudburst, dag, "a")
+        future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
+        wait_at_gate(tmp_path)
+        cloudburst.delete(cloudburst.twin(dag))
+        cloudburst.kill_executor(process)
+        (tmp_path / "open").touch()
+        cloudburst.result(future)
+        assert "another DAG uses the deleted function" in cloudburst.logs("scheduler")
+        assert "again, because it has no executor" not in cloudburst.logs("scheduler")
 
 
 def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, prefix, tmp_path):

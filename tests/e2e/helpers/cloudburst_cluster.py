@@ -241,9 +241,9 @@ class Cloudburst:
         """Repeat the registration of a DAG, and return whether that has succeeded."""
         return bool(self._ask(_CREATE_DAG, self._dags[dag.name]).success)
 
-    def logs(self) -> str:
-        """All that the executors have printed or logged."""
-        return "".join(log.read_text() for log in self.place.glob("executor*/log*"))
+    def logs(self, role: str = "executor") -> str:
+        """All that the processes of a role have printed or logged."""
+        return "".join(log.read_text() for log in self.place.glob(f"{role}*/log*"))
 
     def function(self, name: str = "") -> str:
         """Register `functions.obey`, under the keys of both variants."""
@@ -277,6 +277,12 @@ class Cloudburst:
         self._dags[dag.name] = message
         assert self._ask(_CREATE_DAG, message).success
         return dag
+
+    def twin(self, dag: Dag) -> Dag:
+        """Register another DAG with the same functions."""
+        message = messages().Dag(name=uuid.uuid4().hex, functions=self._dags[dag.name].functions)
+        assert self._ask(_CREATE_DAG, message).success
+        return Dag(message.name, dag.letters)
 
     def delete(self, dag: Dag) -> None:
         assert self._ask(_DELETE_DAG, dag.name.encode()).success

@@ -75,6 +75,12 @@ def create_dag(dag_create_socket, kvs, dags, policy):
     dag_create_socket.send(messages.GenericResponse(success=True).SerializeToString())
 
 
+def delete_dag(socket, dags, policy, call_frequency):
+    for function in dags.pop(socket.recv_string())[0].functions:
+        del call_frequency[function.name]
+    socket.send(messages.GenericResponse(success=True).SerializeToString())
+
+
 def scheduler(ip, mgmt_ip, route_addr, policy_type):
     sockets, dags, kvs = utils.Sockets(), {}, AnnaTcpClient(route_addr, ip)
     policy = DefaultCloudburstSchedulerPolicy(None, sockets, kvs, ip, policy_type, local=not mgmt_ip)
@@ -94,8 +100,9 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
         socket.send(call_dag(request, sockets, dags, policy).SerializeToString())
 
     def delete(socket):
-        del dags[socket.recv_string()]
-        socket.send(messages.GenericResponse(success=True).SerializeToString())
+        delete_dag(
+            socket, dags, policy, {one.name: 0 for dag, _ in dags.values() for one in dag.functions}
+        )
 
     def go_on(socket):
         continuation = Continuation()
