@@ -120,8 +120,13 @@ class DagCall:
         #: The key of the future, if no other call can write it.
         self.own_future = call_id if self.has_future and self.output_key == call_id else ""
 
-    def is_of(self, dags: Dict[str, Any]) -> bool:
+    def is_of(self, dags: Dict[str, Any], plan: Plan) -> bool:
         """Whether the registration that this call has used is among these."""
+        # After a restart of the scheduler, only the plan knows anything of that registration.
+        if plan.functions and set(plan.functions) != {
+            function.name for function in self._shape.dag.functions
+        }:
+            return False
         return dags.get(self.name, (None,))[0] is self._shape.registered
 
     def place(self, plan: Plan) -> Placement:

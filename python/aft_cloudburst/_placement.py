@@ -32,12 +32,12 @@ def avoiding(policy: Any, presence: Presence) -> Any:
             return pick(references, name, *more)
 
     def pin_function(dag_name: str, function: Any, *more: Any) -> Any:
+        policy.deleted_functions.discard(function.name)
         free = _free_for(policy, function)
         # Cloudburst would wait for a dead executor for ever.
         if free <= presence.dead():
             return function.name not in pinned_here and _adopt_pin(policy, dag_name, function.name)
         pinned_here.add(function.name)
-        policy.deleted_functions.discard(function.name)
         with _without(free, presence.dead()), _without(free, presence.away()):
             return pin(dag_name, function, *more)
 

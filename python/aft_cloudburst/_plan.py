@@ -75,6 +75,8 @@ class Plan(NamedTuple):
     pause_s: float = 0.0
     #: Whether the commit of an earlier try may have taken effect.
     is_in_doubt: bool = False
+    #: In the request for a further try: the functions of the failed one.
+    functions: Sequence[str] = ()
     #: The direct response of that try, if the store lacks it.
     unsent_result: Optional[str] = None
     #: The functions that run for each predecessor, until their result is valid.

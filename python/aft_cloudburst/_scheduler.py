@@ -162,8 +162,8 @@ class _Calls:
         """Place the try that an executor asks for."""
         earlier = self._dispatcher.call_of(asked.try_name)
         plan = self._dispatcher.hand_back(asked)
-        if plan is not None and not self._fails_by_deletion(earlier, plan):
-            self._place(call, plan, is_accepted=True)
+        if plan is not None and not self._fails_by_deletion(earlier or call, plan):
+            self._place(call, plan._replace(functions=()), is_accepted=True)
         return self._messages.GenericResponse(success=True)
 
     def _take_over(self, abandoned: Try) -> None:
@@ -188,9 +188,9 @@ class _Calls:
         if not self._fails_by_deletion(call, plan):
             self._place(call, plan, is_accepted=True)
 
-    def _fails_by_deletion(self, call: Optional[_Call], plan: Plan) -> bool:
+    def _fails_by_deletion(self, call: _Call, plan: Plan) -> bool:
         """Answer a call whose DAG is gone. A new DAG of that name may take other arguments."""
-        if not isinstance(call, DagCall) or call.is_of(self._dags):
+        if not isinstance(call, DagCall) or call.is_of(self._dags, plan):
             return False
         self._give_up(call, plan, f"the DAG {call.name!r} was deleted before the call had ended")
         return True

@@ -191,11 +191,12 @@ class Sink:
         plan = step.plan.after_failure(history, self._store.deadline_s)
         if plan is not None:
             _log.warning("try %d of the DAG %s has failed: %s", plan.failures, schedule.dag.name, why)
+            functions = [function.name for function in schedule.dag.functions]
             call = self._cloudburst.messages.DagCall(
                 name=schedule.dag.name,
                 response_address=schedule.response_address,
                 output_key=schedule.output_key or (step.call_id if step.has_future else ""),
-                client_id=plan._replace(call_id=step.call_id).encode(),
+                client_id=plan._replace(call_id=step.call_id, functions=functions).encode(),
                 continuation=schedule.continuation,
             )
             for name in schedule.arguments:
