@@ -179,3 +179,22 @@ def test_a_branch_in_place_of_its_value_gets_a_warning(mistake, caplog):
 
     aft.dag.run(plan, client=FakeAft().client())
     assert "result()" in caplog.text
+
+
+@ON_ONE_WAY
+def test_the_whole_plan_runs_again_if_an_earlier_read_binds_its_last_call(world):
+    rival = world.client_with()
+    rival.put_many({"price": b"1", "number": b"0"})
+
+    @dag.function
+    def look(txn):
+        txn.get("price")
+
+    @dag.function
+    def draw(txn, _):
+        number = txn.increment("number")
+        rival.run(lambda other: other.put_many({"price": b"2", "number": b"7"}), id="once")
+        return number
+
+    result = dag.run(lambda: dag.call(draw, dag.call(look)), client=world.client, retries=1)
+    assert result.value == 8

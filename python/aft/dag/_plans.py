@@ -56,6 +56,9 @@ T = TypeVar("T")
 CALLS_MAX = 10_000
 """How many calls one try at a plan may make."""
 
+REPETITIONS_MAX = 10
+"""If the last call has lost this often alone, its tokens may be the cause: the plan runs again."""
+
 NAMED_MAX = 5
 """How many branches an error names."""
 
@@ -189,6 +192,7 @@ class Schedule:
         self._is_row = reads == "row"
         self._row = Row()
         self._has_unchecked_call = False
+        self._repetitions = 0
         #: The attempt id, which is the same in all functions.
         self.attempt = token.attempt
         #: The bits of the calls that come before or after each other call so far.
@@ -231,6 +235,7 @@ class Schedule:
         last = self._calls[-1]
         if not self._may_repeat(last, error):
             return None
+        self._repetitions += 1
         returned = self._returned.pop()
         last.token = None
         last.runs = 0
@@ -243,7 +248,7 @@ class Schedule:
 
     def _may_repeat(self, last: _Call, error: BaseException | None) -> bool:
         is_culprit = isinstance(error, Conflict) and error._culprit == last.number
-        if not (self._returned and is_culprit):
+        if not (self._returned and is_culprit) or self._repetitions >= REPETITIONS_MAX:
             return False
         # The plan may have acted on a value that another run would not give.
         if last.is_gathered and last.value is not None:

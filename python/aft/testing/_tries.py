@@ -128,6 +128,8 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
     runs = in_order([view.run, *view.joined_runs])
     reads = ((run, key) for run in runs if run is not view.run for key in changed if run.has_read(key))
     reader, key = next(reads, None) or (_binding_reader(cluster, view, runs, changed[0]), changed[0])
+    if reader.kind is Kind.PLANNED:
+        reader = min(reader, _binding_reader(cluster, view, runs, key), key=runs.index)
     why = f"another transaction has written the key {key!r}"
     if reader.function.name:
         why += f" (in the reads of {reader})"

@@ -117,7 +117,10 @@ impl State {
 
     fn take_last_loss(&mut self, is_it: impl Fn(&Loss) -> bool) -> Option<Loss> {
         let now = self.now.elapsed;
-        self.losses.retain(|loss| now < loss.last + RETRIED_WITHIN);
+        // A try in tokens may use its whole precedence before it commits.
+        let runs_for =
+            |loss: &Loss| if loss.is_handed_on { PRECEDENCE_MAX } else { Duration::ZERO };
+        self.losses.retain(|loss| now < loss.last + runs_for(loss) + RETRIED_WITHIN);
         self.losses.remove(self.losses.iter().rposition(is_it)?)
     }
 

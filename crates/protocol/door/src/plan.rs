@@ -304,7 +304,7 @@ impl Plan {
         if self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0) {
             self.isolation = Isolation::Serializable;
         }
-        let detail = "earlier steps have read without the lock, so this one may miss the commits of earlier holders: give it a name";
+        let detail = "if earlier steps have read without the lock, this one may miss the commits of earlier holders: give it a name";
         (self.isolation < Isolation::Serializable).then(|| v1::Warning {
             reason: "late_fence".to_owned(),
             detail: detail.to_owned(),

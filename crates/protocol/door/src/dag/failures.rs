@@ -39,8 +39,14 @@ impl Function {
             return;
         }
         let mut reader = lineage.first_reader_of(&failure.key);
-        if reader.is_none() {
-            reader = binding_reader(task, &lineage, &failure.key).await;
+        // A plan repeats its last call alone if that call is the culprit, which cannot help against an earlier call's read.
+        let follows_reads = |run: &Run| {
+            let mut earlier = lineage.runs.iter().take_while(|other| !std::ptr::eq(*other, run));
+            run.contents.function.as_ref().is_some_and(|role| role.call > 0)
+                && earlier.any(Run::has_reads)
+        };
+        if reader.is_none_or(follows_reads) {
+            reader = binding_reader(task, &lineage, &failure.key).await.or(reader);
         }
         let role = reader.map_or(self.role.as_deref(), |run| run.contents.function.as_ref());
         if Kind::of(role) > Kind::Unnamed {
@@ -162,6 +168,10 @@ fn names_of_lone_updaters(lineage: &Lineage) -> Vec<&str> {
 }
 
 impl Run {
+    fn has_reads(&self) -> bool {
+        self.contents.read_keys().next().is_some() || !self.contents.listed.is_empty()
+    }
+
     fn bounds(&self, key: &str) -> bool {
         let mut additions = self.contents.additions.iter().filter(|addition| addition.key == key);
         additions.any(|addition| !addition.at_least.is_empty() || !addition.at_most.is_empty())
@@ -170,9 +180,7 @@ impl Run {
 
 /// An earlier run whose reads rule the newest version of a key out: it has read another key of that commit at an older version.
 async fn binding_reader<'a>(task: &Task, lineage: &'a Lineage, key: &str) -> Option<&'a Run> {
-    lineage
-        .contents()
-        .find(|contents| contents.read_keys().next().is_some() || !contents.listed.is_empty())?;
+    lineage.runs.iter().find(|run| run.has_reads())?;
     let key = Key::parse(key).ok()?;
     let ValueSource::Committed(version) = task.get_one(None, key.clone()).await.ok()?.source else {
         return None;
