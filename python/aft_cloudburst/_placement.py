@@ -3,8 +3,9 @@
 import contextlib
 import logging
 import time
-from typing import Any, Callable, Collection, Dict, Iterator, Optional, Set
+from typing import Any, Collection, Dict, Iterator, Optional, Set
 
+from ._deployments import Deployments
 from ._presence import Executor, Presence
 
 #: A function gets another executor after this time. A quick restart should use up no free executor.
@@ -16,12 +17,12 @@ _CPU = 0
 _log = logging.getLogger("aft_cloudburst")
 
 
-def avoiding(policy: Any, presence: Presence) -> Any:
+def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
     """Make a policy pick and pin on executors with a sidecar, as long as there are some."""
     pick, pin = policy.pick_executor, policy.pin_function
     process_status = policy.process_status
     pinned_here: Set[str] = set()
-    policy.deleted_functions = set()
+    policy.deleted_functions = deployments.deleted
     unreported: Dict[Executor, Dict[str, float]] = {}
 
     def pick_executor(references: Any, name: Optional[str] = None, *more: Any) -> Any:
@@ -32,7 +33,7 @@ def avoiding(policy: Any, presence: Presence) -> Any:
             return pick(references, name, *more)
 
     def pin_function(dag_name: str, function: Any, *more: Any) -> Any:
-        policy.deleted_functions.discard(function.name)
+        deployments.note_pin(function.name, has_pins=bool(policy.function_locations.get(function.name)))
         free = _free_for(policy, function)
         # Cloudburst would wait for a dead executor for ever.
         if free <= presence.dead():
@@ -54,22 +55,6 @@ def avoiding(policy: Any, presence: Presence) -> Any:
     policy.pick_executor, policy.pin_function = pick_executor, pin_function
     policy.process_status = process_and_repair
     return policy
-
-
-def noting_deletions(delete_dag: Callable[..., None]) -> Callable[..., None]:
-    """Wrap Cloudburst's ``delete_dag``, which takes a DAG's functions from all other DAGs, too."""
-
-    def delete(socket: Any, dags: Dict[str, Any], policy: Any, call_counts: Dict[str, int]) -> None:
-        before = set(call_counts)
-        delete_dag(socket, dags, policy, call_counts)
-        used = {function.name for dag, _ in dags.values() for function in dag.functions}
-        for name in (before - set(call_counts)) & used:
-            _log.warning("another DAG uses the deleted function %s: register a DAG with it", name)
-            policy.deleted_functions.add(name)
-            # Without this entry, the next call of that DAG would end the scheduler.
-            call_counts[name] = 0
-
-    return delete
 
 
 def _forget_lost_pins(policy: Any, status: Any, missed_at: Dict[str, float]) -> None:

@@ -14,11 +14,12 @@ from ._answers import error_tuple
 from ._calls import DagCall, SingleCall, Tools
 from ._client import PUT_OBJECT, STORED_AT
 from ._continuations import Unregistered, check_continuations
+from ._deployments import Deployments
 from ._dispatcher import Dispatcher
 from ._errors import Refused
 from ._link import PORT
 from ._main_loop import RUN_JOBS, MainLoop
-from ._placement import avoiding, noting_deletions
+from ._placement import avoiding
 from ._plan import Note, Plan, transaction_id
 from ._repairs import repair_policy
 from ._replicas import change_scheduler
@@ -40,13 +41,11 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     server, own = cloudburst.server, conf["scheduler"]
     anna = change_scheduler(server, cloudburst.messages, store)
     check_continuations(server, cloudburst.messages)
-    if hasattr(server, "delete_dag"):
-        server.delete_dag = noting_deletions(server.delete_dag)
     calls = _Calls(cloudburst, anna, conf["ip"], options)
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
     policy = server.DefaultCloudburstSchedulerPolicy
     server.DefaultCloudburstSchedulerPolicy = lambda *given, **named: avoiding(
-        policy(*given, **named), calls.presence
+        policy(*given, **named), calls.presence, calls.deployments
     )
     server.scheduler(conf["ip"], conf["mgmt_ip"], own["routing_address"], own["policy"])
 
@@ -70,6 +69,7 @@ class _Calls:
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
         self._dispatcher = Dispatcher(address, options.deadline, self._main_loop, self._take_over)
         self.presence = self._dispatcher.presence
+        self.deployments = Deployments(cloudburst.server, cloudburst.messages)
 
     def call_function(self, socket: Any, pushers: Any, policy: Any) -> None:
         request = socket.recv()
@@ -162,7 +162,12 @@ class _Calls:
         """Place the try that an executor asks for."""
         earlier = self._dispatcher.call_of(asked.try_name)
         plan = self._dispatcher.hand_back(asked)
-        if plan is not None and not self._fails_by_deletion(earlier or call, plan):
+        # A try from before this scheduler's start has run earlier code, which may take other arguments.
+        if plan is not None and earlier is None and self.deployments.registered & set(plan.functions):
+            self._give_up(
+                call, plan, "one of its functions was registered again before the call had ended"
+            )
+        elif plan is not None and not self._fails_by_deletion(earlier or call, plan):
             self._place(call, plan._replace(functions=()), is_accepted=True)
         return self._messages.GenericResponse(success=True)
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from aft_cloudburst._deployments import Deployments
 from aft_cloudburst._placement import avoiding
 from aft_cloudburst._presence import Presence
 
@@ -27,7 +28,7 @@ def test_only_a_pin_that_stays_unreported_is_forgotten(monkeypatch, reports, loc
         pin_function=None,
         process_status=lambda status: None,
     )
-    avoiding(policy, Presence())
+    avoiding(policy, Presence(), Deployments(None, None))
     for now, functions in reports:
         status = SimpleNamespace(ip=EXECUTOR[0], tid=EXECUTOR[1], functions=functions)
         with monkeypatch.context() as patch:

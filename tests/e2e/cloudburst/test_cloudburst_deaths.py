@@ -6,7 +6,17 @@ import time
 
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Installation, checkout, error_of, gate, running, runs
+from cloudburst_cluster import (
+    PATIENCE_S,
+    Installation,
+    checkout,
+    dump,
+    error_of,
+    gate,
+    messages,
+    running,
+    runs,
+)
 from daemon import until
 
 
@@ -175,3 +185,27 @@ def test_a_restarted_scheduler_takes_its_dags_again(cloudburst, prefix, tmp_path
     assert cloudburst.result(future)["name"] == "b"
     until(lambda: cloudburst.register_again(dag), PATIENCE_S)
     assert (cloudburst.run(order), cloudburst.result(prefix)) == (result, 2)
+
+
+def test_a_retry_from_before_a_restart_runs_no_new_code(prefix, tmp_path):
+    with running(Installation(), of_sidecars=["--anna-isolation"]) as cloudburst:
+        dag = cloudburst.dag("a")
+        cloudburst.nodes[0].client.put(prefix, dump(1).SerializeToString())
+        future = cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
+        wait_at_gate(tmp_path)
+        cloudburst.restart_scheduler()
+        cloudburst.nodes[0].client.put(prefix, dump(5).SerializeToString())
+        code = cloudburst.store.lww(f"funcs/{dag.name}a").value
+        assert cloudburst.register(messages().Function(name=dag.name + "a", body=code))
+        until(lambda: cloudburst.register_again(dag), PATIENCE_S)
+        (tmp_path / "open").touch()
+        assert "registered again" in error_of(cloudburst.result(future))
+        assert cloudburst.result(prefix) == 5
+
+
+def test_code_that_executors_will_not_load_gets_a_warning(cloudburst):
+    dag = cloudburst.dag("a")
+    code = cloudburst.store.lww(f"funcs/{dag.name}a").value
+    assert cloudburst.register(messages().Function(name=dag.name + "a", body=code))
+    cloudburst.twin(dag)
+    assert "keep the earlier code" in cloudburst.logs("scheduler")
