@@ -5,8 +5,12 @@ An executor keeps the code that it has pinned, and reports only its name.
 
 import logging
 import types
-from typing import Any, Callable, Dict, Set
+from typing import Any, Callable, Dict, Set, Tuple
 
+_MIXED_CODE = (
+    "executors keep the earlier code of %s, and a new pin loads the new code, also for a retry: "
+    "if they differ, delete the function's DAG and register it again"
+)
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -17,28 +21,29 @@ class Deployments:
         self.registered: Set[str] = set()
         #: The functions of deleted DAGs, until a further DAG is registered with them.
         self.deleted: Set[str] = set()
-        self._with_new_code: Set[str] = set()
+        #: The policy's table of the executors of each function.
+        self.pins: Dict[str, Any] = {}
+        self._reporters: Set[Tuple[str, int]] = set()
         if hasattr(server, "create_function"):
             server.create_function = self._noting_registrations(server.create_function, messages)
         if hasattr(server, "delete_dag"):
             server.delete_dag = self._noting_deletions(server.delete_dag)
 
-    def note_pin(self, name: str, has_pins: bool) -> None:
-        """Warn if earlier code stays in use. The executors of a deleted function are about to end."""
-        if has_pins and name in self._with_new_code and name not in self.deleted:
-            _log.warning(
-                "executors keep the earlier code of %s: if it differs, delete its DAG and register it",
-                name,
-            )
-        self._with_new_code.discard(name)
-        self.deleted.discard(name)
+    def note_report(self, status: Any) -> None:
+        """The functions in an executor's first report are older than this scheduler's registrations."""
+        if (status.ip, status.tid) not in self._reporters:
+            self._reporters.add((status.ip, status.tid))
+            for name in self.registered.intersection(status.functions):
+                _log.warning(_MIXED_CODE, name)
 
     def _noting_registrations(self, create: Callable[..., None], messages: Any) -> Callable[..., None]:
         def register(socket: Any, *more: Any) -> None:
             request = socket.recv()
             name = messages.Function.FromString(request).name
             self.registered.add(name)
-            self._with_new_code.add(name)
+            # The executors of a deleted function are about to end.
+            if self.pins.get(name) and name not in self.deleted:
+                _log.warning(_MIXED_CODE, name)
             create(types.SimpleNamespace(recv=lambda: request, send=socket.send), *more)
 
         return register

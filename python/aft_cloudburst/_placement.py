@@ -23,6 +23,7 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
     process_status = policy.process_status
     pinned_here: Set[str] = set()
     policy.deleted_functions = deployments.deleted
+    deployments.pins = policy.function_locations
     unreported: Dict[Executor, Dict[str, float]] = {}
 
     def pick_executor(references: Any, name: Optional[str] = None, *more: Any) -> Any:
@@ -33,7 +34,7 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
             return pick(references, name, *more)
 
     def pin_function(dag_name: str, function: Any, *more: Any) -> Any:
-        deployments.note_pin(function.name, has_pins=bool(policy.function_locations.get(function.name)))
+        deployments.deleted.discard(function.name)
         free = _free_for(policy, function)
         # Cloudburst would wait for a dead executor for ever.
         if free <= presence.dead():
@@ -46,6 +47,7 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
         # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
         for locations in policy.function_locations.values():
             locations[:] = dict.fromkeys(locations)
+        deployments.note_report(status)
         process_status(status)
         _forget_lost_pins(policy, status, unreported.setdefault((status.ip, status.tid), {}))
         # In local mode, an executor with functions is free. A restarted scheduler would not know that.

@@ -207,5 +207,4 @@ def test_code_that_executors_will_not_load_gets_a_warning(cloudburst):
     dag = cloudburst.dag("a")
     code = cloudburst.store.lww(f"funcs/{dag.name}a").value
     assert cloudburst.register(messages().Function(name=dag.name + "a", body=code))
-    cloudburst.twin(dag)
     assert "keep the earlier code" in cloudburst.logs("scheduler")
