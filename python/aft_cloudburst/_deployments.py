@@ -30,7 +30,7 @@ class Deployments:
             server.delete_dag = self._noting_deletions(server.delete_dag)
 
     def note_report(self, status: Any) -> None:
-        """The functions in an executor's first report are older than this scheduler's registrations."""
+        """Warn at an executor's first report, whose pins are older than all registrations here."""
         if (status.ip, status.tid) not in self._reporters:
             self._reporters.add((status.ip, status.tid))
             for name in self.registered.intersection(status.functions):
