@@ -5,6 +5,7 @@ An executor keeps the code that it has pinned, and reports only its name.
 
 import logging
 import types
+import uuid
 from typing import Any, Callable, Dict, Set, Tuple
 
 _MIXED_CODE = (
@@ -18,7 +19,8 @@ class Deployments:
     """Follows the requests of Cloudburst's main loop."""
 
     def __init__(self, server: Any, messages: Any) -> None:
-        self.registered: Set[str] = set()
+        #: For each function, a mark of its last registration.
+        self.registered: Dict[str, str] = {}
         #: The functions of deleted DAGs, until a further DAG is registered with them.
         self.deleted: Set[str] = set()
         #: The policy's table of the executors of each function.
@@ -33,14 +35,14 @@ class Deployments:
         """Warn at an executor's first report, whose pins are older than all registrations here."""
         if (status.ip, status.tid) not in self._reporters:
             self._reporters.add((status.ip, status.tid))
-            for name in self.registered.intersection(status.functions):
+            for name in self.registered.keys() & set(status.functions):
                 _log.warning(_MIXED_CODE, name)
 
     def _noting_registrations(self, create: Callable[..., None], messages: Any) -> Callable[..., None]:
         def register(socket: Any, *more: Any) -> None:
             request = socket.recv()
             name = messages.Function.FromString(request).name
-            self.registered.add(name)
+            self.registered[name] = uuid.uuid4().hex[:8]
             # The executors of a deleted function are about to end.
             if self.pins.get(name) and name not in self.deleted:
                 _log.warning(_MIXED_CODE, name)

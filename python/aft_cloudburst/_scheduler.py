@@ -87,6 +87,8 @@ class _Calls:
         tools = Tools(self._cloudburst, self._call_function, policy, pushers, self.presence)
         call = SingleCall(tools, request, key, _futures.is_generated(key))
         plan = Note.of(request).plan._replace(scheduler=self._ip)
+        if not plan.failures and parsed.name in self.deployments.registered:
+            plan = plan._replace(registration=self.deployments.registered[parsed.name])
         response = self._place_again(call, plan) if plan.failures else self._place(call, plan)
         socket.send(response.SerializeToString())
 
@@ -163,7 +165,11 @@ class _Calls:
         earlier = self._dispatcher.call_of(asked.try_name)
         plan = self._dispatcher.hand_back(asked)
         # A try from before this scheduler's start has run earlier code, which may take other arguments.
-        if plan is not None and earlier is None and self.deployments.registered & set(plan.functions):
+        if (
+            plan is not None
+            and earlier is None
+            and self.deployments.registered.keys() & set(plan.functions)
+        ):
             self._give_up(
                 call, plan, "one of its functions was registered again before the call had ended"
             )

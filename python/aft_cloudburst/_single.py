@@ -43,6 +43,7 @@ class SingleCalls:
         self._waits: Dict[str, Wait] = {}
         #: An executor refuses each pin once Cloudburst's own cache has a function, so this one is apart.
         self._loaded: Dict[str, Any] = {}
+        self._registrations: Dict[str, str] = {}
 
     def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, pinned: Dict[str, Any]) -> None:
         """Replace Cloudburst's ``exec_function``."""
@@ -85,6 +86,7 @@ class SingleCalls:
         messages = self._cloudburst.messages
         if call.consistency != messages.NORMAL:
             raise Refused("transactions replace causal consistency; use the consistency NORMAL")
+        self._forget_replaced(call.name, transaction.plan.registration)
         function = pinned.get(call.name) or self._loaded.get(call.name)
         function = function or self._functions.find(call.name, library)
         if function is None:
@@ -99,6 +101,12 @@ class SingleCalls:
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
         transaction.check_members()
         self._answers.commit_future(transaction, key, dumped, is_generated(key))
+
+    def _forget_replaced(self, name: str, registration: str) -> None:
+        """Drop old code. Nothing else would, since ``delete_dag`` ends only executors with a pin."""
+        if registration and registration != self._registrations.get(name):
+            self._registrations[name] = registration
+            self._loaded.pop(name, None)
 
     def _wait(
         self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]

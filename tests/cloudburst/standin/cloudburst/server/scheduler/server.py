@@ -59,7 +59,7 @@ def call_dag(call, pusher_cache, dags, policy, request_id=None):
 
 def create_function(func_create_socket, kvs):
     function = messages.Function.FromString(func_create_socket.recv())
-    kvs.put(f"funcs/{function.name}", LWWPairLattice(1, function.body))
+    kvs.put(f"funcs/{function.name}", LWWPairLattice(int(time.time() * 1000), function.body))
     func_create_socket.send(messages.GenericResponse(success=True).SerializeToString())
 
 
