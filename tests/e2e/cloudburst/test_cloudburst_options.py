@@ -162,13 +162,15 @@ def test_a_batch_leaves_each_call_its_own_arguments(cloudburst, prefix, tmp_path
         submit(gate(tmp_path))
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
         if does == "changes":
-            futures = [submit([["count in input", prefix]], Reference(prefix)) for _ in range(5)]
+            futures = [
+                submit([["count in input", prefix + "copy"]], Reference(prefix)) for _ in range(5)
+            ]
         else:
             futures = [submit([], *range(count)) for count in (1, 0, 2, 1)]
     finally:
         (tmp_path / "open").touch()
     results = [cloudburst.result(future) for future in futures]
     if does == "changes":
-        assert results[0] == 1
+        assert results == [1] * 5
     else:
         assert [result["inputs"] for result in results] == [[0], [], [0, 1], [0]]
