@@ -33,7 +33,8 @@ class Functions:
         """Load a registered function, or return ``None``. Does not wait for a sidecar."""
 
         def get(key: str, **_: Any) -> Dict[str, Any]:
-            return {key: lattice_of(self._store.sidecar.get([key])[0])}
+            # On aft-support, a registration is a commit, which gossip may not have brought yet.
+            return {key: lattice_of(self._store.sidecar.get([key], is_fresh=True)[0])}
 
         self._tag(library)
         retrieve, kvs = self._cloudburst.executor_utils.retrieve_function, types.SimpleNamespace(get=get)
