@@ -41,5 +41,5 @@ def test_a_late_first_report_of_a_registered_function_gets_one_warning(caplog):
     deployments = Deployments(None, None)
     deployments.registered["pay"] = "mark"
     for _ in range(2):
-        deployments.note_report(SimpleNamespace(ip="10.0.0.1", tid=0, functions=["pay", "ship"]))
+        deployments.note_report(SimpleNamespace(ip="127.0.0.1", tid=0, functions=["pay", "ship"]))
     assert ["earlier code of pay" in message for message in caplog.messages] == [True]
