@@ -13,6 +13,8 @@ use aft_storage::{LatticeType, PlainValue, StorageError};
 
 /// A smaller value is read anew each time.
 const KEPT_BYTES_MIN: usize = 256 << 10;
+/// Begins the keys of Cloudburst's functions.
+const CODE_PREFIX: &str = "funcs/";
 /// The set in which Cloudburst names the keys of its functions.
 pub(super) const FUNCTIONS: &str = "funcs/index-allfuncs";
 /// The set in which the adapter for Cloudburst names the keys of the DAGs.
@@ -43,6 +45,10 @@ impl Foreign {
     /// Takes note of a foreign value that was read.
     pub(super) fn found(&mut self, key: &Key, plain: &PlainValue, bytes_max: usize) {
         self.meet();
+        // An executor keeps the code that it has read, so one outdated read would outlast the next maintenance run.
+        if key.as_str().starts_with(CODE_PREFIX) {
+            return;
+        }
         let bytes = plain.value.len();
         let fits = bytes >= KEPT_BYTES_MIN && self.kept_bytes + bytes <= bytes_max;
         if fits && plain.lattice == LatticeType::Lww && !self.kept.contains_key(key) {

@@ -155,3 +155,15 @@ async fn a_large_foreign_value_is_kept_until_the_next_maintenance() {
     assert_eq!(plain(&store, "large").await.0[0], 2);
     assert!(store.unlisted_values().await.unwrap().is_some());
 }
+
+#[tokio::test]
+async fn the_code_of_a_large_function_is_read_anew_each_time() {
+    let kv = Arc::new(Objects::default());
+    let store =
+        open_with(&kv, AnnaOptions { foreign_bytes_max: 1 << 20, ..options("n1", "1") }).await;
+    for byte in [1, 2] {
+        let code = Lattice::Lww { timestamp: 1, value: vec![byte; 1 << 20].into() };
+        kv.put("funcs/model", code).await.unwrap();
+        assert_eq!(plain(&store, "funcs/model").await.0[0], byte);
+    }
+}
