@@ -151,6 +151,17 @@ need_tools() {
     need_packages g++
 }
 
+# For scripts that build everything once, and then test for long.
+tune_for_one_run() {
+    # What makes a second build faster would only fill the disk.
+    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 CARGO_PROFILE_DEV_DEBUG=false
+    # The tests spend more time in the program than the compiler does. Below level 2, a crate calls the generic code that
+    # unoptimized libraries have instantiated. Debug assertions would only check the standard library; overflows are still checked.
+    export CARGO_PROFILE_DEV_OPT_LEVEL=2 CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false
+    # Without its cache, Python compiles pip, pytest and the linters at each start.
+    unset PYTHONDONTWRITEBYTECODE
+}
+
 # build_quickly FEATURE...: builds $target/quickstart/aft with these features only.
 # cargo gives a library the features that all named packages ask for, although it builds only the program. So the libraries
 # of the quick start are already those of `scripts/test`, and are not compiled again.
