@@ -25,11 +25,17 @@ class Deployments:
         self.deleted: Set[str] = set()
         #: The policy's table of the executors of each function.
         self.pins: Dict[str, Any] = {}
+        #: Stands for all registrations before this scheduler's start, which an executor may have missed.
+        self._first_mark = _new_mark()
         self._reporters: Set[Tuple[str, int]] = set()
         if hasattr(server, "create_function"):
             server.create_function = self._noting_registrations(server.create_function, messages)
         if hasattr(server, "delete_dag"):
             server.delete_dag = self._noting_deletions(server.delete_dag)
+
+    def mark_of(self, name: str) -> str:
+        """Give a text that is new whenever the code of a function may be new."""
+        return self.registered.get(name, self._first_mark)
 
     def note_report(self, status: Any) -> None:
         """Warn at an executor's first report, whose pins are older than all registrations here."""
@@ -42,7 +48,7 @@ class Deployments:
         def register(socket: Any, *more: Any) -> None:
             request = socket.recv()
             name = messages.Function.FromString(request).name
-            self.registered[name] = uuid.uuid4().hex[:8]
+            self.registered[name] = _new_mark()
             # The executors of a deleted function are about to end.
             if self.pins.get(name) and name not in self.deleted:
                 _log.warning(_MIXED_CODE, name)
@@ -63,3 +69,7 @@ class Deployments:
                 call_counts[name] = 0
 
         return delete
+
+
+def _new_mark() -> str:
+    return uuid.uuid4().hex[:8]

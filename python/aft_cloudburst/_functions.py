@@ -1,20 +1,16 @@
 """Loads and runs the functions of users."""
 
-import types
-from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
+from typing import Any, Iterable, List, Optional, Sequence, Set
 
+from ._code import RegisteredCode
 from ._errors import MissingReferences, Refused
 from ._references import References
-from ._retries import poll
-from ._store import NeedsOwnRun, Store, lattice_of
+from ._store import NeedsOwnRun, Store
 from ._transaction import Transaction
 from ._variants import AFT_SUPPORT, Cloudburst
 
 #: What a function may raise without ending the executor.
 FUNCTION_ERRORS = (Exception, SystemExit)
-
-#: How long a new function may need to reach this node from the scheduler's node.
-_FUNCTION_ARRIVES_S = 3.0
 
 
 class Functions:
@@ -23,24 +19,17 @@ class Functions:
     def __init__(self, cloudburst: Cloudburst, store: Store) -> None:
         self._cloudburst = cloudburst
         self._store = store
+        self._code = RegisteredCode(cloudburst.executor_utils.retrieve_function, store)
         self.references = References(store, cloudburst.serializer)
         #: The arguments that aft-support demands after those of master.
         self._tags = [store.start()] if cloudburst.variant == AFT_SUPPORT else []
         #: The batching functions that have used the store.
         self._unbatched: Set[str] = set()
 
-    def find(self, name: str, library: Any) -> Any:
-        """Load a registered function, or return ``None``. Does not wait for a sidecar."""
-
-        def get(key: str, **_: Any) -> Dict[str, Any]:
-            # On aft-support, a registration is a commit, which gossip may not have brought yet.
-            return {key: lattice_of(self._store.sidecar.get([key], is_fresh=True)[0])}
-
+    def find(self, name: str, registration: str, library: Any) -> Any:
+        """Give the function of a single call, or ``None``. Does not wait for a sidecar."""
         self._tag(library)
-        retrieve, kvs = self._cloudburst.executor_utils.retrieve_function, types.SimpleNamespace(get=get)
-        return poll(
-            lambda: retrieve(name, kvs, library), min(_FUNCTION_ARRIVES_S, self._store.deadline_s)
-        )
+        return self._code.find(name, registration, library)
 
     def load(self, arguments: Iterable[Any]) -> List[Any]:
         """Decode arguments."""

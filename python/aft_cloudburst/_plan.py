@@ -75,7 +75,7 @@ class Plan(NamedTuple):
     pause_s: float = 0.0
     #: Whether the commit of an earlier try may have taken effect.
     is_in_doubt: bool = False
-    #: For a single function: the mark of its last registration, if this scheduler has taken that.
+    #: For a single function: the mark of the last registration that its scheduler knows.
     registration: str = ""
     #: In the request for a further try: the functions of the failed one.
     functions: Sequence[str] = ()

@@ -87,8 +87,8 @@ class _Calls:
         tools = Tools(self._cloudburst, self._call_function, policy, pushers, self.presence)
         call = SingleCall(tools, request, key, _futures.is_generated(key))
         plan = Note.of(request).plan._replace(scheduler=self._ip)
-        if not plan.failures and parsed.name in self.deployments.registered:
-            plan = plan._replace(registration=self.deployments.registered[parsed.name])
+        if not plan.failures:
+            plan = plan._replace(registration=self.deployments.mark_of(parsed.name))
         response = self._place_again(call, plan) if plan.failures else self._place(call, plan)
         socket.send(response.SerializeToString())
 

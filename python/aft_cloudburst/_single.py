@@ -41,11 +41,8 @@ class SingleCalls:
         self._ip = ip
         #: The calls that wait for references, by the keys of their futures.
         self._waits: Dict[str, Wait] = {}
-        #: An executor refuses each pin once Cloudburst's own cache has a function, so this one is apart.
-        self._loaded: Dict[str, Any] = {}
-        self._registrations: Dict[str, str] = {}
 
-    def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, pinned: Dict[str, Any]) -> None:
+    def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, _pinned: Any) -> None:
         """Replace Cloudburst's ``exec_function``."""
         message = socket.recv()
         call = self._cloudburst.messages.FunctionCall.FromString(message)
@@ -59,9 +56,7 @@ class SingleCalls:
                 transaction.catch_up()
             try:
                 try:
-                    self._answers.run_watched(
-                        transaction.plan, self._try, call, transaction, library, pinned
-                    )
+                    self._answers.run_watched(transaction.plan, self._try, call, transaction, library)
                 except MissingReferences as missing:
                     transaction.end("abort")
                     self._answers.step_aside(transaction)
@@ -82,18 +77,15 @@ class SingleCalls:
                 failed = transaction.plan.leaving(transaction.history().merged_members)
                 self._fail(call, failed, describe(error))
 
-    def _try(self, call: Any, transaction: Transaction, library: Any, pinned: Dict[str, Any]) -> None:
+    def _try(self, call: Any, transaction: Transaction, library: Any) -> None:
         messages = self._cloudburst.messages
         if call.consistency != messages.NORMAL:
             raise Refused("transactions replace causal consistency; use the consistency NORMAL")
-        self._forget_replaced(call.name, transaction.plan.registration)
-        function = pinned.get(call.name) or self._loaded.get(call.name)
-        function = function or self._functions.find(call.name, library)
+        function = self._functions.find(call.name, transaction.plan.registration, library)
         if function is None:
             why = f"no function has the name {call.name}"
             self._fail(call, transaction.plan, why, messages.FUNC_NOT_FOUND)
             return
-        self._loaded[call.name] = function
         if transaction.plan.transaction_id:
             transaction.open()
         arguments = self._functions.load(call.arguments.values)
@@ -101,12 +93,6 @@ class SingleCalls:
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
         transaction.check_members()
         self._answers.commit_future(transaction, key, dumped, is_generated(key))
-
-    def _forget_replaced(self, name: str, registration: str) -> None:
-        """Drop old code. Nothing else would, since ``delete_dag`` ends only executors with a pin."""
-        if registration and registration != self._registrations.get(name):
-            self._registrations[name] = registration
-            self._loaded.pop(name, None)
 
     def _wait(
         self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]

@@ -208,12 +208,3 @@ def test_code_that_executors_will_not_load_gets_a_warning(cloudburst):
     code = cloudburst.store.lww(f"funcs/{dag.name}a").value
     assert cloudburst.register(messages().Function(name=dag.name + "a", body=code))
     assert "keep the earlier code" in cloudburst.logs("scheduler")
-
-
-def test_single_calls_run_the_code_of_the_last_registration(prefix):
-    with running(Installation()) as cloudburst:
-        for code, result in (b"is_", False), (b"is_not", True):
-            body = messages().Value(body=b"coperator\n%s\n." % code).SerializeToString()
-            assert cloudburst.register(messages().Function(name=prefix, body=body))
-            futures = [cloudburst.single([], name=prefix) for _ in range(6)]
-            assert [cloudburst.result(future) for future in futures] == [result] * 6

@@ -1,0 +1,62 @@
+"""A function without a DAG runs the code of its last registration."""
+
+import pickle
+import time
+
+import pytest
+
+from cloudburst_cluster import PATIENCE_S, Installation, messages, running
+from daemon import until
+
+
+@pytest.fixture
+def cloudburst():
+    with running(Installation()) as started:
+        yield started
+
+
+def code(result, padding_bytes=0):
+    """A function that gives this truth value for the two arguments of `single`."""
+    dropped = pickle.dumps(bytes(padding_bytes), protocol=3)[:-1] + pickle.POP
+    name = b"is_not" if result else b"is_"
+    return messages().Value(body=dropped + b"coperator\n%s\n." % name).SerializeToString()
+
+
+def register(cloudburst, name, result, padding_bytes=0):
+    assert cloudburst.register(messages().Function(name=name, body=code(result, padding_bytes)))
+
+
+def results(cloudburst, name):
+    """What some calls give. They reach both executors."""
+    futures = [cloudburst.single([], name=name) for _ in range(6)]
+    return {cloudburst.result(future) for future in futures}
+
+
+@pytest.mark.parametrize("padding_bytes", [0, 3 << 20])
+def test_the_next_call_runs_the_new_code(cloudburst, prefix, padding_bytes):
+    for result in [False, True] * 3:
+        register(cloudburst, prefix, result, padding_bytes)
+        assert results(cloudburst, prefix) == {result}
+
+
+def test_a_registration_counts_after_a_restart_of_its_scheduler(cloudburst, prefix):
+    register(cloudburst, prefix, False)
+    assert results(cloudburst, prefix) == {False}
+    register(cloudburst, prefix, True)
+    with cloudburst.without_executor(cloudburst.scheduler().pid):
+        pass
+    assert results(cloudburst, prefix) == {True}
+
+
+def test_a_registration_at_another_scheduler_arrives(cloudburst, prefix):
+    register(cloudburst, prefix, False)
+    assert results(cloudburst, prefix) == {False}
+    cloudburst.store.put_lww(f"funcs/{prefix}", int(time.time() * 1000) + 1, code(True))
+    until(lambda: results(cloudburst, prefix) == {True}, PATIENCE_S)
+
+
+def test_a_pin_keeps_no_old_code_for_single_calls(cloudburst):
+    dag = cloudburst.dag("a")
+    assert cloudburst.run(dag.call({}))["name"] == "a"
+    register(cloudburst, dag.name + "a", True)
+    assert results(cloudburst, dag.name + "a") == {True}
