@@ -1,7 +1,7 @@
-//! Gives leases a grace after an outage of the store.
+//! Gives leases and time-outs a grace after an outage of the store.
 //!
-//! No consumer can renew while the store is away. Without a grace, the first node that is back would take the jobs of all others, and
-//! run them a second time.
+//! No consumer can renew or acknowledge while the store is away. Without a grace, the first node that is back would take the jobs of all
+//! others, and run them a second time.
 
 use std::time::Duration;
 

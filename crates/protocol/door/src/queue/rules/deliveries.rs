@@ -63,9 +63,11 @@ impl Rules<'_> {
             self.serve_takers(replies)?;
         }
         let consumers = &self.made.state.consumers;
-        let job_ends = consumers.iter().flat_map(|one| &one.held).map(|held| held.ends_ns);
-        let lease_ends =
-            consumers.iter().map(|consumer| consumer.lease_end_with(self.input.grace_end_ns));
+        let grace_end_ns = self.input.grace_end_ns;
+        let job_ends = consumers.iter().flat_map(|consumer| {
+            consumer.held.iter().map(move |held| consumer.job_end_with(held, grace_end_ns))
+        });
+        let lease_ends = consumers.iter().map(|consumer| consumer.lease_end_with(grace_end_ns));
         let ends = lease_ends.chain(job_ends);
         let end_ns = ends.filter(|end_ns| *end_ns > self.input.now_ns).min();
         let next_ns = self.input.fetched.rest.and_then(|rest| rest.next_ns);
@@ -85,11 +87,16 @@ impl Rules<'_> {
         Ok(())
     }
 
-    /// Whether a purge or the grace of a lease keeps messages back. Both end soon, so no loop must end because of them.
+    /// Whether a purge or the grace after an outage keeps messages back. Both end soon, so no loop must end because of them.
     fn is_briefly_held_back(&self) -> bool {
         let super::Input { records, now_ns, grace_end_ns, .. } = *self.input;
-        let has_grace =
-            |consumer: &Consumer| (consumer.lease_end_ns()..grace_end_ns).contains(&now_ns);
+        let has_grace = |consumer: &Consumer| {
+            let is_spared = |held: &Delivery| {
+                held.is_overdue(now_ns) && !consumer.is_late(held, now_ns, grace_end_ns)
+            };
+            (consumer.lease_end_ns()..grace_end_ns).contains(&now_ns)
+                || consumer.held.iter().any(is_spared)
+        };
         records.pause.as_ref().is_some_and(is_for_purge)
             || self.made.state.consumers.iter().any(has_grace)
     }
@@ -450,11 +457,12 @@ impl Rules<'_> {
 
     /// When the source must offer a held message again, if nothing changes.
     fn next_poll_ms(&self, consumer: &Consumer, held: &Delivery) -> u64 {
-        let now_ns = self.input.now_ns;
+        let super::Input { now_ns, grace_end_ns, .. } = *self.input;
         let is_timed =
             held.ends_ns > 0 && !consumer.must_confirm(held, &self.input.records.declaration);
-        let job_end_ns = if is_timed { held.ends_ns } else { u64::MAX };
-        let mut end_ns = consumer.lease_end_with(self.input.grace_end_ns).min(job_end_ns);
+        let job_end_ns =
+            if is_timed { consumer.job_end_with(held, grace_end_ns) } else { u64::MAX };
+        let mut end_ns = consumer.lease_end_with(grace_end_ns).min(job_end_ns);
         // No lease record tells a list when a delivery in the group's state ends.
         if !self.input.records.is_apart(&consumer.name) {
             end_ns = end_ns.min(now_ns + RESERVED_MS * NS_PER_MS);

@@ -38,7 +38,7 @@ pub(super) struct Input<'a> {
     /// How many tries of this round have lost a conflict.
     pub(super) conflicts: usize,
     pub(super) now_ns: u64,
-    /// After an [outage](super::outage), no lease ends before this time. Otherwise 0.
+    /// After an [outage](super::outage), no lease ends and no job times out before this time. Otherwise 0.
     pub(super) grace_end_ns: u64,
     /// The number of this door, and what its [queue](super::registry::Queue) knows.
     pub(super) door: u64,

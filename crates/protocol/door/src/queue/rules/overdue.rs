@@ -64,14 +64,15 @@ impl Delivery {
 impl Rules<'_> {
     /// Ends up to `room` deliveries that have timed out, and returns their number. An empty name stands for all consumers.
     pub(super) fn time_out(&mut self, name: &str, room: usize) -> Result<usize, Need> {
-        let now_ns = self.input.now_ns;
+        let super::Input { now_ns, grace_end_ns, .. } = *self.input;
         let declaration = &self.input.records.declaration;
         let mut ended = Vec::new();
         for consumer in
             self.made.state.consumers.iter_mut().filter(|consumer| consumer.is_meant_by(name))
         {
             let is_late = |held: &&Delivery| {
-                held.is_overdue(now_ns) && !consumer.must_confirm(held, declaration)
+                consumer.is_late(held, now_ns, grace_end_ns)
+                    && !consumer.must_confirm(held, declaration)
             };
             let late: Vec<_> =
                 consumer.held.iter().filter(is_late).take(room - ended.len()).cloned().collect();

@@ -19,8 +19,9 @@ impl Consumer {
     }
 
     /// Whether the consumer's jobs hang. A pool may still work on other messages.
-    fn hangs(&self, now_ns: u64, is_present: bool) -> bool {
-        let overdue = self.held.iter().filter(|one| one.is_overdue(now_ns)).count();
+    fn hangs(&self, now_ns: u64, grace_end_ns: u64, is_present: bool) -> bool {
+        let overdue =
+            self.held.iter().filter(|held| self.is_late(held, now_ns, grace_end_ns)).count();
         let has_no_other = !self.is_pool || overdue == self.held.len() && !is_present;
         overdue > 0 && has_no_other && !self.counts_overdue
     }
@@ -46,6 +47,17 @@ impl Consumer {
     /// The end of the lease, with the grace after an outage. A consumer whose connection has closed gets no grace.
     pub(super) fn lease_end_with(&self, grace_end_ns: u64) -> u64 {
         if self.lease_ms == 0 { 0 } else { self.lease_end_ns().max(grace_end_ns) }
+    }
+
+    /// The time-out of a delivery, with the grace after an outage: the job may have ended in time, and wait to say so. 0 if there is none.
+    pub(super) fn job_end_with(&self, held: &Delivery, grace_end_ns: u64) -> u64 {
+        // A drain waits for nothing, so it would leave the message behind.
+        let has_grace = held.ends_ns > 0 && !self.skips_timeout_pause;
+        if has_grace { held.ends_ns.max(grace_end_ns) } else { held.ends_ns }
+    }
+
+    pub(super) fn is_late(&self, held: &Delivery, now_ns: u64, grace_end_ns: u64) -> bool {
+        (1..=now_ns).contains(&self.job_end_with(held, grace_end_ns))
     }
 }
 
@@ -294,7 +306,8 @@ impl Rules<'_> {
         let has_ended = |consumer: &Consumer| {
             let is_present = present.contains(&consumer.name);
             let is_over = consumer.lease_end_with(grace_end_ns) <= now_ns && !is_present;
-            let ends = (is_over || consumer.hangs(now_ns, is_present)) && ended < MESSAGES_MAX;
+            let hangs = consumer.hangs(now_ns, grace_end_ns, is_present);
+            let ends = (is_over || hangs) && ended < MESSAGES_MAX;
             ended += if ends { consumer.held.len() } else { 0 };
             ends
         };

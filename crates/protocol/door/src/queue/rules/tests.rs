@@ -331,6 +331,27 @@ fn a_lease_outlasts_an_outage_only_if_it_is_renewed_in_the_grace() {
 }
 
 #[test]
+fn a_job_that_has_ended_in_an_outage_does_not_time_out() {
+    let plain_loop = || Call { counts_overdue: false, is_worker: false, ..worker("first") };
+    for call in [|| worker("first"), plain_loop] {
+        for has_ended in [false, true] {
+            let mut queue = Queue::new(&[PAID], 0, 1);
+            queue.take_as(call());
+            queue.pass(20);
+            queue.grace_end_ns = queue.now_ns + SECOND_NS;
+            assert_eq!(queue.take("second"), "");
+            assert!(queue.dead_letters.is_empty());
+            if has_ended {
+                queue.finish("first");
+            }
+            queue.pass(1);
+            assert_eq!(queue.take("second"), "");
+            assert_eq!(queue.dead_letters.is_empty(), has_ended);
+        }
+    }
+}
+
+#[test]
 fn a_job_that_was_taken_for_dead_gets_its_key_back() {
     let mut queue = Queue::new(&[PAID, SHIPPED], 0, 0);
     queue.take("first");
