@@ -158,3 +158,22 @@ def test_a_column_that_ignores_case_can_be_sent(url, database):
     with aft.start(url) as client:
         sent = [(message.key, message.payload) for message in client.consume("Ann@Shop", "mailer")]
     assert sent == [("Ann@Shop", b"Ann@Shop")]
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_warned"),
+    [
+        ("SELECT aft.once('alone')", True),
+        ("select AFT.ONCE('named') AS once_1;", True),
+        ("BEGIN; SELECT aft.once('begun'); COMMIT", False),
+        ("SELECT aft.once('first'); SELECT 'work'", False),
+        ("SELECT aft.emit('t', 'work') WHERE aft.once('guard')", False),
+    ],
+)
+def test_a_mark_that_commits_without_work_gets_a_warning(url, warnings, statement, is_warned):
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+        connection.execute(statement)
+        with connection.transaction():
+            connection.execute("SELECT aft.once('inside')")
+    assert ["alone in its transaction" in warning for warning in warnings] == [True] * is_warned

@@ -660,3 +660,10 @@ def test_a_held_cursor_ends_before_the_store_is_locked(
     emit(report, 4)
     assert (locks, payloads(client)) == (0, [b"1", b"2", b"3", b"4"])
     assert value(report, "SELECT array_agg(name) FROM pg_cursors WHERE is_holdable") == ["slow"]
+
+
+def test_a_caller_may_read_backslashes_as_escapes(client: aft.Client[bytes], connect: Connect) -> None:
+    client.declare_group("t", "g", shared=True)
+    assert payloads(client) == []
+    emit(connect(options="-c standard_conforming_strings=off"), "lamp")
+    assert payloads(client) == [b"lamp"]

@@ -142,7 +142,7 @@ $$;
 --
 -- One function takes all types of payloads, so that a GRANT needs only its name. A literal or a parameter without a type is a text.
 CREATE OR REPLACE FUNCTION aft.emit(topic text, payload anycompatible, key text DEFAULT NULL, delay interval DEFAULT NULL)
-RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_tidscan = on SET jit = off AS $$
 DECLARE
     payload_bytes_max CONSTANT integer := 64 << 20;
@@ -340,7 +340,7 @@ $$;
 -- SET CONSTRAINTS ALL IMMEDIATE runs this trigger early, and other deferred triggers may wait for locks or send messages. In neither
 -- case may the transaction have the store's lock.
 CREATE OR REPLACE FUNCTION aft.emit_round() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET lock_timeout = 0
+SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 SET standard_conforming_strings = on
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_tidscan = on SET jit = off AS $$
 DECLARE
     -- The triggers of two stores would wait for each other without end.
@@ -396,12 +396,20 @@ CREATE OR REPLACE FUNCTION aft.once(id text) RETURNS boolean LANGUAGE plpgsql SE
 DECLARE
     ignored text := aft.check_call('once');
     statement CONSTANT text := (date_part('epoch', statement_timestamp()) * 1000000)::bigint;
+    lone_call CONSTANT text := $r$^\s*select\s+"?\w+"?[.]"?once"?\s*[(][^();]*[)](?:\s*as\s+"?\w+"?)?[\s;]*\Z$r$;
 BEGIN
     IF (octet_length(id) BETWEEN 1 AND 32768) IS NOT TRUE THEN
         RAISE EXCEPTION 'the id must not be empty or NULL, and has at most 32768 bytes' USING ERRCODE = 'invalid_parameter_value';
     END IF;
     INSERT INTO aft.marks VALUES (sha256(convert_to(id, 'UTF8')), clock_timestamp(), aft.id_stems(id));
     ignored := set_config('aft_call.granted', statement, true);
+    -- The two times are equal only in the first statement of a transaction, so no BEGIN came before this one.
+    IF statement_timestamp() = transaction_timestamp() THEN
+        IF current_query() ~* lone_call THEN
+            RAISE WARNING 'aft.once is alone in its transaction: if the work after it fails, the retry skips that work'
+                USING HINT = 'Turn autocommit off, or put the call and its work between BEGIN and COMMIT.';
+        END IF;
+    END IF;
     RETURN true;
 -- Above read committed, ON CONFLICT would abort the caller if the mark is newer than its snapshot.
 EXCEPTION WHEN unique_violation THEN
