@@ -8,9 +8,11 @@ import types
 import uuid
 from typing import Any, Callable, Dict, Set, Tuple
 
+from ._peers import FORWARDED, Peers
+
 _MIXED_CODE = (
-    "executors keep the earlier code of %s, and a new pin loads the new code, also for a retry: "
-    "if they differ, delete the function's DAG and register it again"
+    "executors keep the earlier code of %s, and a pin on another one loads the new code, also for a "
+    "retry: if they differ, delete the function's DAG and register it again"
 )
 _log = logging.getLogger("aft_cloudburst")
 
@@ -18,16 +20,21 @@ _log = logging.getLogger("aft_cloudburst")
 class Deployments:
     """Follows the requests of Cloudburst's main loop."""
 
-    def __init__(self, server: Any, messages: Any) -> None:
+    def __init__(self, server: Any, messages: Any, ip: str = "") -> None:
+        self._messages = messages
+        self._peers = Peers(server, ip)
+        #: The DAGs that another scheduler has deleted, until a client deletes them here, too.
+        self._deleted_elsewhere: Set[str] = set()
         #: For each function, a mark of its last registration.
         self.registered: Dict[str, str] = {}
-        #: The functions of deleted DAGs, until a further DAG is registered with them.
+        #: The functions of deleted DAGs, until any scheduler registers a further DAG with them.
         self.deleted: Set[str] = set()
         #: The policy's table of the executors of each function.
         self.pins: Dict[str, Any] = {}
         #: Stands for all registrations before this scheduler's start, which an executor may have missed.
         self._first_mark = _new_mark()
-        self._reporters: Set[Tuple[str, int]] = set()
+        #: The functions in the last report of each executor.
+        self._reported: Dict[Tuple[str, int], Set[str]] = {}
         if hasattr(server, "create_function"):
             server.create_function = self._noting_registrations(server.create_function, messages)
         if hasattr(server, "delete_dag"):
@@ -38,11 +45,17 @@ class Deployments:
         return self.registered.get(name, self._first_mark)
 
     def note_report(self, status: Any) -> None:
-        """Warn at an executor's first report, whose pins are older than all registrations here."""
-        if (status.ip, status.tid) not in self._reporters:
-            self._reporters.add((status.ip, status.tid))
-            for name in self.registered.keys() & set(status.functions):
-                _log.warning(_MIXED_CODE, name)
+        """Follow the pins of an executor."""
+        functions = set(status.functions)
+        before = self._reported.get((status.ip, status.tid))
+        self._reported[status.ip, status.tid] = functions
+        if before is not None:
+            # Only the registration of a DAG pins a deleted function.
+            self.deleted.difference_update(functions - before)
+            return
+        # The pins in a first report are older than all registrations here.
+        for name in self.registered.keys() & functions:
+            _log.warning(_MIXED_CODE, name)
 
     def _noting_registrations(self, create: Callable[..., None], messages: Any) -> Callable[..., None]:
         def register(socket: Any, *more: Any) -> None:
@@ -58,17 +71,38 @@ class Deployments:
 
     def _noting_deletions(self, delete_dag: Callable[..., None]) -> Callable[..., None]:
         def delete(socket: Any, dags: Dict[str, Any], policy: Any, call_counts: Dict[str, int]) -> None:
+            name = socket.recv_string()
+            if self._has_dropped(name, dags):
+                socket.send(self._messages.GenericResponse(success=True).SerializeToString())
+                return
+            # The others must know before the executors end. Otherwise they would replace those.
+            if name in dags:
+                self._peers.tell_deletion(name, self._messages.GenericResponse)
             before = set(call_counts)
-            delete_dag(socket, dags, policy, call_counts)
+            replayed = types.SimpleNamespace(recv_string=lambda: name, send=socket.send)
+            delete_dag(replayed, dags, policy, call_counts)
             gone = before - set(call_counts)
             self.deleted.update(gone)
             # Cloudburst takes the functions from all other DAGs, too.
-            for name in gone & {function.name for dag, _ in dags.values() for function in dag.functions}:
-                _log.warning("another DAG uses the deleted function %s: register a DAG with it", name)
+            for used in gone & {function.name for dag, _ in dags.values() for function in dag.functions}:
+                _log.warning("another DAG uses the deleted function %s: register a DAG with it", used)
                 # Without this entry, the next call of that DAG would end the scheduler.
-                call_counts[name] = 0
+                call_counts[used] = 0
 
         return delete
+
+    def _has_dropped(self, request: str, dags: Dict[str, Any]) -> bool:
+        """Handle the deletion of a DAG whose executors another scheduler ends."""
+        if not request.startswith(FORWARDED):
+            # A program may delete its DAG at each scheduler.
+            is_repeated = request in self._deleted_elsewhere and request not in dags
+            self._deleted_elsewhere.discard(request)
+            return is_repeated
+        name = request[len(FORWARDED) :]
+        if name in dags:
+            self.deleted.update(function.name for function in dags.pop(name)[0].functions)
+            self._deleted_elsewhere.add(name)
+        return True
 
 
 def _new_mark() -> str:

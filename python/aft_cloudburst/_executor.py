@@ -7,7 +7,7 @@ from typing import Any
 from ._answers import Answers
 from ._copies import Copies
 from ._dag import DagCalls
-from ._functions import Functions
+from ._functions import Functions, surviving_errors
 from ._link import Link, Pushers
 from ._repairs import repair_empty_receives, spare_empty_inboxes
 from ._sidecar import Sidecar
@@ -47,6 +47,8 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         store.follow_messages(server.CloudburstUserLibrary)
         spare_empty_inboxes(server.CloudburstUserLibrary)
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
+    utils = cloudburst.executor_utils
+    utils.retrieve_function = surviving_errors(utils.retrieve_function)
     cloudburst.call._resolve_ref_normal = functions.references.resolve
     waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)
     copies = Copies(sidecar, options.ipc_dir)
@@ -57,9 +59,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     sink = Sink(cloudburst, store, answers)
     dags, pushers = DagCalls(cloudburst, sidecar, copies, functions, sink, answers, waiting), Pushers()
     server.exec_dag_function = dags.execute
-    cloudburst.executor_utils.generate_error_response = lambda schedule, *_: dags.decline(
-        schedule, pushers, schedulers
-    )
+    utils.generate_error_response = lambda schedule, *_: dags.decline(schedule, pushers, schedulers)
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
     try:

@@ -1,6 +1,7 @@
 """Loads and runs the functions of users."""
 
-from typing import Any, Iterable, List, Optional, Sequence, Set
+import logging
+from typing import Any, Callable, Iterable, List, Optional, Sequence, Set
 
 from ._code import RegisteredCode
 from ._errors import MissingReferences, Refused
@@ -11,6 +12,7 @@ from ._variants import AFT_SUPPORT, Cloudburst
 
 #: What a function may raise without ending the executor.
 FUNCTION_ERRORS = (Exception, SystemExit)
+_log = logging.getLogger("aft_cloudburst")
 
 
 class Functions:
@@ -104,6 +106,29 @@ class Functions:
     def _tag(self, library: Any) -> None:
         for tag in self._tags:
             library.set_txn(tag)
+
+
+def surviving_errors(retrieve: Callable[..., Any]) -> Callable[..., Any]:
+    """Let a pin succeed although its function cannot be loaded. Each call then tries that again.
+
+    Cloudburst's executor would end, and its scheduler would send the pin to one after the other.
+    """
+
+    def retrieve_for_pin(name: str, *arguments: Any, **options: Any) -> Any:
+        function: Any = None
+
+        def load_and_call(*given: Any) -> Any:
+            nonlocal function
+            function = function or retrieve(name, *arguments, **options)
+            return function(*given)
+
+        try:
+            return retrieve(name, *arguments, **options)
+        except FUNCTION_ERRORS:
+            _log.exception("the function %s cannot be loaded", name)
+            return load_and_call
+
+    return retrieve_for_pin
 
 
 def describe(error: BaseException) -> str:

@@ -69,7 +69,7 @@ class _Calls:
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
         self._dispatcher = Dispatcher(address, options.deadline, self._main_loop, self._take_over)
         self.presence = self._dispatcher.presence
-        self.deployments = Deployments(cloudburst.server, cloudburst.messages)
+        self.deployments = Deployments(cloudburst.server, cloudburst.messages, ip)
 
     def call_function(self, socket: Any, pushers: Any, policy: Any) -> None:
         request = socket.recv()

@@ -1,11 +1,11 @@
-"""A function without a DAG runs the code of its last registration."""
+"""Which code an executor loads."""
 
 import pickle
 import time
 
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Installation, messages, running
+from cloudburst_cluster import PATIENCE_S, Installation, error_of, messages, running
 from daemon import until
 
 
@@ -60,3 +60,19 @@ def test_a_pin_keeps_no_old_code_for_single_calls(cloudburst):
     assert cloudburst.run(dag.call({}))["name"] == "a"
     register(cloudburst, dag.name + "a", True)
     assert results(cloudburst, dag.name + "a") == {True}
+
+
+def test_a_pinned_function_that_cannot_be_loaded_fails_only_its_calls(cloudburst, monkeypatch):
+    broken = messages().Value(body=b"cfunctions\nmisspelt\n.").SerializeToString()
+
+    def register_broken(name):
+        assert cloudburst.register(messages().Function(name=name, body=broken))
+        return name
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cloudburst, "function", register_broken)
+        dag = cloudburst.dag("a")
+    assert "misspelt" in error_of(cloudburst.run(dag.call({})))
+    assert cloudburst.run(cloudburst.dag("b").call({}))["name"] == "b"
+    register(cloudburst, dag.name + "a", True)
+    assert cloudburst.run(dag.call({})) is True

@@ -18,6 +18,7 @@ class DefaultCloudburstSchedulerPolicy:
         self.unpinned_gpu_executors = set()
         self.function_locations = collections.defaultdict(list)
         self.local, self.kvs_client = local, kvs_client
+        self.pin_accept_socket = pin_accept_socket
         self.pending_dags = {}
         self._turns, self._reported = itertools.count(), {}
 
