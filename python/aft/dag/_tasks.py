@@ -6,6 +6,7 @@ import contextvars
 import importlib
 import pickle
 import traceback
+import weakref
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from types import FunctionType, ModuleType
@@ -70,6 +71,9 @@ also lists the keys that the call has used.
 _CLIENT = "_aft_dag_client"
 """The attribute that marks a function. Its value is the function's client, or ``None``."""
 
+_replaced: weakref.WeakSet[AnyFunction] = weakref.WeakSet()
+"""The functions that have got a warning about their clients."""
+
 
 def function(body: F, /, *, client: Client[Any] | None = None) -> F:
     """Let DAGs call a function. The function takes the transaction as its first argument.
@@ -97,11 +101,45 @@ def check_is_function(given: object) -> None:
 
 
 def client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Client[Any]:
-    """Give the client of a function. A platform can choose another sidecar, but not another codec."""
+    """Give the client of a function. A platform can choose another sidecar, but no weaker options."""
     own: Client[Any] | None = getattr(marked, _CLIENT)
     if chosen is None:
         return own or default_client()
-    return chosen if own is None else chosen.with_codec(own._settings.codec)
+    if own is None:
+        return chosen
+    of_own, of_chosen = own._settings, chosen._settings
+    isolation = max(of_own.isolation, of_chosen.isolation)
+    fresh = of_own.fresh or of_chosen.fresh
+    settings = replace(of_chosen, codec=of_own.codec, isolation=isolation, fresh=fresh)
+    return chosen._with_driver(chosen._driver, settings)
+
+
+def client_beside_plan(marked: AnyFunction, of_plan: Client[Any]) -> Client[Any]:
+    """Choose the sidecar of a function that runs in the process of its plan.
+
+    Maps and decorated functions join only a transaction on their own sidecar. So a function keeps its
+    client if that is known to have the plan's store. Any other client may be one that a test replaces.
+    """
+    own: Client[Any] | None = getattr(marked, _CLIENT)
+    plans_sidecar = of_plan._driver.transport
+    if own is None or own._driver.transport.address == plans_sidecar.address:
+        return of_plan
+    if _store_of(own) is not None and _store_of(own) == _store_of(of_plan):
+        return own
+    if not plans_sidecar.is_in_memory and marked not in _replaced:
+        _replaced.add(marked)
+        _telemetry.logger().warning(
+            "%s runs on the sidecar of its plan, and not on that of its own client. The maps and "
+            "decorated functions of that client commit by themselves: give both the same client",
+            name_of(marked),
+        )
+    return of_plan
+
+
+def _store_of(client: Client[Any]) -> object:
+    """Give what names the store of `aft.start`, or ``None`` for any other client."""
+    child = getattr(client._driver.transport, "child", None)
+    return None if child is None else child.store
 
 
 def name_of(marked: AnyFunction) -> str:
