@@ -8,6 +8,7 @@ import threading
 import pytest
 
 import aft
+from aft._worker.gate import Gate
 from aft.testing import FakeAft
 from tests.responder import until
 from tests.test_worker import PATIENCE_S, emit, running, status, takes_any
@@ -131,3 +132,30 @@ def test_the_history_names_the_cause_behind_a_long_error() -> None:
     text = client.explain("pay", "shop", sent).history[0].error
     assert text.endswith("é; caused by RuntimeError; caused by ValueError: card expired")
     assert len(text.encode()) <= 1000
+
+
+@pytest.mark.parametrize("topic_of_mailer", [None, "mails.dead"])
+@ON_ONE_WAY
+def test_a_handler_of_the_letters_of_two_groups_gets_a_warning(world: World, caplog, topic_of_mailer):
+    client, letters = world.client, []
+    billing, mailer = aft.Worker(client, "billing"), aft.Worker(client, "mailer")
+    billing.on("orders", tries=1)(lambda message: 1 / 0)
+    billing.on("orders.dead")(letters.append)
+    mailer.on("orders", tries=1, dead_letter_topic=topic_of_mailer)(lambda message: None)
+    mailer.drain()
+    emit(client, "orders", b"17")
+    billing.drain()
+    assert len(letters) == 1
+    assert ("also gets the dead letters of 'mailer'" in caplog.text) == (topic_of_mailer is None)
+
+
+def test_a_job_that_runs_alone_holds_up_the_other_workers_of_its_process():
+    first, second = Gate(lambda: False), Gate(lambda: False)
+    assert first.enter_alone("suspect")
+    try:
+        assert not second.enter("innocent")
+    finally:
+        first.leave("suspect")
+        second.leave("innocent")
+    assert second.enter("innocent")
+    second.leave("innocent")

@@ -212,3 +212,28 @@ def test_a_coroutine_that_a_coroutine_returns_belongs_to_the_job() -> None:
     emit(client, "pay", b"1")
     worker.drain()
     assert seen == [b"1"]
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_subprocess_that_outlives_its_job_gets_a_warning(caplog, is_killed) -> None:
+    client, children = FakeAft().client(), []
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay", timeout=1, tries=1)
+    async def pay(message):
+        children.append(await asyncio.create_subprocess_exec("sleep", "600"))
+        try:
+            await children[0].wait()
+        finally:
+            if is_killed:
+                children[0].kill()
+
+    async def drain():
+        await worker.drain_async()
+        if not is_killed:
+            children[0].kill()
+        await children[0].wait()
+
+    emit(client, "pay", b"30")
+    asyncio.run(drain())
+    assert (f"its subprocess {children[0].pid} still runs" in caplog.text) != is_killed

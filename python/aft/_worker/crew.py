@@ -27,7 +27,7 @@ from aft._functions.calls import warn_of_unfinished
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
-from aft._worker import coroutines
+from aft._worker import coroutines, letters
 from aft._worker.consumers import DrainingConsumer, WorkerConsumer
 from aft._worker.gate import Gate
 from aft._worker.schedules import Schedule, Scheduler
@@ -115,6 +115,8 @@ class Crew:
         self._errors: list[BaseException] = []
         self._is_draining = False
         self._has_begun_a_job = False
+        #: The topics that have had a job.
+        self._begun_topics: set[str] = set()
 
     def stop(self) -> None:
         """End the threads' waits. Each thread ends after its job."""
@@ -231,11 +233,19 @@ class Crew:
             try:
                 while (message := own.drive(consumer.take())) is not None:
                     self._has_begun_a_job = True
+                    self._check_first_job(own, message.topic)
                     if not self._try_job(slot, own, consumer, message):
                         own.drive(consumer.give_back())
                         self._gate.wait_until_open()
             finally:
                 own.drive(consumer.leave())
+
+    def _check_first_job(self, own: Driver, topic: str) -> None:
+        """Look for foreign dead letters. At the worker's start, their group may not exist yet."""
+        if topic not in self._begun_topics:
+            self._begun_topics.add(topic)
+            groups = [route.group for route in self._routes]
+            own.drive(letters.warn_if_shared(self._settings, topic, groups))
 
     def _try_job(self, slot: _Slot, own: Driver, consumer: WorkerConsumer, message: Message) -> bool:
         """Run a job, if the gate lets it begin."""

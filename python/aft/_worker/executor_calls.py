@@ -3,6 +3,7 @@
 asyncio has no hook for these calls, and does not show a loop's default executor. So the loop's
 ``run_in_executor`` gets a wrapper, which leaves each call in the executor that it was meant for.
 A wrapper of ``create_task`` finds the tasks that still clean up after the cancellation.
+Further wrappers find the subprocesses that a job leaves behind.
 """
 
 from __future__ import annotations
@@ -12,12 +13,15 @@ import contextlib
 import functools
 import sys
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import CancelledError, Executor, Future
 from contextvars import ContextVar
 from typing import Any
 
 from aft import _telemetry
+
+SUBPROCESS_END_S = 0.5
+"""How long a subprocess that a cancelled job has killed may take to end, in seconds."""
 
 _of_job: ContextVar[ExecutorCalls | None] = ContextVar("aft_executor_calls", default=None)
 _wrapped_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
@@ -29,6 +33,7 @@ class ExecutorCalls:
     def __init__(self) -> None:
         self._unfinished: set[Future[Any]] = set()
         self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
+        self._subprocesses: weakref.WeakSet[asyncio.SubprocessTransport] = weakref.WeakSet()
 
     def follow_this_task(self) -> None:
         """Note the calls of the running task, and of the tasks that it creates."""
@@ -44,6 +49,10 @@ class ExecutorCalls:
         """Note a task of the job."""
         self._tasks.add(task)
 
+    def add_subprocess(self, subprocess: asyncio.SubprocessTransport) -> None:
+        """Note a subprocess of the job."""
+        self._subprocesses.add(subprocess)
+
     async def cancel(self, task: asyncio.Task[Any]) -> None:
         """Cancel the job's task, and wait for each clean-up: ``gather`` ends with its first one."""
         of_others = _being_cancelled(asyncio.all_tasks())
@@ -52,6 +61,18 @@ class ExecutorCalls:
         await asyncio.wait({task} | (_being_cancelled(asyncio.all_tasks()) - of_others))
         while ending := _being_cancelled(self._tasks):
             await asyncio.wait(ending)
+        if self._running_subprocesses():
+            await asyncio.sleep(SUBPROCESS_END_S)
+        # The job does not stay overdue for these: one may be a server that later jobs share.
+        for pid in self._running_subprocesses():
+            _telemetry.logger().warning(
+                "a job has timed out, and its subprocess %d still runs beside the retry and the next "
+                "jobs: kill the subprocess in a `finally` block",
+                pid,
+            )
+
+    def _running_subprocesses(self) -> list[int]:
+        return [child.get_pid() for child in self._subprocesses if child.get_returncode() is None]
 
     def wait(self) -> None:
         """Block until the calls of the cancelled job have ended. The loop need not run meanwhile."""
@@ -97,6 +118,8 @@ def _wrap(loop: asyncio.AbstractEventLoop) -> None:
     if hasattr(loop, "__dict__"):
         vars(loop)["run_in_executor"] = functools.partial(_run_in_executor, loop.run_in_executor)
         vars(loop)["create_task"] = functools.partial(_create_task, loop.create_task)
+        for name in "subprocess_exec", "subprocess_shell":
+            vars(loop)[name] = functools.partial(_start_subprocess, getattr(loop, name))
     else:
         _telemetry.logger().warning("on this event loop, a job's executor calls cannot keep it overdue")
 
@@ -108,6 +131,13 @@ def _create_task(
     if (calls := _of_job.get()) is not None:
         calls.add_task(task)
     return task
+
+
+async def _start_subprocess(original: Callable[..., Awaitable[Any]], *args: Any, **kwargs: Any) -> Any:
+    transport, protocol = await original(*args, **kwargs)
+    if (calls := _of_job.get()) is not None:
+        calls.add_subprocess(transport)
+    return transport, protocol
 
 
 def _run_in_executor(

@@ -6,21 +6,36 @@ import threading
 import time
 from collections.abc import Callable
 
+from aft._process import PerProcess
+
 PATIENCE_S = 30.0
 """How long such a job waits for the ordinary ones, and they for it. Either kind may never end."""
 
 POLL_S = 0.02
 
 
+class _Jobs:
+    """The running jobs of all workers in a process, each by the slot of its thread."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.running: set[object] = set()
+        #: The jobs that run alone or wait for that, each with the end of its patience.
+        self.lone: dict[object, float] = {}
+
+
+_jobs = PerProcess(_Jobs)
+
+
 class Gate:
-    """Knows the running jobs of a worker, each by the slot of its thread."""
+    """Admits the jobs of one worker. A crash ends those of the other workers, too."""
 
     def __init__(self, is_stopped: Callable[[], bool]) -> None:
         self._is_stopped = is_stopped
-        self._lock = threading.Lock()
-        self._running: set[object] = set()
-        #: The jobs that run alone or wait for that, each with the end of its patience.
-        self._lone: dict[object, float] = {}
+        jobs = _jobs.get()
+        self._lock = jobs.lock
+        self._running = jobs.running
+        self._lone = jobs.lone
 
     def enter(self, slot: object) -> bool:
         """Let an ordinary job begin, unless another one must run alone."""
