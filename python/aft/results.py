@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import enum
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
@@ -14,7 +14,7 @@ from aft._functions import typed
 from aft._wire import v1_pb2 as v1
 from aft.codecs import PICKLE
 from aft.errors import AlreadyCommitted, InvalidRequest, quoted, shortened
-from aft.tokens import Token, Tokens, as_tuple
+from aft.tokens import Token, Tokens, TokensOrTexts, as_tuple
 
 __all__ = ["Outcome", "Result", "Uncommitted"]
 
@@ -81,7 +81,7 @@ class Result(Generic[T]):
     Then ``value`` is ``None``, even if the function returned a value."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Uncommitted(Generic[T]):
     """What the functions of a DAG leave to `run_dag` to commit."""
 
@@ -89,11 +89,18 @@ class Uncommitted(Generic[T]):
     """The value of the DAG. `run_dag` stores it in the same transaction, so a replay returns it, too."""
 
     tokens: Tokens
-    """The tokens of the last functions, which were steps."""
+    """The tokens of the last functions, which were steps. Their texts serve, too."""
 
-    def __post_init__(self) -> None:
+    def __init__(self, value: T, tokens: TokensOrTexts) -> None:
+        given = [tokens] if isinstance(tokens, (str, bytes)) else tokens
         # An iterator could be read only once.
-        object.__setattr__(self, "tokens", as_tuple(self.tokens))
+        parsed = map(_parsed, given) if isinstance(given, Iterable) else given
+        object.__setattr__(self, "value", value)
+        object.__setattr__(self, "tokens", as_tuple(parsed))
+
+
+def _parsed(token: Token | str | bytes) -> Token:
+    return Token.parse(token) if isinstance(token, (str, bytes)) else token
 
 
 def result_of_run(id: str, value: T, attempts: int, token: Token | None) -> Result[T]:  # noqa: A002

@@ -12,6 +12,7 @@ import pytest
 import aft
 from aft import dag
 from aft.testing import FakeAft
+from tests.world import ON_ONE_WAY
 
 Stock = collections.namedtuple("Stock", "lamp")
 
@@ -184,3 +185,43 @@ def test_a_row_that_an_older_worker_cannot_check_gets_a_warning(client, caplog, 
     monkeypatch.setattr("aft._flows.attempt.Attempt.record_uses", lambda attempt: None)
     dag.run(lambda: [dag.call(book, 1), dag.call(book, 2)], client=client)
     assert caplog.text.count("older worker") == 1
+
+
+def step_after(client, token, name, work):
+    with client.step(token, name=name) as txn:
+        work(txn)
+    return str(txn.token)
+
+
+def first_step(client, order):
+    with client.step(id=order, name="first") as txn:
+        pass
+    return str(txn.token)
+
+
+@pytest.mark.parametrize(("names", "kind"), [("xy", aft.ParallelWrites), ("xx", aft.DuplicateStep)])
+@ON_ONE_WAY
+def test_run_dag_commits_texts_of_named_steps_as_finish_does(world, names, kind):
+    def functions(order):
+        first = first_step(world.client, order)
+        count = [step_after(world.client, first, name, lambda txn: txn.increment("n")) for name in names]
+        return aft.Uncommitted(None, count)
+
+    with pytest.raises(kind):
+        world.client.run_dag(functions)
+    done = world.client.run_dag(lambda order: aft.Uncommitted(17, first_step(world.client, order)))
+    assert done.value == 17
+
+
+def test_a_failed_step_does_not_call_its_chain_aborted(client):
+    first = first_step(client, "order")
+    with pytest.raises(ZeroDivisionError), client.step(first, name="charge") as txn:
+        raise ZeroDivisionError
+    with pytest.raises(aft.InvalidRequest, match="this step has failed"):
+        str(txn.token)
+    assert client.finish(first, lambda txn: 17).value == 17
+
+
+def test_run_dag_names_an_abort_in_finish(client):
+    with pytest.raises(aft.InvalidRequest, match="the last one has aborted"):
+        client.run_dag(lambda order: client.finish(first_step(client, order), lambda txn: txn.abort()))

@@ -175,6 +175,9 @@ class Attempt(Operations):
         if self.phase is COMMITTED:
             own = session_of(self._commit_token)
             return Token.merge((*self._session, own)) if self._session else own
+        if self.phase is Phase.ABORTED and self.keeps_open:
+            why = "this step has failed or was aborted, so there is nothing to hand on"
+            raise InvalidRequest(why, self.id)
         if self.phase is RUNNING:
             why = "still runs here: take its token after the `with` block"
         else:

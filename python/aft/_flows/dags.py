@@ -32,8 +32,9 @@ from aft.results import Result, Uncommitted
 from aft.tokens import as_tuple, session_of_commit
 
 _NOT_COMMITTED = (
-    "the functions are done, and none of them has committed under the id that run_dag has passed; "
-    "a first step with another id or a scope begins another transaction, which may have taken effect"
+    "the functions are done, and none of them has committed under the id that run_dag has passed: "
+    "the last one has aborted, or a first step with another id or a scope has begun another "
+    "transaction, which may have taken effect"
 )
 
 

@@ -96,6 +96,8 @@ def error_of(
     why = failure.detail
     if failure.key and quoted(failure.key)[1:-1] not in why:
         why = f"{why} (key {quoted(failure.key)})"
+    # `run_dag` commits without a name, also for named steps. The calls of a plan have numbers.
+    is_named = is_named or bool(failure.culprit.name and not failure.culprit.call)
     error: AftError
     if failure.code in ("OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED"):
         error = OutcomeUnknown(why, id, attempt)
