@@ -45,6 +45,8 @@ export class Crew {
   readonly #slots: Slot[];
   readonly #errors: unknown[] = [];
   #hasBegunAJob = false;
+  /** The topics that have had a job. */
+  readonly #begunTopics = new Set<string>();
   /** Tells the waiting call that a loop has ended, or that a job has timed out. */
   #wake = (): void => {};
 
@@ -128,12 +130,23 @@ export class Crew {
     const loop = consumer.workerLoop(options, this.isDraining);
     for await (const message of loop.run()) {
       this.#hasBegunAJob = true;
+      if (!this.#begunTopics.has(message.topic)) await this.#checkFirstJob(message.topic);
       if (await this.#tryJob(slot, loop, message).finally(() => this.#gate.leave(slot))) continue;
       await loop.report("returned");
       await this.#gate.untilOpen();
     }
     // Only the close of the client ends a loop that waits for ever.
     if (!this.isDraining) this.stop();
+  }
+
+  /** Warns if a handler of this worker's dead letters also gets those of other groups. A letter does not name its group. */
+  async #checkFirstJob(topic: string): Promise<void> {
+    this.#begunTopics.add(topic);
+    for (const { consumer } of this.routes.filter(({ group }) => group.deadLetterTopic === topic)) {
+      // The worker may lack the right to list groups, and its jobs do not need the answer.
+      for (const other of await consumer.groupsSharing(topic).catch(() => []))
+        warn(`the handler of ${topic} also gets the dead letters of ${other}: give each group its own deadLetterTopic`);
+    }
   }
 
   /** Runs a job, if the gate lets it begin. */

@@ -6,29 +6,30 @@ import { setTimeout as sleep } from "node:timers/promises";
 const PATIENCE_MS = 30_000;
 const POLL_MS = 20;
 
-/** Knows the running jobs of a worker, each by its slot. */
-export class Gate {
-  readonly #running = new Set<object>();
-  /** The jobs that run alone or wait for that, each with the end of its patience. */
-  readonly #lone = new Map<object, number>();
+/** The running jobs of all workers, each by its slot. A crash ends them all. */
+const running = new Set<object>();
+/** The jobs that run alone or wait for that, each with the end of its patience. */
+const lone = new Map<object, number>();
 
+/** Admits the jobs of one worker. */
+export class Gate {
   constructor(private readonly stop: AbortSignal) {}
 
   /** Lets an ordinary job begin, unless another one must run alone. */
   enter(slot: object): boolean {
     if (!this.#isOpen()) return false;
-    this.#running.add(slot);
+    running.add(slot);
     return true;
   }
 
   /** Waits until no other job runs. `false` if the worker stops first. */
   async enterAlone(slot: object): Promise<boolean> {
     const patienceEnd = performance.now() + PATIENCE_MS;
-    const isInTheWay = (other: object) => performance.now() < patienceEnd || this.#lone.has(other);
-    this.#lone.set(slot, patienceEnd);
-    while ([...this.#running].some(isInTheWay) && !this.stop.aborted) await sleep(POLL_MS);
-    this.#running.add(slot);
-    this.#lone.set(slot, performance.now() + PATIENCE_MS);
+    const isInTheWay = (other: object) => performance.now() < patienceEnd || lone.has(other);
+    lone.set(slot, patienceEnd);
+    while ([...running].some(isInTheWay) && !this.stop.aborted) await sleep(POLL_MS);
+    running.add(slot);
+    lone.set(slot, performance.now() + PATIENCE_MS);
     return !this.stop.aborted;
   }
 
@@ -39,11 +40,11 @@ export class Gate {
 
   /** Notes that a job has ended or is overdue. */
   leave(slot: object): void {
-    this.#running.delete(slot);
-    this.#lone.delete(slot);
+    running.delete(slot);
+    lone.delete(slot);
   }
 
   #isOpen(): boolean {
-    return [...this.#lone.values()].every((patienceEnd) => patienceEnd <= performance.now());
+    return [...lone.values()].every((patienceEnd) => patienceEnd <= performance.now());
   }
 }

@@ -99,7 +99,8 @@ export async function listGroups(sidecar: Sidecar, options: GroupsOptions): Prom
     (startAfter) => ({ groups: { topic, startAfter } }),
     options,
   )) {
-    for (const [place, told] of groups.entries())
+    for (const [place, told] of groups.entries()) {
+      delete told.deadLetterTopic;
       found.push({
         topic: "",
         group: "",
@@ -109,8 +110,16 @@ export async function listGroups(sidecar: Sidecar, options: GroupsOptions): Prom
         ...told,
         ...groupDetails[place],
       });
+    }
   }
   return found;
+}
+
+/** @internal The other groups of a topic that send their dead letters to `deadLetterTopic`. */
+export async function groupsSharing(sidecar: Sidecar, own: GroupName, deadLetterTopic: string): Promise<string[]> {
+  const { groups = [] } = await sidecar.take({ groups: { topic: own.topic } }, {});
+  const sharing = groups.filter((told) => told.deadLetterTopic === deadLetterTopic && told.group !== own.group);
+  return sharing.map(({ group = "" }) => group);
 }
 
 /** @internal */

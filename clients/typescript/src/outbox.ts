@@ -3,7 +3,7 @@
 import { OPTIONS, checkOptions } from "./arguments.js";
 import { Deliveries } from "./deliveries.js";
 import type { PeekOptions, PurgeOptions, QueuedMessage, RedriveOptions } from "./groups.js";
-import { drop, explain, manage, peek, redrive } from "./groups.js";
+import { drop, explain, groupsSharing, manage, peek, redrive } from "./groups.js";
 import { type CallOptions, whole } from "./options.js";
 import { Pool } from "./pool.js";
 import { Call, type Sidecar } from "./sidecar.js";
@@ -147,6 +147,11 @@ export class Consumer {
   workerLoop(options: MessagesOptions, isDraining: boolean): Deliveries {
     const waitMs = isDraining ? 0 : undefined;
     return new Deliveries(this.#sidecar, this.#name, { ...options, waitMs }, { isDraining });
+  }
+
+  /** @internal The other groups of the topic that send their dead letters to `deadLetterTopic`. */
+  groupsSharing(deadLetterTopic: string): Promise<string[]> {
+    return groupsSharing(this.#sidecar, this.#name, deadLetterTopic);
   }
 
   /** @internal The sidecar's time in seconds, which is the timestamp of a write that has not committed. */

@@ -7,6 +7,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { CronTimes } from "../src/cron.js";
+import { Gate } from "../src/gate.js";
 import { Client, type Delivery, Worker } from "../src/index.js";
 import { ROOT, Sidecar, all, onBoth, until } from "./sidecar.js";
 
@@ -45,6 +46,31 @@ onBoth("drain follows jobs across topics, and notes why one has failed", async (
     dead?.history.map(({ error }) => error),
     Array(3).fill("RangeError: no money"),
   );
+});
+
+onBoth("a handler of the dead letters of two groups gets a warning", async (client) => {
+  const warnings: string[] = [];
+  const note = ({ message }: Error) => warnings.push(message);
+  process.on("warning", note);
+  await new Worker(client, "mailer").on("orders", () => {}, { tries: 1 }).drain();
+  await new Worker(client, "audit").on("orders", () => {}, { tries: 1, deadLetterTopic: "audit.dead" }).drain();
+  await emit(client, "orders", "a");
+  await new Worker(client, "billing")
+    .on("orders", () => Promise.reject(new Error("no money")), { tries: 1 })
+    .on("orders.dead", () => {})
+    .drain();
+  process.off("warning", note);
+  const named = warnings.flatMap((warning) => /dead letters of (\w+)/.exec(warning)?.[1] ?? []);
+  assert.deepEqual(named, ["mailer"]);
+});
+
+test("a job that runs alone holds up the other workers of its process", async () => {
+  const suspect = {};
+  const first = new Gate(new AbortController().signal);
+  await first.enterAlone(suspect);
+  const hasEntered = new Gate(new AbortController().signal).enter({});
+  first.leave(suspect);
+  assert.equal(hasEntered, false);
 });
 
 onBoth("workers share a limit, take only what they can run, and finish their jobs at a stop", async (client) => {
