@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from aft._flows import dag_errors, dag_tries, outcomes, retries
@@ -14,10 +15,12 @@ from aft._flows.retries import count_tries, is_restart, is_retryable, pause_s, r
 from aft._flows.runs import replay_of
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.flow import Flow
+from aft._protocol.replies import as_of_named_steps
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AlreadyCommitted,
+    Conflict,
     IdReused,
     InvalidRequest,
     OutcomeUnknown,
@@ -67,10 +70,11 @@ def run_dag(
             value = yield from _try_functions(settings, sidecar, call, dag, options, is_unknown)
             if isinstance(value, Uncommitted):
                 _check_is_of(value, id)
-                attempt = yield from join(settings, sidecar, level, value.tokens)
-                attempt.once, attempt.serializer = once, options.serializer
-                attempt.stores_result, attempt.returns = options.id is not None, options.returns
-                token = yield from attempt.finish(value.value, until)
+                with _classes_of_named_steps():
+                    attempt = yield from join(settings, sidecar, level, value.tokens)
+                    attempt.once, attempt.serializer = once, options.serializer
+                    attempt.stores_result, attempt.returns = options.id is not None, options.returns
+                    token = yield from attempt.finish(value.value, until)
                 return Result(attempt.id, value.value, False, failures + 1, token)
             if options.isolation is not None:
                 raise InvalidRequest(
@@ -113,6 +117,15 @@ def run_dag(
             is_replay = dag.replays.get(reply.id or id, is_told)
             return Result(reply.id or id, value, is_replay, failures + 1, session_of_commit(reply.token))
         yield from retries.retry_after(settings, retry)
+
+
+@contextlib.contextmanager
+def _classes_of_named_steps() -> Iterator[None]:
+    """`run_dag` commits without a name, and a platform must still tell overlaps from other conflicts."""
+    try:
+        yield
+    except Conflict as conflict:
+        raise as_of_named_steps(conflict) from conflict.__cause__
 
 
 def _try_functions(

@@ -96,8 +96,6 @@ def error_of(
     why = failure.detail
     if failure.key and quoted(failure.key)[1:-1] not in why:
         why = f"{why} (key {quoted(failure.key)})"
-    # `run_dag` commits without a name, also for named steps. The calls of a plan have numbers.
-    is_named = is_named or bool(failure.culprit.name and not failure.culprit.call)
     error: AftError
     if failure.code in ("OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED"):
         error = OutcomeUnknown(why, id, attempt)
@@ -124,6 +122,16 @@ def error_of(
     if failure.HasField("retry"):
         error._advice = failure.retry.pause_ms / 1000, failure.retry.wait_ms / 1000
     return error
+
+
+def as_of_named_steps(conflict: Conflict) -> AftError:
+    """Give a conflict among named steps the class that `finish` raises. Calls of a plan have numbers."""
+    kind = _OF_NAMED_STEPS.get(("CONFLICT", conflict.reason))
+    if kind is None or not conflict.step or conflict._culprit:
+        return conflict
+    named = kind(conflict.message, conflict.id)
+    vars(named).update(vars(conflict))
+    return named
 
 
 def _plain_error(code: str, why: str, id: str | None) -> AftError:  # noqa: A002
