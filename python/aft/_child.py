@@ -93,6 +93,11 @@ class Child:
         """Equal for two children of one store."""
         return self._ask or self._url
 
+    @property
+    def store_and_flags(self) -> object:
+        """Equal only for children of one store. A flag can name another schema or prefix."""
+        return self.store, tuple(self._flags)
+
     def launch(self, directory: str | None = None, *, is_first: bool = True) -> None:
         """Start the program. `wait_until_ready` must follow. Only a first start creates a store."""
         if self._process is not None:

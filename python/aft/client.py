@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, counters, messages, nesting
+from aft._flows import autocommit, counters, messages, nesting, stand_ins
 from aft._flows.consumers import Loop
 from aft._flows.locks import LockStatus, lock_status
 from aft._flows.messages import GroupStatus, Message, Peeker
@@ -153,8 +153,9 @@ class Client(Runner[V]):
 
     def _enclosing_or_self(self) -> Transaction[V] | Client[V]:
         """Give the transaction that runs in this context, or else this client."""
-        attempt = nesting.enclosing(self._driver.transport.address)
-        return self if attempt is None else Transaction(self._driver, attempt, self._settings.codec)
+        driver = stand_ins.driver_for(self._driver, self._driver.transport)
+        attempt = nesting.enclosing(driver.transport.address)
+        return self if attempt is None else Transaction(driver, attempt, self._settings.codec)
 
     def get(self, key: str, *, fresh: bool | None = None) -> V | None:
         """Read one key without a transaction; ``None`` if the key has no value.

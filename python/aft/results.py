@@ -13,7 +13,7 @@ from aft import _telemetry
 from aft._functions import typed
 from aft._wire import v1_pb2 as v1
 from aft.codecs import PICKLE
-from aft.errors import AlreadyCommitted, InvalidRequest, quoted, shortened
+from aft.errors import AlreadyCommitted, InvalidRequest, InvalidToken, quoted, shortened
 from aft.tokens import Token, Tokens, TokensOrTexts, as_tuple
 
 __all__ = ["Outcome", "Result", "Uncommitted"]
@@ -100,7 +100,10 @@ class Uncommitted(Generic[T]):
 
 
 def _parsed(token: Token | str | bytes) -> Token:
-    return Token.parse(token) if isinstance(token, (str, bytes)) else token
+    try:
+        return Token.parse(token) if isinstance(token, (str, bytes)) else token
+    except InvalidRequest:
+        raise InvalidToken(f"Uncommitted has got {quoted(token)}, which is not a token") from None
 
 
 def result_of_run(id: str, value: T, attempts: int, token: Token | None) -> Result[T]:  # noqa: A002

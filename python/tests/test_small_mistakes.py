@@ -211,6 +211,8 @@ def test_run_dag_commits_texts_of_named_steps_as_finish_does(world, names, kind)
         world.client.run_dag(functions)
     done = world.client.run_dag(lambda order: aft.Uncommitted(17, first_step(world.client, order)))
     assert done.value == 17
+    with pytest.raises(aft.InvalidToken):
+        aft.Uncommitted(17, ["no token"])
 
 
 def test_a_failed_step_does_not_call_its_chain_aborted(client):

@@ -55,16 +55,24 @@ def run(
     settings: Settings, sidecar: Sidecar, call: Callable[[Attempt], Any], options: Options
 ) -> Flow[Result[Any]]:
     """Run a function in the enclosing transaction on the sidecar, or in a new one."""
-    nested = settings.nested if options.nested is None else checked_nested(options.nested)
-    # An id names a transaction, so a call with an id cannot be a part of another transaction.
-    is_separate = nested == "separate" or (nested == "join" and options.id is not None)
-    outer = None if is_separate else nesting.enclosing(sidecar.address)
+    outer = None if is_separate(settings, options) else nesting.enclosing(sidecar.address)
     if outer is None:
         return _telemetry.traced("aft.run", Run(settings, sidecar, call, options).flow())
-    if nested == "refuse":
+    if _nested(settings, options) == "refuse":
         why = "a transaction runs already, and this call has nested='refuse'"
         raise InvalidRequest(why, outer.tell_id())
     return _run_joined(settings, outer, call, options)
+
+
+def is_separate(settings: Settings, options: Options) -> bool:
+    """Whether a call has a transaction of its own, also inside of another one."""
+    nested = _nested(settings, options)
+    # An id names a transaction, so a call with an id cannot be a part of another transaction.
+    return nested == "separate" or (nested == "join" and options.id is not None)
+
+
+def _nested(settings: Settings, options: Options) -> str:
+    return settings.nested if options.nested is None else checked_nested(options.nested)
 
 
 def usual_attempt(settings: Settings, sidecar: Sidecar, options: Options) -> Attempt | None:

@@ -77,6 +77,16 @@ def client_of(kind: type[C]) -> C:
     return found
 
 
+def opened_client(kind: type[C]) -> C | None:
+    """Give the default client, if the program has opened it and it is not in doubt."""
+    if not (_chosen or _started.has_starts()):
+        return None
+    try:
+        return client_of(kind)
+    except InvalidRequest:
+        return None
+
+
 def has_default_sidecar() -> bool:
     """Whether the environment names a sidecar, or one has run in the default directory."""
     from aft._transport.directory import DIR_VARIABLE, was_default_served

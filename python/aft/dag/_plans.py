@@ -26,7 +26,7 @@ from aft._functions.reach import reachable
 from aft._functions.streams import has_source, renewing
 from aft.client import Client
 from aft.dag import _on_nodes
-from aft.dag._platforms import InPlan, Local, OnExecutor, Platform
+from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
 from aft.dag._tasks import (
@@ -613,7 +613,7 @@ def run(
 
 def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platform:
     if on is None:
-        return InPlan(client)
+        return Local(client)
     if isinstance(on, Executor):
         return OnExecutor(on, client)
     if hasattr(on, "submit") or not hasattr(on, "start"):

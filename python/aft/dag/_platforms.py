@@ -29,16 +29,7 @@ from aft import errors
 from aft._flows.key_uses import KeyUses
 from aft._process import PerProcess
 from aft.client import Client
-from aft.dag._tasks import (
-    FunctionFailed,
-    FunctionLost,
-    Reads,
-    Reply,
-    Source,
-    Task,
-    by_name,
-    client_beside_plan,
-)
+from aft.dag._tasks import FunctionFailed, FunctionLost, Reads, Reply, Source, Task, by_name
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, quoted
 from aft.tokens import Token, tokens_of_one_transaction
 
@@ -65,22 +56,12 @@ class Local:
 
     def start(self, task: Task) -> Future[Reply]:
         future: Future[Reply] = Future()
-        future.set_result(task.run(self._client_of(task), may_repeat=False))
+        future.set_result(task.run(next(self._clients), may_repeat=False))
         return future
-
-    def _client_of(self, task: Task) -> Client[Any]:
-        return next(self._clients)
-
-
-class InPlan(Local):
-    """Runs the functions of a plan that names no platform."""
-
-    def _client_of(self, task: Task) -> Client[Any]:
-        return client_beside_plan(task.function, super()._client_of(task))
 
 
 class OnExecutor:
-    """Runs functions on an executor of `concurrent.futures`."""
+    """Runs functions on an executor of `concurrent.futures`. Threads use the client of the plan."""
 
     def __init__(self, executor: Executor, client: Client[Any]) -> None:
         self._executor = executor
@@ -88,8 +69,7 @@ class OnExecutor:
         self._may_repeat = not isinstance(executor, (ThreadPoolExecutor, ProcessPoolExecutor))
 
     def start(self, task: Task) -> Future[Reply]:
-        client = self._client and client_beside_plan(task.function, self._client)
-        return self._executor.submit(task.run, client, may_repeat=self._may_repeat)
+        return self._executor.submit(task.run, self._client, may_repeat=self._may_repeat)
 
 
 class _RenewedPool:

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import importlib
 import pickle
 import traceback
-import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from types import FunctionType, ModuleType
 from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 
 from aft import _telemetry
+from aft._flows import stand_ins
 from aft._flows.key_uses import KeyUses
 from aft._flows.steps import PlannedTokens, Step, label_of
-from aft._functions import calls
+from aft._functions import calls, defaults
+from aft._protocol.sidecar import Sidecar
 from aft.client import Client
 from aft.dag import _on_nodes
 from aft.decorator import default_client
@@ -71,9 +73,6 @@ also lists the keys that the call has used.
 _CLIENT = "_aft_dag_client"
 """The attribute that marks a function. Its value is the function's client, or ``None``."""
 
-_replaced: weakref.WeakSet[AnyFunction] = weakref.WeakSet()
-"""The functions that have got a warning about their clients."""
-
 
 def function(body: F, /, *, client: Client[Any] | None = None) -> F:
     """Let DAGs call a function. The function takes the transaction as its first argument.
@@ -100,46 +99,49 @@ def check_is_function(given: object) -> None:
         raise WrongType(f"{name} is no function of DAGs: add @client.function or @aft.dag.function")
 
 
-def client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Client[Any]:
+@contextlib.contextmanager
+def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Client[Any]]:
     """Give the client of a function. A platform can choose another sidecar, but no weaker options."""
-    own: Client[Any] | None = getattr(marked, _CLIENT)
+    named: Client[Any] | None = getattr(marked, _CLIENT)
     if chosen is None:
-        return own or default_client()
+        yield named or default_client()
+        return
+    own = named or _default_beside(chosen)
     if own is None:
-        return chosen
-    of_own, of_chosen = own._settings, chosen._settings
-    isolation = max(of_own.isolation, of_chosen.isolation)
-    fresh = of_own.fresh or of_chosen.fresh
-    settings = replace(of_chosen, codec=of_own.codec, isolation=isolation, fresh=fresh)
-    return chosen._with_driver(chosen._driver, settings)
+        yield chosen
+        return
+    own_sidecar = own._driver.transport
+    _warn_of_other_store(marked, own_sidecar, chosen._driver.transport)
+    settings = replace(
+        chosen._settings,
+        codec=(named or chosen)._settings.codec,
+        isolation=max(own._settings.isolation, chosen._settings.isolation),
+        fresh=own._settings.fresh or chosen._settings.fresh,
+    )
+    is_replaced = own_sidecar.address != chosen._driver.transport.address
+    stand_in = stand_ins.standing_in(name_of(marked), own_sidecar.address, chosen._driver)
+    with stand_in if is_replaced else contextlib.nullcontext():
+        yield chosen if settings == chosen._settings else chosen._with_driver(chosen._driver, settings)
 
 
-def client_beside_plan(marked: AnyFunction, of_plan: Client[Any]) -> Client[Any]:
-    """Choose the sidecar of a function that runs in the process of its plan.
+def _default_beside(chosen: Client[Any]) -> Client[Any] | None:
+    """Give the default client if it has the chosen store. That of another store concerns no function."""
+    default = defaults.opened_client(Client)
+    if default is None or not stand_ins.have_one_store(
+        default._driver.transport, chosen._driver.transport
+    ):
+        return None
+    return default
 
-    Maps and decorated functions join only a transaction on their own sidecar. So a function keeps its
-    client if that is known to have the plan's store. Any other client may be one that a test replaces.
-    """
-    own: Client[Any] | None = getattr(marked, _CLIENT)
-    plans_sidecar = of_plan._driver.transport
-    if own is None or own._driver.transport.address == plans_sidecar.address:
-        return of_plan
-    if _store_of(own) is not None and _store_of(own) == _store_of(of_plan):
-        return own
-    if not plans_sidecar.is_in_memory and marked not in _replaced:
-        _replaced.add(marked)
-        _telemetry.logger().warning(
-            "%s runs on the sidecar of its plan, and not on that of its own client. The maps and "
-            "decorated functions of that client commit by themselves: give both the same client",
+
+def _warn_of_other_store(marked: AnyFunction, own: Sidecar, chosen: Sidecar) -> None:
+    # The fake of a test replaces a store on purpose, and a daemon does not say which store it has.
+    are_children = None not in (stand_ins.store_of(own), stand_ins.store_of(chosen))
+    if are_children and not stand_ins.have_one_store(own, chosen):
+        stand_ins.warn_once(
+            "%s uses the store of its plan, although its own client has another URL or other flags",
             name_of(marked),
         )
-    return of_plan
-
-
-def _store_of(client: Client[Any]) -> object:
-    """Give what names the store of `aft.start`, or ``None`` for any other client."""
-    child = getattr(client._driver.transport, "child", None)
-    return None if child is None else child.store
 
 
 def name_of(marked: AnyFunction) -> str:
@@ -253,8 +255,9 @@ class Task:
         """
         first, outer = self.tokens[0], is_in_function.set(True)
         try:
-            with _telemetry.dag_span(self.name, first.traceparent):
-                value, token, uses = self._step(client_for(self.function, client), may_repeat)
+            span = _telemetry.dag_span(self.name, first.traceparent)
+            with span, _client_for(self.function, client) as own:
+                value, token, uses = self._step(own, may_repeat)
         except Exception as error:
             return Reply.failed(error)
         finally:

@@ -1,4 +1,4 @@
-"""A function of a plan has the client that marks it, also in the process of the plan."""
+"""A function keeps the guarantees of its own client, although it runs on that of its plan."""
 
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import aft
 import pytest
 from aft import dag
+from aft._flows import stand_ins
 from aft.testing import FakeAft
 
 from postgres_server import Postgres
@@ -23,15 +24,18 @@ def url():
         yield server.start().url
 
 
-def test_the_helpers_of_a_function_join_its_plan(url, on, caplog):
+@pytest.mark.parametrize("helper", ["of the function", "of the plan", "default", "on Local"])
+def test_the_helpers_of_a_function_join_its_plan(url, on, caplog, helper):
     order = aft.new_id()
-    with aft.start(url) as shop, aft.start(url) as of_plan:
+    with aft.start(url) as shop, aft.start(url) as of_plan, aft.use(shop):
+        on = dag.Local(of_plan) if helper == "on Local" else on
+        mark = dag.function if helper == "default" else shop.function
 
-        @aft.transactional(client=shop)
+        @aft.transactional(client={"of the plan": of_plan, "default": None}.get(helper, shop))
         def charge(txn):
             txn.add(f"{order}/paid", 30)
 
-        @shop.function
+        @mark
         def place(txn):
             shop.map(order)["/item"] = b"lamp"
             charge()
@@ -46,10 +50,12 @@ def test_the_helpers_of_a_function_join_its_plan(url, on, caplog):
     assert not caplog.records
 
 
-def test_a_function_keeps_the_level_of_its_client(tmp_path, on):
+@pytest.mark.parametrize("is_default", [False, True])
+def test_a_function_keeps_the_level_of_its_client(tmp_path, on, is_default):
     with aft.start(tmp_path, isolation="serializable") as safe, aft.start(tmp_path) as plain:
+        mark = dag.function if is_default else safe.function
 
-        @safe.function
+        @mark
         def pay(txn):
             balance = int(txn.get("wallet"))
             if plain.put_if_absent("has deposited", b""):
@@ -57,19 +63,23 @@ def test_a_function_keeps_the_level_of_its_client(tmp_path, on):
             txn.put("wallet", b"%d" % (balance - 30))
 
         plain.put("wallet", b"100")
-        dag.run(lambda: dag.call(pay), client=plain, on=on)
+        with aft.use(safe if is_default else plain):
+            dag.run(lambda: dag.call(pay), client=plain, on=on)
         assert plain.get("wallet") == b"120"
 
 
 @pytest.mark.parametrize("is_fake", [False, True])
 def test_a_function_of_another_store_gets_a_warning(tmp_path, on, caplog, is_fake):
+    stand_ins.warn_once.cache_clear()
     with aft.start(tmp_path / "audit") as audit, contextlib.ExitStack() as stack:
         shop = FakeAft().client() if is_fake else stack.enter_context(aft.start(tmp_path / "shop"))
 
         @audit.function
         def record(txn):
             txn.put("entry", b"17")
+            audit.map("own/")["entry"] = b"18"
 
         dag.run(lambda: dag.call(record), client=shop, on=on)
         assert (shop.get("entry"), audit.get("entry")) == (b"17", None)
-    assert ("record runs on the sidecar of its plan" in caplog.text) != is_fake
+    assert ("record uses the store of its plan" in caplog.text) != is_fake
+    assert "therefore commit by themselves" in caplog.text
