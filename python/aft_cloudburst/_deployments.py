@@ -4,6 +4,7 @@ An executor keeps the code that it has pinned, and reports only its name.
 """
 
 import logging
+import time
 import types
 import uuid
 from typing import Any, Callable, Dict, Set, Tuple
@@ -14,6 +15,8 @@ _MIXED_CODE = (
     "executors keep the earlier code of %s, and a pin on another one loads the new code, also for a "
     "retry: if they differ, delete the function's DAG and register it again"
 )
+#: For this long after a deletion, the report of another scheduler may be older than the deletion.
+_STALE_REPORTS_S = 5.0
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -25,6 +28,10 @@ class Deployments:
         self._peers = Peers(server, ip)
         #: The DAGs that another scheduler has deleted, until a client deletes them here, too.
         self._deleted_elsewhere: Set[str] = set()
+        #: For each DAG that was just deleted: until when no report brings it back.
+        self._barred_until: Dict[str, float] = {}
+        #: The main loop's own table, from the first deletion on.
+        self._dags: Dict[str, Any] = {}
         #: For each function, a mark of its last registration.
         self.registered: Dict[str, str] = {}
         #: The functions of deleted DAGs, until any scheduler registers a further DAG with them.
@@ -43,6 +50,18 @@ class Deployments:
     def mark_of(self, name: str) -> str:
         """Give a text that is new whenever the code of a function may be new."""
         return self.registered.get(name, self._first_mark)
+
+    def note_pin(self, dag_name: str, function_name: str) -> None:
+        """Take note that this scheduler registers a DAG with a function."""
+        self.deleted.discard(function_name)
+        self._barred_until.pop(dag_name, None)
+
+    def undo_stale_report(self) -> None:
+        """Drop the deleted DAGs that Cloudburst has just taken from the report of another scheduler."""
+        now = time.monotonic()
+        self._barred_until = {name: until for name, until in self._barred_until.items() if now < until}
+        for name in self._barred_until:
+            self._dags.pop(name, None)
 
     def note_report(self, status: Any) -> None:
         """Follow the pins of an executor."""
@@ -72,12 +91,14 @@ class Deployments:
     def _noting_deletions(self, delete_dag: Callable[..., None]) -> Callable[..., None]:
         def delete(socket: Any, dags: Dict[str, Any], policy: Any, call_counts: Dict[str, int]) -> None:
             name = socket.recv_string()
+            self._dags = dags
             if self._has_dropped(name, dags):
                 socket.send(self._messages.GenericResponse(success=True).SerializeToString())
                 return
             # The others must know before the executors end. Otherwise they would replace those.
             if name in dags:
                 self._peers.tell_deletion(name, self._messages.GenericResponse)
+                self._bar(name)
             before = set(call_counts)
             replayed = types.SimpleNamespace(recv_string=lambda: name, send=socket.send)
             delete_dag(replayed, dags, policy, call_counts)
@@ -102,7 +123,11 @@ class Deployments:
         if name in dags:
             self.deleted.update(function.name for function in dags.pop(name)[0].functions)
             self._deleted_elsewhere.add(name)
+        self._bar(name)
         return True
+
+    def _bar(self, name: str) -> None:
+        self._barred_until[name] = time.monotonic() + _STALE_REPORTS_S
 
 
 def _new_mark() -> str:

@@ -7,8 +7,9 @@ from typing import Any
 from ._answers import Answers
 from ._copies import Copies
 from ._dag import DagCalls
-from ._functions import Functions, surviving_errors
+from ._functions import Functions
 from ._link import Link, Pushers
+from ._loading import naming_causes, surviving_errors
 from ._repairs import repair_empty_receives, spare_empty_inboxes
 from ._sidecar import Sidecar
 from ._single import SingleCalls
@@ -48,7 +49,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         spare_empty_inboxes(server.CloudburstUserLibrary)
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
     utils = cloudburst.executor_utils
-    utils.retrieve_function = surviving_errors(utils.retrieve_function)
+    utils.retrieve_function = surviving_errors(naming_causes(utils.retrieve_function))
     cloudburst.call._resolve_ref_normal = functions.references.resolve
     waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)
     copies = Copies(sidecar, options.ipc_dir)

@@ -1,10 +1,10 @@
 """Loads and runs the functions of users."""
 
-import logging
-from typing import Any, Callable, Iterable, List, Optional, Sequence, Set
+from typing import Any, Iterable, List, Optional, Sequence, Set
 
 from ._code import RegisteredCode
 from ._errors import MissingReferences, Refused
+from ._loading import loaded, naming_causes
 from ._references import References
 from ._store import NeedsOwnRun, Store
 from ._transaction import Transaction
@@ -12,7 +12,6 @@ from ._variants import AFT_SUPPORT, Cloudburst
 
 #: What a function may raise without ending the executor.
 FUNCTION_ERRORS = (Exception, SystemExit)
-_log = logging.getLogger("aft_cloudburst")
 
 
 class Functions:
@@ -21,7 +20,7 @@ class Functions:
     def __init__(self, cloudburst: Cloudburst, store: Store) -> None:
         self._cloudburst = cloudburst
         self._store = store
-        self._code = RegisteredCode(cloudburst.executor_utils.retrieve_function, store)
+        self._code = RegisteredCode(naming_causes(cloudburst.executor_utils.retrieve_function), store)
         self.references = References(store, cloudburst.serializer)
         #: The arguments that aft-support demands after those of master.
         self._tags = [store.start()] if cloudburst.variant == AFT_SUPPORT else []
@@ -43,6 +42,7 @@ class Functions:
         """Call a function, and return its result."""
         execute = self._cloudburst.call._exec_func_normal
         self._tag(library)
+        function = loaded(function)
         try:
             return self._store.run_inside(
                 name,
@@ -89,6 +89,7 @@ class Functions:
             if len(set(map(len, rows))) > 1:
                 return None
             columns = list(map(list, zip(*rows)))
+            function = loaded(function)
             results = _listed(
                 self._store.run_inside(name, transactions, lambda: function(library, *columns))
             )
@@ -106,29 +107,6 @@ class Functions:
     def _tag(self, library: Any) -> None:
         for tag in self._tags:
             library.set_txn(tag)
-
-
-def surviving_errors(retrieve: Callable[..., Any]) -> Callable[..., Any]:
-    """Let a pin succeed although its function cannot be loaded. Each call then tries that again.
-
-    Cloudburst's executor would end, and its scheduler would send the pin to one after the other.
-    """
-
-    def retrieve_for_pin(name: str, *arguments: Any, **options: Any) -> Any:
-        function: Any = None
-
-        def load_and_call(*given: Any) -> Any:
-            nonlocal function
-            function = function or retrieve(name, *arguments, **options)
-            return function(*given)
-
-        try:
-            return retrieve(name, *arguments, **options)
-        except FUNCTION_ERRORS:
-            _log.exception("the function %s cannot be loaded", name)
-            return load_and_call
-
-    return retrieve_for_pin
 
 
 def describe(error: BaseException) -> str:

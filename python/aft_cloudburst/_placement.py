@@ -41,7 +41,7 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
             return pick(references, name, *more)
 
     def pin_function(dag_name: str, function: Any, *more: Any) -> Any:
-        deployments.deleted.discard(function.name)
+        deployments.note_pin(dag_name, function.name)
         free = _free_for(policy, function)
         # Cloudburst would wait for a dead executor for ever.
         if free <= presence.dead():
@@ -65,6 +65,13 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
         if policy.local and status.running and status.type == _CPU:
             policy.unpinned_cpu_executors.add((status.ip, status.tid))
 
+    def take_report_of_scheduler(locations: Any) -> None:
+        deployments.undo_stale_report()
+        update_locations(locations)
+
+    if hasattr(policy, "update_function_locations"):
+        update_locations = policy.update_function_locations
+        policy.update_function_locations = take_report_of_scheduler
     policy.pick_executor, policy.pin_function = pick_executor, pin_function
     policy.process_status = process_and_repair
     return policy

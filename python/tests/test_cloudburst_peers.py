@@ -70,6 +70,21 @@ def test_another_scheduler_drops_the_dag_and_ends_no_executor(listener, caplog, 
         assert second.deployments.deleted == deleted
 
 
+@pytest.mark.parametrize("cause", ["stale report", "late report", "registration"])
+def test_only_a_stale_report_cannot_bring_a_dag_back(listener, monkeypatch, cause):
+    monkeypatch.setattr("aft_cloudburst._peers._ANSWER_MS", 10)
+    barred_s = 0 if cause == "late report" else 600
+    monkeypatch.setattr("aft_cloudburst._deployments._STALE_REPORTS_S", barred_s)
+    scheduler = Scheduler(FIRST, listener[1])
+    before = dict(scheduler.dags)
+    scheduler.delete("shop")
+    if cause == "registration":
+        scheduler.deployments.note_pin("shop", "pay")
+    scheduler.dags.update(before)
+    scheduler.deployments.undo_stale_report()
+    assert scheduler.dags == ({} if cause == "stale report" else before)
+
+
 def test_a_silent_scheduler_gets_a_warning(listener, caplog, monkeypatch):
     monkeypatch.setattr("aft_cloudburst._peers._ANSWER_MS", 10)
     assert Scheduler(FIRST, listener[1]).delete("shop") == [b"ok"]
