@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar
 
 from aft import _telemetry
+from aft._flows import nesting
 
 DriverT = TypeVar("DriverT")
 
@@ -52,6 +53,7 @@ def driver_for(own: DriverT, transport: Any) -> DriverT:
     """Give the driver for a call of the client with this driver and transport."""
     stand_in = _current.get()
     if stand_in is None or stand_in.own_address != transport.address:
+        _warn_of_twin(transport)
         return own
     if type(stand_in.driver) is type(own) and have_one_store(transport, stand_in.driver.transport):
         driver: DriverT = stand_in.driver
@@ -64,7 +66,24 @@ def driver_for(own: DriverT, transport: Any) -> DriverT:
     return own
 
 
+def _warn_of_twin(transport: Any) -> None:
+    """Two calls of `aft.start` with one URL look like one client, and their calls do not join."""
+    running = [
+        block.attempt._sidecar
+        for block in nesting.open_blocks()
+        if block.is_open and block.attempt.is_running and block.includes_caller()
+    ]
+    if all(sidecar.address != transport.address for sidecar in running) and any(
+        have_one_store(transport, sidecar) for sidecar in running
+    ):
+        warn_once(
+            "a call on the sidecar in %s commits by itself, although a transaction runs on another "
+            "sidecar of its store: call aft.start once and share its client, or say nested='separate'",
+            str(transport.address),
+        )
+
+
 @functools.lru_cache(maxsize=1000)
-def warn_once(text: str, function_name: str) -> None:
-    """Warn of a function, and not at each of its calls."""
-    _telemetry.logger().warning(text, function_name)
+def warn_once(text: str, subject: str) -> None:
+    """Warn of a function or a sidecar, and not at each of its calls."""
+    _telemetry.logger().warning(text, subject)

@@ -83,3 +83,10 @@ def test_a_function_of_another_store_gets_a_warning(tmp_path, on, caplog, is_fak
         assert (shop.get("entry"), audit.get("entry")) == (b"17", None)
     assert ("record uses the store of its plan" in caplog.text) != is_fake
     assert "therefore commit by themselves" in caplog.text
+
+
+@pytest.mark.parametrize("nested", ["join", "separate"])
+def test_a_call_that_misses_a_transaction_of_its_store_gets_a_warning(url, caplog, nested):
+    with aft.start(url) as shop, aft.start(url) as twin:
+        shop.run(lambda _: twin.run(lambda txn: txn.put("paid", b"30"), nested=nested))
+    assert ("commits by itself" in caplog.text) == (nested == "join")
