@@ -34,6 +34,7 @@ _EXIT_S = 5.0
 """Longest wait for the end of the child, in seconds."""
 
 _READY = re.compile("ready ipc=(.*?) storage=")
+_LOGIN = re.compile(r"(?<=//).*@|(?<=password=).*")
 _DATABASE = re.compile(r"postgres(?:ql)?://[^/]*/([^?@/]+)(?:\?|$)")
 _EMBEDDED = ' storage="embedded '
 _INSTALL = (
@@ -70,6 +71,9 @@ class Child:
 
     database: str | None = None
     """The database of PostgreSQL in the address of the last start."""
+
+    public_url: str | None = None
+    """The address of the last start, without its user and password."""
 
     def __init__(
         self,
@@ -108,6 +112,7 @@ class Child:
         if not os.path.isabs(self._program):
             self._program = _find_program(self._program)
         url = self._url if self._ask is None else _address_from(self._ask, is_first)
+        self.public_url = _LOGIN.sub("", url)
         self.database = named[1] if (named := _DATABASE.match(url)) else None
         is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)
         place = [] if directory is None or is_named else ["--ipc-dir", directory]

@@ -62,6 +62,12 @@ class Block:
         entry = self._entry()
         return entry is not None and entry.includes_caller()
 
+    def concerns_caller(self) -> bool:
+        """Whether the present call joins this block on its sidecar, or is refused because of it."""
+        if not self.attempt.is_of_this_process:
+            return False
+        return self.has_failed or (self.is_open and self.attempt.is_running and self.includes_caller())
+
     def close(self, has_failed: bool) -> None:
         """End the block. Blocks may end in any order, and in another context."""
         self.is_open = False
@@ -77,7 +83,7 @@ def enclosing(address: object) -> Attempt | None:
     """Find the innermost attempt that runs in this context on a sidecar."""
     for block in reversed(_blocks.get()):
         attempt = block.attempt
-        if block.address != address or not attempt.is_of_this_process:
+        if block.address != address or not block.concerns_caller():
             continue
         if block.has_failed:
             # In a transaction of its own, a part of the failed transaction would take effect.
@@ -86,8 +92,7 @@ def enclosing(address: object) -> Attempt | None:
                 "the transaction, or call with nested='separate'",
                 attempt.id,
             )
-        if block.is_open and attempt.is_running and block.includes_caller():
-            return attempt
+        return attempt
     return None
 
 

@@ -110,24 +110,24 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
     if own is None:
         yield chosen
         return
-    own_sidecar = own._driver.transport
-    _warn_of_other_store(marked, own_sidecar, chosen._driver.transport)
+    if named is not None:
+        _warn_of_other_store(marked, named._driver.transport, chosen._driver.transport)
     settings = replace(
         chosen._settings,
         codec=(named or chosen)._settings.codec,
         isolation=max(own._settings.isolation, chosen._settings.isolation),
         fresh=own._settings.fresh or chosen._settings.fresh,
     )
-    is_replaced = own_sidecar.address != chosen._driver.transport.address
-    stand_in = stand_ins.standing_in(name_of(marked), own_sidecar.address, chosen._driver)
+    is_replaced = own._driver.transport.address != chosen._driver.transport.address
+    stand_in = stand_ins.standing_in(name_of(marked), own._driver, chosen._driver)
     with stand_in if is_replaced else contextlib.nullcontext():
         yield chosen if settings == chosen._settings else chosen._with_driver(chosen._driver, settings)
 
 
 def _default_beside(chosen: Client[Any]) -> Client[Any] | None:
-    """Give the default client if it has the chosen store. That of another store concerns no function."""
+    """Give the default client if it may have the chosen store. Any other concerns no function."""
     default = defaults.opened_client(Client)
-    if default is None or not stand_ins.have_one_store(
+    if default is None or not stand_ins.may_have_one_store(
         default._driver.transport, chosen._driver.transport
     ):
         return None
@@ -136,10 +136,11 @@ def _default_beside(chosen: Client[Any]) -> Client[Any] | None:
 
 def _warn_of_other_store(marked: AnyFunction, own: Sidecar, chosen: Sidecar) -> None:
     # The fake of a test replaces a store on purpose, and a daemon does not say which store it has.
-    are_children = None not in (stand_ins.store_of(own), stand_ins.store_of(chosen))
+    are_children = None not in (stand_ins.child_of(own), stand_ins.child_of(chosen))
     if are_children and not stand_ins.have_one_store(own, chosen):
         stand_ins.warn_once(
-            "%s uses the store of its plan, although its own client has another URL or other flags",
+            "%s uses the store of its plan, although its own client was started with another address or "
+            "other flags",
             name_of(marked),
         )
 

@@ -90,3 +90,47 @@ def test_a_call_that_misses_a_transaction_of_its_store_gets_a_warning(url, caplo
     with aft.start(url) as shop, aft.start(url) as twin:
         shop.run(lambda _: twin.run(lambda txn: txn.put("paid", b"30"), nested=nested))
     assert ("commits by itself" in caplog.text) == (nested == "join")
+
+
+@pytest.mark.parametrize("inner", ["of the function", "of the plan"])
+@pytest.mark.parametrize("helper", ["of the function", "of the plan"])
+def test_a_helper_joins_the_innermost_transaction_of_both_clients(url, inner, helper):
+    order = aft.new_id()
+    with aft.start(url) as shop, aft.start(url) as of_plan:
+        clients = {"of the function": shop, "of the plan": of_plan}
+        entries = clients[helper].map(order)
+
+        @shop.function
+        def place(txn):
+            with clients[inner].transaction() as trial:
+                entries["/tried"] = b"1"
+                trial.abort()
+            clients[inner].run(lambda _: entries.update({"/bonus": b"1"}), id=order)
+            entries["/item"] = b"lamp"
+            txn.add(f"{order}/stock", -1, at_least=0)
+
+        with pytest.raises(aft.OutOfRange):
+            dag.run(lambda: dag.call(place), client=of_plan)
+        assert list(entries) == ["/bonus"]
+
+
+@pytest.mark.parametrize("difference", ["flags", "functions"])
+def test_clients_that_may_have_one_store_keep_their_level_and_warn(url, caplog, difference):
+    wallet = aft.new_id()
+    flags = ["--cache-bytes-max", "8MiB"] if difference == "flags" else []
+    first, second = (url, url) if flags else (lambda: url, lambda: url)
+    with aft.start(first, isolation="update-atomic") as safe, aft.start(second, flags=flags) as plain:
+
+        @dag.function
+        def pay(txn):
+            balance = int(txn.get(wallet))
+            if plain.put_if_absent(f"{wallet}/has deposited", b""):
+                plain.increment(wallet, 50)
+            txn.put(wallet, b"%d" % (balance - 30))
+
+        plain.put(wallet, b"100")
+        with aft.use(safe):
+            dag.run(lambda: dag.call(pay), client=plain)
+        assert (plain.get(wallet), caplog.messages) == (b"120", [])
+        safe.run(lambda _: plain.map(wallet).update({"/note": b""}))
+    assert "commits by itself" in caplog.text
