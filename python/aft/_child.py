@@ -34,7 +34,7 @@ _EXIT_S = 5.0
 """Longest wait for the end of the child, in seconds."""
 
 _READY = re.compile("ready ipc=(.*?) storage=")
-_LOGIN = re.compile(r"(?<=//).*@|(?<=password=).*")
+_SCHEME = re.compile("postgres|redis")
 _DATABASE = re.compile(r"postgres(?:ql)?://[^/]*/([^?@/]+)(?:\?|$)")
 _EMBEDDED = ' storage="embedded '
 _INSTALL = (
@@ -72,8 +72,11 @@ class Child:
     database: str | None = None
     """The database of PostgreSQL in the address of the last start."""
 
-    public_url: str | None = None
-    """The address of the last start, without its user and password."""
+    scheme: str | None = None
+    """How the address of the last start begins, if it names a server."""
+
+    store_hash: int | None = None
+    """Equal only for children of one store. A flag or a variable can name another schema or prefix."""
 
     def __init__(
         self,
@@ -97,11 +100,6 @@ class Child:
         """Equal for two children of one store."""
         return self._ask or self._url
 
-    @property
-    def store_and_flags(self) -> object:
-        """Equal only for children of one store. A flag can name another schema or prefix."""
-        return self.store, tuple(self._flags)
-
     def launch(self, directory: str | None = None, *, is_first: bool = True) -> None:
         """Start the program. `wait_until_ready` must follow. Only a first start creates a store."""
         if self._process is not None:
@@ -112,7 +110,8 @@ class Child:
         if not os.path.isabs(self._program):
             self._program = _find_program(self._program)
         url = self._url if self._ask is None else _address_from(self._ask, is_first)
-        self.public_url = _LOGIN.sub("", url)
+        self.scheme = begins[0] if (begins := _SCHEME.match(url)) else None
+        self.store_hash = _hash_of_store(url, self._flags)
         self.database = named[1] if (named := _DATABASE.match(url)) else None
         is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)
         place = [] if directory is None or is_named else ["--ipc-dir", directory]
@@ -237,3 +236,9 @@ def _without_program(why: str) -> SidecarUnavailable:
     error = SidecarUnavailable(why)
     error.reason, error.hint = "no_program", _INSTALL
     return error
+
+
+def _hash_of_store(url: str, flags: Iterable[str]) -> int:
+    """Give a number in place of the texts, so that a pickle of the client gets no further secrets."""
+    variables = frozenset(pair for pair in os.environ.items() if pair[0].startswith(("AFT_", "PG")))
+    return hash((url, tuple(flags), variables))

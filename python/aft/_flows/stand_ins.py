@@ -28,26 +28,20 @@ class _StandIn(NamedTuple):
 _current: ContextVar[_StandIn | None] = ContextVar("aft_stand_in", default=None)
 
 
-def child_of(transport: object) -> Any:
-    """Give the child of a client of `aft.start`, or ``None`` for any other sidecar."""
-    return getattr(transport, "child", None)
-
-
 def have_one_store(transport: Any, other: Any) -> bool:
     """Whether two sidecars are known to have the same store."""
-    if transport.address == other.address:
-        return True
-    child, other_child = child_of(transport), child_of(other)
-    return bool(child and other_child and child.store_and_flags == other_child.store_and_flags)
+    return transport.address == other.address or _children_agree("store_hash", transport, other)
 
 
 def may_have_one_store(transport: Any, other: Any) -> bool:
-    """Whether two sidecars have one store, or at least one URL. A flag can name another schema."""
-    child, other_child = child_of(transport), child_of(other)
-    url = child and child.public_url
-    return bool(url and other_child and url == other_child.public_url) or have_one_store(
-        transport, other
-    )
+    """Whether two sidecars have at least one kind of server. A store's URL has many spellings."""
+    return transport.address == other.address or _children_agree("scheme", transport, other)
+
+
+def _children_agree(subject: str, *transports: object) -> bool:
+    """Only a child of `aft.start` tells anything of its store."""
+    told = {getattr(getattr(transport, "child", None), subject, None) for transport in transports}
+    return len(told) == 1 and None not in told
 
 
 @contextlib.contextmanager
@@ -84,7 +78,7 @@ def driver_for(given: DriverT, transport: Any) -> DriverT:
 
 
 def _warn_of_twin(transport: Any) -> None:
-    """Two calls of `aft.start` with one URL look like one client, and their calls do not join."""
+    """Two calls of `aft.start` may look like one client, and their calls do not join."""
     for block in reversed(nesting.open_blocks()):
         sidecar = block.attempt._sidecar
         if block.address == transport.address:
@@ -92,7 +86,7 @@ def _warn_of_twin(transport: Any) -> None:
         if may_have_one_store(transport, sidecar) and block.concerns_caller():
             warn_once(
                 "a call on the sidecar in %s misses the transaction around it, and commits by itself or "
-                "with an outer one: call aft.start once and share its client, or say nested='separate'",
+                "with an outer one: share one client for each store, or say nested='separate'",
                 str(transport.address),
             )
             return

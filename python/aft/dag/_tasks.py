@@ -15,9 +15,10 @@ from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 from aft import _telemetry
 from aft._flows import stand_ins
 from aft._flows.key_uses import KeyUses
+from aft._flows.session import Session
+from aft._flows.settings import Settings
 from aft._flows.steps import PlannedTokens, Step, label_of
 from aft._functions import calls, defaults
-from aft._protocol.sidecar import Sidecar
 from aft.client import Client
 from aft.dag import _on_nodes
 from aft.decorator import default_client
@@ -106,43 +107,42 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
     if chosen is None:
         yield named or default_client()
         return
-    own = named or _default_beside(chosen)
-    if own is None:
+    own = named or defaults.opened_client(Client)
+    if own is None or own._settings is chosen._settings:
         yield chosen
         return
-    if named is not None:
-        _warn_of_other_store(marked, named._driver.transport, chosen._driver.transport)
-    settings = replace(
-        chosen._settings,
-        codec=(named or chosen)._settings.codec,
-        isolation=max(own._settings.isolation, chosen._settings.isolation),
-        fresh=own._settings.fresh or chosen._settings.fresh,
-    )
-    is_replaced = own._driver.transport.address != chosen._driver.transport.address
-    stand_in = stand_ins.standing_in(name_of(marked), own._driver, chosen._driver)
-    with stand_in if is_replaced else contextlib.nullcontext():
-        yield chosen if settings == chosen._settings else chosen._with_driver(chosen._driver, settings)
-
-
-def _default_beside(chosen: Client[Any]) -> Client[Any] | None:
-    """Give the default client if it may have the chosen store. Any other concerns no function."""
-    default = defaults.opened_client(Client)
-    if default is None or not stand_ins.may_have_one_store(
-        default._driver.transport, chosen._driver.transport
-    ):
-        return None
-    return default
-
-
-def _warn_of_other_store(marked: AnyFunction, own: Sidecar, chosen: Sidecar) -> None:
-    # The fake of a test replaces a store on purpose, and a daemon does not say which store it has.
-    are_children = None not in (stand_ins.child_of(own), stand_ins.child_of(chosen))
-    if are_children and not stand_ins.have_one_store(own, chosen):
+    own_sidecar, chosen_sidecar = own._driver.transport, chosen._driver.transport
+    client = chosen
+    # The options of a default client concern no function on another kind of store.
+    if named is not None or stand_ins.may_have_one_store(own_sidecar, chosen_sidecar):
+        client = chosen._with_driver(chosen._driver, _joint_settings(own, chosen, named is not None))
+    # The fake of a test replaces a store on purpose.
+    is_safe = chosen_sidecar.is_in_memory or stand_ins.have_one_store(own_sidecar, chosen_sidecar)
+    if named is not None and not is_safe:
         stand_ins.warn_once(
-            "%s uses the store of its plan, although its own client was started with another address or "
-            "other flags",
+            "%s runs on the sidecar of its plan or platform, which is not known to have the store and "
+            "the commits of the function's own client: give both one client",
             name_of(marked),
         )
+    stand_in = stand_ins.standing_in(name_of(marked), own._driver, chosen._driver)
+    with stand_in if own_sidecar.address != chosen_sidecar.address else contextlib.nullcontext():
+        yield client
+
+
+def _joint_settings(own: Client[Any], chosen: Client[Any], keeps_codec: bool) -> Settings:
+    of_own, of_chosen = own._settings, chosen._settings
+    session = of_chosen.session
+    # Another store would never get the commits of the own session.
+    is_one_store = stand_ins.have_one_store(own._driver.transport, chosen._driver.transport)
+    if is_one_store and of_own.session is not session and (commits := of_own.session.commits()):
+        session = Session((*session.commits(), *commits))
+    return replace(
+        of_chosen,
+        codec=of_own.codec if keeps_codec else of_chosen.codec,
+        isolation=max(of_own.isolation, of_chosen.isolation),
+        fresh=of_own.fresh or of_chosen.fresh,
+        session=session,
+    )
 
 
 def name_of(marked: AnyFunction) -> str:

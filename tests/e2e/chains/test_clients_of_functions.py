@@ -81,7 +81,7 @@ def test_a_function_of_another_store_gets_a_warning(tmp_path, on, caplog, is_fak
 
         dag.run(lambda: dag.call(record), client=shop, on=on)
         assert (shop.get("entry"), audit.get("entry")) == (b"17", None)
-    assert ("record uses the store of its plan" in caplog.text) != is_fake
+    assert ("record runs on the sidecar of its plan" in caplog.text) != is_fake
     assert "therefore commit by themselves" in caplog.text
 
 
@@ -114,12 +114,12 @@ def test_a_helper_joins_the_innermost_transaction_of_both_clients(url, inner, he
         assert list(entries) == ["/bonus"]
 
 
-@pytest.mark.parametrize("difference", ["flags", "functions"])
+@pytest.mark.parametrize("difference", ["flags", "spelling"])
 def test_clients_that_may_have_one_store_keep_their_level_and_warn(url, caplog, difference):
     wallet = aft.new_id()
     flags = ["--cache-bytes-max", "8MiB"] if difference == "flags" else []
-    first, second = (url, url) if flags else (lambda: url, lambda: url)
-    with aft.start(first, isolation="update-atomic") as safe, aft.start(second, flags=flags) as plain:
+    second = url if flags else url.replace("127.0.0.1", "localhost")
+    with aft.start(url, isolation="update-atomic") as safe, aft.start(second, flags=flags) as plain:
 
         @dag.function
         def pay(txn):
@@ -134,3 +134,43 @@ def test_clients_that_may_have_one_store_keep_their_level_and_warn(url, caplog, 
         assert (plain.get(wallet), caplog.messages) == (b"120", [])
         safe.run(lambda _: plain.map(wallet).update({"/note": b""}))
     assert "commits by itself" in caplog.text
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_a_function_sees_the_commits_of_its_own_client(url, on, caplog, is_asked):
+    first, second = (lambda: url, lambda: url) if is_asked else (url, url)
+    with aft.start(first) as shop, aft.start(second) as of_plan:
+        prices = shop.map(aft.new_id())
+
+        @shop.function
+        def bill(txn):
+            return prices["lamp"]
+
+        def plan():
+            prices["lamp"] = b"20"
+            return dag.call(bill)
+
+        prices["lamp"] = b"10"
+        assert dag.run(plan, client=of_plan, on=on).value == b"20"
+    assert not caplog.records
+
+
+def test_a_variable_can_name_another_store(url, monkeypatch, caplog):
+    stand_ins.warn_once.cache_clear()
+    with aft.start(url) as shop:
+        monkeypatch.setenv("AFT_POSTGRES_SCHEMA", "audit")
+        with aft.start(url) as audit:
+            entries = audit.map(aft.new_id())
+            note = audit.function(lambda txn: entries.update({"order": b"17"}))
+            dag.run(lambda: dag.call(note), client=shop)
+            assert entries["order"] == b"17"
+    assert "commit by themselves" in caplog.text
+
+
+def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, caplog):
+    stand_ins.warn_once.cache_clear()
+    with aft.start(tmp_path) as real, aft.use(real):
+        charge = aft.transactional(lambda txn: txn.put("paid", b"30"))
+        place = dag.function(lambda txn: charge())
+        dag.run(lambda: dag.call(place), client=FakeAft().client())
+    assert "commit by themselves" in caplog.text
