@@ -34,7 +34,8 @@ class Peers:
                 _log.warning("the scheduler %s may keep the DAG %r: delete it there, too", address, name)
 
     def _ask(self, address: str, request: str) -> Optional[bytes]:
-        with zmq.Context.instance().socket(zmq.REQ) as socket:
+        socket: Any = zmq.Context.instance().socket(zmq.REQ)
+        with socket:
             # A request that stayed in the queue could delete a later DAG of that name.
             socket.linger = 0
             socket.connect(f"tcp://{address}:{self._server.DAG_DELETE_PORT}")

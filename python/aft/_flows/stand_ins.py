@@ -80,12 +80,14 @@ def driver_for(given: DriverT, transport: Any) -> DriverT:
 def _warn_of_twin(transport: Any) -> None:
     """Two calls of `aft.start` may look like one client, and their calls do not join."""
     for block in reversed(nesting.open_blocks()):
-        sidecar = block.attempt._sidecar
         if block.address == transport.address:
             return
-        if may_have_one_store(transport, sidecar) and block.concerns_caller():
+        # A platform chooses the sidecar of a plan's function, so its author may not know of it.
+        is_of_plan = block.attempt.function is not None and block.attempt.function.call > 0
+        is_suspect = is_of_plan or may_have_one_store(transport, block.attempt._sidecar)
+        if is_suspect and block.concerns_caller():
             warn_once(
-                "a call on the sidecar in %s misses the transaction around it, and commits by itself or "
+                "a call on the sidecar %s misses the transaction around it, and commits by itself or "
                 "with an outer one: share one client for each store, or say nested='separate'",
                 str(transport.address),
             )

@@ -116,6 +116,12 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
     # The options of a default client concern no function on another kind of store.
     if named is not None or stand_ins.may_have_one_store(own_sidecar, chosen_sidecar):
         client = chosen._with_driver(chosen._driver, _joint_settings(own, chosen, named is not None))
+    elif own._settings.isolation > chosen._settings.isolation and not chosen_sidecar.is_in_memory:
+        stand_ins.warn_once(
+            "%s runs without the isolation of the default client, which may have another store: "
+            "give that level to the plan, or use @client.function",
+            name_of(marked),
+        )
     # The fake of a test replaces a store on purpose.
     is_safe = chosen_sidecar.is_in_memory or stand_ins.have_one_store(own_sidecar, chosen_sidecar)
     if named is not None and not is_safe:

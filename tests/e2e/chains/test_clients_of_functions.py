@@ -174,3 +174,22 @@ def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, ca
         place = dag.function(lambda txn: charge())
         dag.run(lambda: dag.call(place), client=FakeAft().client())
     assert "commit by themselves" in caplog.text
+
+
+def test_any_other_sidecar_inside_of_a_function_gets_a_warning(tmp_path, caplog):
+    stand_ins.warn_once.cache_clear()
+    of_plan = FakeAft().client()
+    with aft.start(tmp_path) as other, aft.use(of_plan):
+        place = dag.function(lambda txn: other.run(lambda own: own.put("paid", b"30")).replayed)
+        dag.run(lambda: dag.call(place), client=of_plan)
+    assert "commits by itself" in caplog.text
+
+
+def test_a_default_level_that_does_not_hold_gets_a_warning(tmp_path, caplog):
+    stand_ins.warn_once.cache_clear()
+    with aft.start(tmp_path / "a", isolation="serializable") as safe, aft.start(tmp_path / "b") as plain:
+        nothing = dag.function(lambda txn: None)
+        for client, is_warned in (FakeAft().client(), False), (plain, True):
+            with aft.use(safe):
+                dag.run(lambda: dag.call(nothing), client=client)
+            assert ("without the isolation" in caplog.text) == is_warned
