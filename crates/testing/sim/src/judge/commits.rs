@@ -234,9 +234,9 @@ fn coordinators(attempt: &Attempt, commit: &Operation, named: &[usize]) -> Vec<u
         });
         out.map(|operation| operation.site)
     };
-    let is_certain = |operation: &Operation| {
-        operation.done.is_some_and(|done| done < commit.asked) && !operation.is_abandoned
-    };
+    let is_answered =
+        |operation: &Operation| operation.done.is_some_and(|done| done < commit.asked);
+    let is_certain = |operation: &Operation| is_answered(operation) && !operation.is_abandoned;
     let departures: Vec<_> = attempt
         .operations
         .iter()
@@ -248,10 +248,11 @@ fn coordinators(attempt: &Attempt, commit: &Operation, named: &[usize]) -> Vec<u
         })
         .collect();
     let surely_gone = !departures.is_empty();
-    // A return counts only if the transaction did not leave again afterwards.
+    // A return counts only if the transaction did not leave again afterwards. No node learns that a client has given a function up,
+    // so the return of such a function counts, too.
     let came_back = attempt.operations.iter().filter(continues).any(|operation| {
         operation.site == commit.site
-            && is_certain(operation)
+            && is_answered(operation)
             && departures.iter().all(|left| operation.done.is_some_and(|done| done > left.asked))
     });
     let mut sites = Vec::new();
@@ -278,6 +279,39 @@ impl Seen<'_> {
                 Seen::Committed(other) | Seen::Forgotten(other),
             ) => one.commit.version == other.commit.version,
             _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Floor;
+
+    fn answered(site: usize, asked: LogicalTime, what: OperationKind) -> Operation {
+        Operation { site, function: None, asked, done: Some(asked + 1), is_abandoned: false, what }
+    }
+
+    #[test]
+    fn a_node_that_was_left_commits_only_after_an_answered_return() {
+        let commit = OperationKind::Commit { named: Vec::new(), isolation: Isolation::ReadAtomic };
+        let commit = answered(1, 40, commit);
+        for (done, expected) in [(Some(31), vec![1, 2]), (None, vec![2])] {
+            let back = answered(1, 30, OperationKind::Continue { upstream: 0 });
+            let operations = vec![
+                answered(1, 10, OperationKind::Continue { upstream: 0 }),
+                answered(2, 20, OperationKind::Continue { upstream: 1 }),
+                Operation { done, is_abandoned: true, ..back },
+            ];
+            let attempt = Attempt {
+                id: None,
+                site: 0,
+                floor: Floor { promise: "", versions: BTreeMap::new() },
+                reported_commits: Vec::new(),
+                operations,
+                verdicts: Vec::new(),
+            };
+            assert_eq!(coordinators(&attempt, &commit, &[]), expected);
         }
     }
 }
