@@ -11,8 +11,10 @@ There is no lock, which a fork could copy while a thread holds it. Each change i
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from typing import Any, TypeAlias
 
 from aft._protocol.encoding import AFTER, field
@@ -39,6 +41,10 @@ CUMULATIVE = 2
 
 _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 """Makes a token cumulative if it is appended: the last value of a field counts."""
+
+
+_copies: ContextVar[tuple[tuple[Session, Session], ...]] = ContextVar("aft_session_copies", default=())
+"""Sessions, each with a second one that gets its commits from this context."""
 
 
 class Session:
@@ -75,6 +81,9 @@ class Session:
         """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
         if not commit:
             return
+        for original, copy in _copies.get():
+            if original is self:
+                copy.add(commit)
         now_s = time.monotonic()
         token = wire.CommitToken.FromString(commit)
         place = (token.incarnation, token.number) if token.node else None
@@ -98,6 +107,15 @@ class Session:
             self.news = object()
         if len(self._recent) > 4 * RECENT_MAX:
             self._shorten()
+
+    @contextlib.contextmanager
+    def copying_to(self, copy: Session) -> Iterator[None]:
+        """Add the commits of this context to ``copy``, too. Those of other threads stay out."""
+        outer = _copies.set((*_copies.get(), (self, copy)))
+        try:
+            yield
+        finally:
+            _copies.reset(outer)
 
     def fields(self, is_local: bool) -> bytes:
         """Give the field ``after`` of a start. ``is_local``: the transaction stays on the own node."""

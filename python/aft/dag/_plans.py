@@ -21,6 +21,7 @@ from aft import _telemetry
 from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
+from aft._flows.session import Session
 from aft._functions import calls
 from aft._functions.reach import reachable
 from aft._functions.streams import has_source, renewing
@@ -201,6 +202,8 @@ class Schedule:
         self._awaited = 0
         #: The plan's value with its branches, in a list. Empty until all calls have ended.
         self._returned: list[Any] = []
+        #: What the plan itself has committed, such as the input of a call.
+        self._own_commits = Session()
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -219,7 +222,8 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            returned = calls.call_function(plan)
+            with self._client._settings.session.copying_to(self._own_commits):
+                returned = calls.call_function(plan)
             value = self._join(returned)
             self._check_all_joined()
             self._returned = [returned]
@@ -335,8 +339,9 @@ class Schedule:
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
         reads: Reads = "alone" if is_alone and not self._is_row else self._reads
+        after = Token(commits=commits) if (commits := self._own_commits.commits()) else None
         task = Task(
-            waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain, reads
+            waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain, reads, after
         )
         waiting.runs += 1
         future = self._platform.start(task)

@@ -236,12 +236,15 @@ class Handler:
             } if version == FORMAT and all(isinstance(text, str) for text in texts):
                 branch = more.get("branch", 0)
                 reads: Any = more.get("reads")
+                after: Any = more.get("after")
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
         if not isinstance(branch, int) or not 0 <= branch <= max(number, 0) < 1 << 63:
             raise InvalidRequest("the branch of the event is not the number of a call")
         if reads is not None and not (reads in get_args(Reads) and 0 < number < 1 << 32):
             raise InvalidRequest("the reads or the number of the event are not those of a call")
+        if not isinstance(after, str | None):
+            raise InvalidRequest("the field after of the event is not the text of a token")
         if name not in self._functions:
             raise InvalidRequest(
                 f"this worker does not serve the function {quoted(name)}: give the worker its module, "
@@ -258,6 +261,7 @@ class Handler:
                     number,
                     branch=branch,
                     reads=reads,
+                    after=None if after is None else Token.parse(after),
                 )
         raise InvalidRequest("the arguments of the event are not a list and an object")
 
@@ -280,6 +284,7 @@ class ThreadedPlatform:
             "number": task.number,
             "branch": task.branch,
             "reads": task.reads,
+            **({} if task.after is None else {"after": str(task.after)}),
             # Tells a rerun from a recorded request.
             "run": os.urandom(8).hex(),
         }

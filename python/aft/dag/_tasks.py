@@ -151,6 +151,17 @@ def _joint_settings(own: Client[Any], chosen: Client[Any], keeps_codec: bool) ->
     )
 
 
+def _seeing(after: Token | None, client: Client[Any]) -> Client[Any]:
+    """Give a client whose session has these commits, too. The worker's later tasks do not need them."""
+    if after is None:
+        return client
+    known = client._settings.session.commits()
+    if set(after.commits) <= set(known):
+        return client
+    session = Session((*known, *after.commits))
+    return client._with_driver(client._driver, replace(client._settings, session=session))
+
+
 def name_of(marked: AnyFunction) -> str:
     """Give the name of a function in events and errors."""
     return f"{marked.__module__}.{marked.__qualname__}"
@@ -241,6 +252,9 @@ class Task:
     reads: Reads | None = None
     """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run in a row."""
 
+    after: Token | None = None
+    """The commits that the plan has made by itself before the call. The function sees them."""
+
     @property
     def name(self) -> str:
         """The name of the function, with its module."""
@@ -264,7 +278,7 @@ class Task:
         try:
             span = _telemetry.dag_span(self.name, first.traceparent)
             with span, _client_for(self.function, client) as own:
-                value, token, uses = self._step(own, may_repeat)
+                value, token, uses = self._step(_seeing(self.after, own), may_repeat)
         except Exception as error:
             return Reply.failed(error)
         finally:

@@ -1,0 +1,105 @@
+"""A call sees what its plan has committed before the call, on each platform."""
+
+import pickle
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import aft
+import pytest
+from aft import dag
+from aft.testing import FakeAft
+
+
+@dag.function
+def read(txn, key):
+    return txn.get(key)
+
+
+class Pickling:
+    """Carries tasks as a pool of processes does, and keeps them."""
+
+    def __init__(self, client):
+        self.client = client
+        self.tasks = []
+
+    def start(self, task):
+        self.tasks.append(pickle.loads(pickle.dumps(task)))
+        future = Future()
+        future.set_result(self.tasks[-1].run(self.client))
+        return future
+
+
+@pytest.fixture
+def nodes(cluster_of):
+    """Two nodes that learn each other's commits late, unless a session names them."""
+    return cluster_of(2, "--gossip-interval", "2s")
+
+
+@pytest.fixture
+def of_plan(nodes):
+    return nodes[0].client
+
+
+@pytest.fixture
+def of_worker(nodes):
+    return nodes[1].client
+
+
+@pytest.fixture(params=["Local", "pickle", "JSON"])
+def on(request, of_worker):
+    with dag.Invoker(dag.Handler(read, client=of_worker)) as invoker:
+        yield {"Local": dag.Local(of_worker), "pickle": Pickling(of_worker), "JSON": invoker}[
+            request.param
+        ]
+
+
+@pytest.mark.parametrize("write", ["put", "run"])
+def test_a_call_reads_what_its_plan_has_written(of_plan, on, write):
+    key = aft.new_id()
+
+    def upload(data):
+        if write == "put":
+            of_plan.put(key, data)
+        else:
+            of_plan.run(lambda txn: txn.put(key, data), id=aft.new_id())
+
+    def plan():
+        upload(b"new")
+        return [dag.call(read, key), dag.call(read, key)]
+
+    upload(b"old")
+    assert dag.run(plan, client=of_plan, on=on).value == [b"new", b"new"]
+
+
+def test_a_call_reads_more_uploads_than_a_token_names(of_plan, of_worker, on):
+    keys = [aft.new_id() for _ in range(70)]
+    of_worker.put_many(dict.fromkeys(keys, b"old"))
+
+    def plan():
+        for key in keys:
+            of_plan.put(key, key.encode())
+        return [dag.call(read, key) for key in (keys[0], keys[35], keys[-1])]
+
+    values = dag.run(plan, client=of_plan, on=on).value
+    assert values == [key.encode() for key in (keys[0], keys[35], keys[-1])]
+
+
+def test_the_commits_of_other_threads_and_clients_stay_behind(of_plan, of_worker, tmp_path):
+    on = Pickling(of_worker)
+
+    def plan(threads, other):
+        threads.submit(of_plan.put, "busy", b"1").result()
+        other.put("audit", b"1")
+        return dag.call(read, "lamp")
+
+    with ThreadPoolExecutor(1) as threads, aft.start(tmp_path) as other:
+        dag.run(plan, threads, other, client=of_plan, on=on)
+    assert [task.after for task in on.tasks] == [None]
+
+
+@pytest.mark.parametrize("after", [1 << 40, {}, "no token"])
+def test_a_handler_refuses_an_event_with_a_wrong_session(after):
+    client = FakeAft().client()
+    handler = dag.Handler(read, client=client)
+    invoker = dag.Invoker(lambda event: handler({**event, "after": after}))
+    with invoker, pytest.raises(aft.InvalidRequest, match="token"):
+        dag.run(lambda: dag.call(read, "lamp"), client=client, on=invoker)
