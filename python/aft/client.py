@@ -155,7 +155,12 @@ class Client(Runner[V]):
         """Give the transaction that runs in this context, or else this client."""
         driver = stand_ins.driver_for(self._driver, self._driver.transport)
         attempt = nesting.enclosing(driver.transport.address)
-        return self if attempt is None else Transaction(driver, attempt, self._settings.codec)
+        if attempt is None:
+            return self
+        # As a decorated function, a map of another client keeps that client's level.
+        if self._settings.isolation > attempt.settings.isolation:
+            attempt.raise_level(self._settings.isolation)
+        return Transaction(driver, attempt, self._settings.codec)
 
     def get(self, key: str, *, fresh: bool | None = None) -> V | None:
         """Read one key without a transaction; ``None`` if the key has no value.
@@ -283,7 +288,7 @@ class Client(Runner[V]):
             reply = self._driver.transport.transact(request, settings.deadline_s)
             if reply.HasField("error"):
                 raise error_of(reply, None)
-            settings.session.add(reply.token, self._driver.transport.is_local)
+            settings.session.add(reply.token, self._driver.transport.is_local, self._driver.transport)
             return
         except (RetryableError, NeedsId) as error:
             again = autocommit.write_again(settings, self._driver.transport, request, error)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, TypeAlias
 
@@ -43,8 +43,20 @@ _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 """Makes a token cumulative if it is appended: the last value of a field counts."""
 
 
-_copies: ContextVar[tuple[tuple[Session, Session], ...]] = ContextVar("aft_session_copies", default=())
-"""Sessions, each with a second one that gets its commits from this context."""
+Listener: TypeAlias = Callable[[bytes, "Session", Any], None]
+"""Takes a commit, the session of its client, and the sidecar that has made it."""
+
+_listeners: ContextVar[tuple[Listener, ...]] = ContextVar("aft_commit_listeners", default=())
+
+
+@contextlib.contextmanager
+def telling(listener: Listener) -> Iterator[None]:
+    """Tell the commits of this context to a listener."""
+    outer = _listeners.set((*_listeners.get(), listener))
+    try:
+        yield
+    finally:
+        _listeners.reset(outer)
 
 
 class Session:
@@ -77,13 +89,15 @@ class Session:
         self._shorten()
         return Session, (tuple(self._recent.copy()), self._earlier.copy())
 
-    def add(self, commit: bytes, is_local: bool = False) -> None:
-        """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
+    def add(self, commit: bytes, is_local: bool = False, sidecar: object = None) -> None:
+        """Note a commit. An empty token names none. ``is_local``: the client's own node has made it.
+
+        ``sidecar`` has made the commit for this client. It is ``None`` for a commit that was only found.
+        """
         if not commit:
             return
-        for original, copy in _copies.get():
-            if original is self:
-                copy.add(commit)
+        for listener in _listeners.get():
+            listener(commit, self, sidecar)
         now_s = time.monotonic()
         token = wire.CommitToken.FromString(commit)
         place = (token.incarnation, token.number) if token.node else None
@@ -107,15 +121,6 @@ class Session:
             self.news = object()
         if len(self._recent) > 4 * RECENT_MAX:
             self._shorten()
-
-    @contextlib.contextmanager
-    def copying_to(self, copy: Session) -> Iterator[None]:
-        """Add the commits of this context to ``copy``, too. Those of other threads stay out."""
-        outer = _copies.set((*_copies.get(), (self, copy)))
-        try:
-            yield
-        finally:
-            _copies.reset(outer)
 
     def fields(self, is_local: bool) -> bytes:
         """Give the field ``after`` of a start. ``is_local``: the transaction stays on the own node."""

@@ -21,12 +21,13 @@ from aft import _telemetry
 from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
-from aft._flows.session import Session
+from aft._flows.session import telling
 from aft._functions import calls
 from aft._functions.reach import reachable
 from aft._functions.streams import has_source, renewing
 from aft.client import Client
 from aft.dag import _on_nodes
+from aft.dag._own_commits import OwnCommits
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
@@ -202,8 +203,7 @@ class Schedule:
         self._awaited = 0
         #: The plan's value with its branches, in a list. Empty until all calls have ended.
         self._returned: list[Any] = []
-        #: What the plan itself has committed, such as the input of a call.
-        self._own_commits = Session()
+        self.own_commits = OwnCommits(client)
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -222,7 +222,7 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            with self._client._settings.session.copying_to(self._own_commits):
+            with telling(self.own_commits.note):
                 returned = calls.call_function(plan)
             value = self._join(returned)
             self._check_all_joined()
@@ -339,7 +339,7 @@ class Schedule:
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
         reads: Reads = "alone" if is_alone and not self._is_row else self._reads
-        after = Token(commits=commits) if (commits := self._own_commits.commits()) else None
+        after = self.own_commits.for_call(name_of(waiting.function))
         task = Task(
             waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain, reads, after
         )
@@ -578,6 +578,8 @@ def run(
         dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, Level.READ_ATOMIC)
         failure = dag.last_error
         reruns.tries += not needs_row(failure)
+        if schedule is not None and isinstance(failure, Conflict):
+            schedule.own_commits.warn_of_conflict(failure.key)
         # A try that needs a row uses no retry up. So only one such try may end without taking the row.
         if schedule is not None and not (has_needed_row and needs_row(failure)):
             has_needed_row = has_needed_row or needs_row(failure)

@@ -193,3 +193,23 @@ def test_a_default_level_that_does_not_hold_gets_a_warning(tmp_path, caplog):
             with aft.use(safe):
                 dag.run(lambda: dag.call(nothing), client=client)
             assert ("without the isolation" in caplog.text) == is_warned
+
+
+@pytest.mark.parametrize("way", ["plan", "run"])
+def test_a_map_keeps_the_level_of_its_client(tmp_path, way):
+    with aft.start(tmp_path, isolation="update-atomic") as safe, aft.start(tmp_path) as plain:
+        wallets = safe.map("")
+
+        @plain.function
+        def pay(txn):
+            balance = int(wallets["wallet"])
+            if plain.put_if_absent("has deposited", b""):
+                plain.increment("wallet", 50)
+            wallets["wallet"] = b"%d" % (balance - 30)
+
+        plain.put("wallet", b"100")
+        if way == "plan":
+            dag.run(lambda: dag.call(pay), client=plain)
+        else:
+            plain.run(pay)
+        assert plain.get("wallet") == b"120"

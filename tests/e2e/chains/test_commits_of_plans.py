@@ -6,6 +6,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import aft
 import pytest
 from aft import dag
+from aft._flows import stand_ins
 from aft.testing import FakeAft
 
 
@@ -52,15 +53,17 @@ def on(request, of_worker):
         ]
 
 
-@pytest.mark.parametrize("write", ["put", "run"])
-def test_a_call_reads_what_its_plan_has_written(of_plan, on, write):
+@pytest.mark.parametrize("write", ["put", "run", "put of a second client", "run of a second client"])
+def test_a_call_reads_what_its_plan_has_written(nodes, of_plan, on, write, caplog):
     key = aft.new_id()
 
     def upload(data):
-        if write == "put":
-            of_plan.put(key, data)
-        else:
-            of_plan.run(lambda txn: txn.put(key, data), id=aft.new_id())
+        with aft.Client(nodes[0].daemon.ipc) as second:
+            writer = second if "second" in write else of_plan
+            if write.startswith("put"):
+                writer.put(key, data)
+            else:
+                writer.run(lambda txn: txn.put(key, data), id=aft.new_id())
 
     def plan():
         upload(b"new")
@@ -68,6 +71,7 @@ def test_a_call_reads_what_its_plan_has_written(of_plan, on, write):
 
     upload(b"old")
     assert dag.run(plan, client=of_plan, on=on).value == [b"new", b"new"]
+    assert not caplog.records
 
 
 def test_a_call_reads_more_uploads_than_a_token_names(of_plan, of_worker, on):
@@ -103,3 +107,31 @@ def test_a_handler_refuses_an_event_with_a_wrong_session(after):
     invoker = dag.Invoker(lambda event: handler({**event, "after": after}))
     with invoker, pytest.raises(aft.InvalidRequest, match="token"):
         dag.run(lambda: dag.call(read, "lamp"), client=client, on=invoker)
+
+
+@pytest.mark.parametrize("between", ["put", "get"])
+def test_a_commit_between_calls_gets_a_warning(caplog, between):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+
+    def plan():
+        dag.call(read, "batch").result()
+        client.run(lambda txn: txn.put("batch", b"2") if between == "put" else txn.get("batch"))
+        return dag.call(read, "batch")
+
+    client.put("batch", b"1")
+    dag.run(plan, client=client)
+    assert ("if an earlier call has read" in caplog.text) == (between == "put")
+
+
+def test_a_plan_that_conflicts_with_itself_gets_a_warning(caplog):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+
+    def plan():
+        dag.call(read, "visits").result()
+        client.increment("visits")
+
+    with pytest.raises(aft.Conflict):
+        dag.run(plan, client=client, isolation="serializable", retries=1)
+    assert "has then lost a conflict on 'visits'" in caplog.text
