@@ -486,3 +486,22 @@ fn a_newest_version_whose_commit_is_gone_is_damage_and_no_missing_key() {
     let found = block_on(store.latest_versions(&[commit.keys[0].key.clone()]));
     assert!(matches!(found, Err(StorageError::Damaged(_))), "{found:?}");
 }
+
+/// A batch that has failed may be stored, and the writer has not raised the floors of its guarded commits.
+#[test]
+fn an_engine_that_is_opened_again_keeps_each_key_above_the_guarded_commits() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, submit, engine) = open_writer(dir.path());
+    let mut decide = |batch| {
+        let answer = submit.submit(WriteRequest::Decide(Proposal::Commit(batch)), 0).unwrap();
+        assert!(writer.turn().is_continue());
+        block_on(answer).unwrap()
+    };
+    let keys = vec![(Key::parse("checked").unwrap(), None)];
+    let guards = Some(Box::new(aft_storage::Guards { keys, ..Default::default() }));
+    assert!(decide(CommitBatch { guards, ..batch(9) }).is_ok());
+    assert!(decide(batch(1)).is_ok());
+    engine.close();
+    assert!(matches!(decide(batch(2)), Err(StorageError::Stale(Timestamp(1009)))));
+    engine.close();
+}

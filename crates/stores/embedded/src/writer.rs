@@ -276,11 +276,10 @@ impl Writer {
                 return Err(OpenError::of_read(db, error));
             }
         };
-        if guarded_up_to > self.guarded_up_to {
-            // A guarded commit is stored, and its floors are not known: it is from an earlier process, or its batch failed.
-            self.floors.raise_all(guarded_up_to);
-            self.guarded_up_to = guarded_up_to;
-        }
+        // A guarded commit may be stored whose floors are not known: it is from an earlier process, or its batch failed.
+        // It need not have raised the stored timestamp, since an earlier commit can have a greater one.
+        self.floors.raise_all(guarded_up_to);
+        self.guarded_up_to = self.guarded_up_to.max(guarded_up_to);
         // If the timestamp cannot be read, a start finds it in the log.
         self.newest = engine.stored_newest().unwrap_or_default();
         self.last = last;
