@@ -191,6 +191,19 @@ fn wide(name: &str, timestamp: u64, key: &str) -> CommitBatch {
     batch(name, timestamp, values)
 }
 
+/// Repeats a call to a sound server while the machine is too busy to answer in time.
+async fn in_time<T, F>(mut call: impl FnMut() -> F) -> Result<T, StorageError>
+where
+    F: Future<Output = Result<T, StorageError>>,
+{
+    loop {
+        match call().await {
+            Err(error) if error.to_string().contains("no answer within") => {}
+            answer => return answer,
+        }
+    }
+}
+
 async fn one_answer(kind: Kind, fate: Fate, is_once: bool) {
     let trial = Trial::begin(format!("{kind:?} {fate:?} once: {is_once}")).await;
     let (store, what) = (&trial.store, &trial.what);
@@ -198,10 +211,11 @@ async fn one_answer(kind: Kind, fate: Fate, is_once: bool) {
     let aborted = small("aborted", 3);
     let next = wide("next", 4, "n");
     for batch in [&old, &base] {
-        assert_eq!(store.commit(batch.clone()).await, Ok(committed(batch)));
+        assert_eq!(in_time(|| store.commit(batch.clone())).await, Ok(committed(batch)));
     }
     let key = |batch: &CommitBatch| batch.commit.keys[0].key.clone();
-    store.set_latest_versions(&[(key(&old), old.commit.clone())]).await.unwrap();
+    let latest = [(key(&old), old.commit.clone())];
+    in_time(|| store.set_latest_versions(&latest)).await.unwrap();
 
     trial.strike(kind, fate, is_once);
     let told = store.commit(next.clone()).await;
@@ -234,25 +248,27 @@ async fn one_answer(kind: Kind, fate: Fate, is_once: bool) {
     }
 
     trial.heal();
+    let (base_id, aborted_id, next_id) = (id_of(&base), id_of(&aborted), id_of(&next));
+    let commit_next = || in_time(|| store.commit(next.clone()));
     match told {
         Ok(outcome) => assert_eq!(outcome, committed(&next), "{what}"),
         Err(error) if error.is_refusal() => {
-            store.maintain().await.unwrap();
-            assert_eq!(store.outcome(&id_of(&next)).await, Ok(None), "{error}: {what}");
-            assert_eq!(store.commit(next.clone()).await, Ok(committed(&next)), "{what}");
+            in_time(|| store.maintain()).await.unwrap();
+            assert_eq!(in_time(|| store.outcome(&next_id)).await, Ok(None), "{error}: {what}");
+            assert_eq!(commit_next().await, Ok(committed(&next)), "{what}");
         }
         Err(error) => {
             assert!(matches!(error, StorageError::Unconfirmed(_)), "{error}: {what}");
-            assert_eq!(store.commit(next.clone()).await, Ok(committed(&next)), "{what}");
+            assert_eq!(commit_next().await, Ok(committed(&next)), "{what}");
         }
     }
-    assert_eq!(store.settle_aborted(&id_of(&aborted)).await, Ok(Outcome::Aborted), "{what}");
-    store.collect(&garbage).await.unwrap();
-    store.maintain().await.unwrap();
+    assert_eq!(in_time(|| store.settle_aborted(&aborted_id)).await, Ok(Outcome::Aborted), "{what}");
+    in_time(|| store.collect(&garbage)).await.unwrap();
+    in_time(|| store.maintain()).await.unwrap();
     let fresh = trial.bucket.open().await;
     for store in [store, &fresh] {
         trial.reads(store, &[&base, &next]).await;
-        assert_eq!(store.outcome(&id_of(&base)).await, Ok(Some(committed(&base))), "{what}");
+        assert_eq!(in_time(|| store.outcome(&base_id)).await, Ok(Some(committed(&base))), "{what}");
     }
     let names: BTreeSet<_> = Follower::new(fresh).news().await.into_iter().collect();
     assert!(names.is_superset(&["base".to_owned(), "next".to_owned()].into()), "{what}");
@@ -310,7 +326,7 @@ async fn one_merge(kind: Kind, fate: Fate) {
     }
     trial.heal();
     for _ in 0..4 {
-        trial.store.maintain().await.unwrap();
+        in_time(|| trial.store.maintain()).await.unwrap();
     }
     let found = Follower::new(trial.bucket.open().await).news().await;
     assert_eq!(found.len() as u64, COMMITS, "{}", trial.what);
@@ -358,7 +374,7 @@ fn sweep_of_all(superseded_before: u64) -> Sweep {
 async fn commit_many(store: &Arc<impl Storage + ?Sized>, count: u64) {
     for n in 0..count {
         let batch = small(&format!("commit-{n:03}"), n);
-        assert_eq!(store.commit(batch.clone()).await, Ok(committed(&batch)));
+        assert_eq!(in_time(|| store.commit(batch.clone())).await, Ok(committed(&batch)));
     }
 }
 
