@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import types
 
 import pytest
 
 import aft
+from aft._worker import gate
 from aft._worker.gate import Gate
 from aft.testing import FakeAft
 from tests.responder import until
@@ -159,3 +161,23 @@ def test_a_job_that_runs_alone_holds_up_the_other_workers_of_its_process():
         second.leave("innocent")
     assert second.enter("innocent")
     second.leave("innocent")
+
+
+def test_ordinary_jobs_get_a_turn_between_two_jobs_that_run_alone(monkeypatch):
+    clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(gate, "time", clock)
+    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
+    payments, mails = Gate(lambda: False), Gate(lambda: False)
+    assert payments.enter_alone("first")
+    # A stopped worker's job takes its place in the line, and does not wait.
+    Gate(lambda: True).enter_alone("second")
+    assert not mails.enter("mail")
+    clock.now_s = 8
+    payments.leave("first")
+    assert not payments._try_alone("second")
+    assert mails.enter("mail")
+    clock.now_s = 16
+    assert not mails.enter("next mail")
+    assert not payments._try_alone("second")
+    mails.leave("mail")
+    assert payments._try_alone("second")

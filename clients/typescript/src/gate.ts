@@ -10,6 +10,24 @@ const POLL_MS = 20;
 const running = new Set<object>();
 /** The jobs that run alone or wait for that, each with the end of its patience. */
 const lone = new Map<object, number>();
+/** Since when ordinary jobs have waited, and until when it is their turn. */
+let refusedAt: number | undefined;
+let openUntil = -Infinity;
+
+/** Opens for as long as ordinary jobs have waited: one crash can leave many jobs to run alone. */
+function giveTurn(): void {
+  if (refusedAt === undefined) return;
+  const now = performance.now();
+  openUntil = now + Math.min(now - refusedAt, PATIENCE_MS);
+  refusedAt = undefined;
+  for (const slot of lone.keys()) lone.set(slot, openUntil + PATIENCE_MS);
+}
+
+function mayRunAlone(slot: object): boolean {
+  const now = performance.now();
+  const isPatient = now < (lone.get(slot) ?? 0);
+  return openUntil <= now && ![...running].some((other) => isPatient || lone.has(other));
+}
 
 /** Admits the jobs of one worker. */
 export class Gate {
@@ -17,20 +35,22 @@ export class Gate {
 
   /** Lets an ordinary job begin, unless another one must run alone. */
   enter(slot: object): boolean {
-    if (!this.#isOpen()) return false;
+    if (!this.#isOpen()) {
+      refusedAt ??= performance.now();
+      return false;
+    }
     running.add(slot);
     return true;
   }
 
   /** Waits until no other job runs. `false` if the worker stops first. */
   async enterAlone(slot: object): Promise<boolean> {
-    const patienceEnd = performance.now() + PATIENCE_MS;
-    const isInTheWay = (other: object) => performance.now() < patienceEnd || lone.has(other);
-    lone.set(slot, patienceEnd);
-    while ([...running].some(isInTheWay) && !this.stop.aborted) await sleep(POLL_MS);
+    lone.set(slot, Math.max(performance.now(), openUntil) + PATIENCE_MS);
+    while (!mayRunAlone(slot) && !this.stop.aborted) await sleep(POLL_MS);
+    if (this.stop.aborted) return false;
     running.add(slot);
     lone.set(slot, performance.now() + PATIENCE_MS);
-    return !this.stop.aborted;
+    return true;
   }
 
   /** Waits until ordinary jobs may begin, or the worker stops. */
@@ -40,11 +60,12 @@ export class Gate {
 
   /** Notes that a job has ended or is overdue. */
   leave(slot: object): void {
-    running.delete(slot);
-    lone.delete(slot);
+    const wasRunning = running.delete(slot);
+    if (lone.delete(slot) && wasRunning) giveTurn();
   }
 
   #isOpen(): boolean {
-    return [...lone.values()].every((patienceEnd) => patienceEnd <= performance.now());
+    const now = performance.now();
+    return now < openUntil || [...lone.values()].every((patienceEnd) => patienceEnd <= now);
   }
 }

@@ -73,6 +73,28 @@ test("a job that runs alone holds up the other workers of its process", async ()
   assert.equal(hasEntered, false);
 });
 
+test("ordinary jobs get a turn between two jobs that run alone", async (context) => {
+  // A copy of the module keeps this test's clock from the jobs of other tests.
+  const path = require.resolve("../src/gate.js");
+  delete require.cache[path];
+  const copy = require(path) as { Gate: typeof Gate };
+  let now = 0;
+  context.mock.method(performance, "now", () => now);
+  const [first, second, mail] = [{}, {}, {}];
+  const shared = new copy.Gate(new AbortController().signal);
+  await shared.enterAlone(first);
+  const secondEntry = shared.enterAlone(second);
+  const hasEnteredBeside = shared.enter(mail);
+  now += 8000;
+  shared.leave(first);
+  const hasEnteredBetween = shared.enter(mail);
+  shared.leave(mail);
+  now += 8000;
+  await secondEntry;
+  shared.leave(second);
+  assert.deepEqual([hasEnteredBeside, hasEnteredBetween], [false, true]);
+});
+
 onBoth("workers share a limit, take only what they can run, and finish their jobs at a stop", async (client) => {
   const { opened, open } = gate();
   let [begun, ended] = [0, 0];

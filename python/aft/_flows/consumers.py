@@ -378,7 +378,11 @@ class Consumer:
                 self._sidecar_renewals.end_in_background()
 
     def _log_end(self, error: AftError) -> None:
-        _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
+        if self._handled:
+            text = "%s ends, and has not acknowledged its last message, which may come again: %s"
+            _telemetry.logger().warning(text, self._loop.what, error.message)
+        else:
+            _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
 
     def free_client(self) -> None:
         """Let a closed client end, unless jobs still run. The loop's own connections are closed."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -22,6 +23,9 @@ class _Jobs:
         self.running: set[object] = set()
         #: The jobs that run alone or wait for that, each with the end of its patience.
         self.lone: dict[object, float] = {}
+        #: Since when ordinary jobs have waited, and until when it is their turn.
+        self.refused_at_s: float | None = None
+        self.open_until_s = -math.inf
 
 
 _jobs = PerProcess(_Jobs)
@@ -32,7 +36,7 @@ class Gate:
 
     def __init__(self, is_stopped: Callable[[], bool]) -> None:
         self._is_stopped = is_stopped
-        jobs = _jobs.get()
+        self._jobs = jobs = _jobs.get()
         self._lock = jobs.lock
         self._running = jobs.running
         self._lone = jobs.lone
@@ -43,12 +47,14 @@ class Gate:
             is_open = self._is_open()
             if is_open:
                 self._running.add(slot)
+            elif self._jobs.refused_at_s is None:
+                self._jobs.refused_at_s = time.monotonic()
             return is_open
 
     def enter_alone(self, slot: object) -> bool:
         """Wait until no other job runs. ``False`` if the worker stops first."""
         with self._lock:
-            self._lone[slot] = time.monotonic() + PATIENCE_S
+            self._lone[slot] = max(time.monotonic(), self._jobs.open_until_s) + PATIENCE_S
         return self._wait_for(lambda: self._try_alone(slot))
 
     def wait_until_open(self) -> None:
@@ -58,13 +64,27 @@ class Gate:
     def leave(self, slot: object) -> None:
         """Note that a job has ended or is overdue."""
         with self._lock:
+            has_run_alone = self._lone.pop(slot, None) is not None and slot in self._running
             self._running.discard(slot)
-            self._lone.pop(slot, None)
+            if has_run_alone:
+                self._give_turn()
+
+    def _give_turn(self) -> None:
+        """Open for as long as ordinary jobs have waited: one crash can leave many jobs to run alone."""
+        jobs, now_s = self._jobs, time.monotonic()
+        if jobs.refused_at_s is None:
+            return
+        jobs.open_until_s = now_s + min(now_s - jobs.refused_at_s, PATIENCE_S)
+        jobs.refused_at_s = None
+        self._lone.update(dict.fromkeys(self._lone, jobs.open_until_s + PATIENCE_S))
 
     def _is_open(self) -> bool:
-        return not self._lone or max(self._lone.values()) <= time.monotonic()
+        now_s = time.monotonic()
+        return not self._lone or now_s < self._jobs.open_until_s or max(self._lone.values()) <= now_s
 
     def _try_alone(self, slot: object) -> bool:
+        if time.monotonic() < self._jobs.open_until_s:
+            return False
         is_patient = time.monotonic() < self._lone.get(slot, 0)
         if any(is_patient or other in self._lone for other in self._running):
             return False

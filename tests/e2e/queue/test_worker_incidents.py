@@ -206,3 +206,19 @@ def test_a_running_job_keeps_its_message_through_an_outage(stores):
             is_up.set()
         until(lambda: shop.groups()[0].held, 60)
         assert [message.deliveries for message in shop.peek("bill", "shop")] == [1]
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+def test_a_worker_that_stops_without_its_acknowledgement_warns(daemon, caplog, is_away):
+    with aft.Client(daemon.ipc) as client:
+        worker = aft.Worker(client, "shop")
+
+        @worker.on("mail")
+        def mail(message):
+            worker.stop()
+            if is_away:
+                daemon.kill()
+
+        client.run(lambda txn: txn.emit("mail", b"17"))
+        worker.run()
+    assert ("has not acknowledged its last message" in caplog.text) == is_away
