@@ -10,6 +10,7 @@ import uuid
 from typing import Any, Callable, Dict, Set, Tuple
 
 from ._peers import FORWARDED, Peers
+from ._slow_pins import SlowPins
 
 _MIXED_CODE = (
     "executors keep the earlier code of %s, and a pin on another one loads the new code, also for a "
@@ -26,6 +27,7 @@ class Deployments:
     def __init__(self, server: Any, messages: Any, ip: str = "") -> None:
         self._messages = messages
         self._peers = Peers(server, ip)
+        self.slow_pins = SlowPins(server)
         #: The DAGs that another scheduler has deleted, until a client deletes them here, too.
         self._deleted_elsewhere: Set[str] = set()
         #: For each DAG that was just deleted: until when no report brings it back.
@@ -92,6 +94,7 @@ class Deployments:
         def delete(socket: Any, dags: Dict[str, Any], policy: Any, call_counts: Dict[str, int]) -> None:
             name = socket.recv_string()
             self._dags = dags
+            self._end_slow_pins(name, policy)
             if self._has_dropped(name, dags):
                 socket.send(self._messages.GenericResponse(success=True).SerializeToString())
                 return
@@ -111,6 +114,12 @@ class Deployments:
                 call_counts[used] = 0
 
         return delete
+
+    def _end_slow_pins(self, request: str, policy: Any) -> None:
+        """Only the scheduler that has sent such a pin knows of it, so a forwarded deletion counts."""
+        name = request[len(FORWARDED) :] if request.startswith(FORWARDED) else request
+        for function in self._dags[name][0].functions if name in self._dags else ():
+            self.slow_pins.unpin(policy, function.name)
 
     def _has_dropped(self, request: str, dags: Dict[str, Any]) -> bool:
         """Handle the deletion of a DAG whose executors another scheduler ends."""

@@ -1,6 +1,7 @@
 """The errors of this package. Each class stands for one reaction."""
 
-from typing import List, Optional
+import contextlib
+from typing import Iterator, List, Optional
 
 
 class UnknownCloudburst(Exception):
@@ -63,3 +64,14 @@ class AlreadyCommitted(Exception):
         self.token = token
         #: The result that the sidecar has stored with the commit, if it has one.
         self.result = result
+
+
+@contextlib.contextmanager
+def as_plain_errors() -> Iterator[None]:
+    """Keep the likes of ``asyncio.CancelledError`` from ending each executor that a call reaches."""
+    try:
+        yield
+    except (Exception, SystemExit, KeyboardInterrupt):
+        raise
+    except BaseException as error:
+        raise RuntimeError(repr(error)) from error

@@ -4,6 +4,8 @@ import logging
 import pickle
 from typing import Any, Callable
 
+from ._errors import as_plain_errors
+
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -29,7 +31,8 @@ def naming_causes(retrieve: Callable[..., Any]) -> Callable[..., Any]:
 
     def retrieve_or_raise(name: str, *arguments: Any, **options: Any) -> Any:
         try:
-            function = retrieve(name, *arguments, **options)
+            with as_plain_errors():
+                function = retrieve(name, *arguments, **options)
             # Cloudburst's serializer gives the bytes of what it cannot decode, as without a module.
             return pickle.loads(function) if isinstance(function, bytes) else function
         except (Exception, SystemExit) as error:

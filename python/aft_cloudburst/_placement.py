@@ -3,13 +3,11 @@
 import contextlib
 import logging
 import time
-import types
-from typing import Any, Callable, Collection, Dict, Iterator, Optional, Set
-
-import zmq
+from typing import Any, Collection, Dict, Iterator, Optional, Set
 
 from ._deployments import Deployments
 from ._presence import Executor, Presence
+from ._slow_pins import NoExecutor
 
 #: A function gets another executor after this time. A quick restart should use up no free executor.
 _PINNED_ELSEWHERE_AFTER_S = 3.0
@@ -18,10 +16,6 @@ _UNREPORTED_S = 3.0
 #: Cloudburst's number for an executor without a GPU.
 _CPU = 0
 _log = logging.getLogger("aft_cloudburst")
-
-
-class _NoExecutor(Exception):
-    """All executors that could take a pin have died while the scheduler waited for one."""
 
 
 def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
@@ -47,11 +41,11 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
         if free <= presence.dead():
             return function.name not in pinned_here and _adopt_pin(policy, dag_name, function.name)
         pinned_here.add(function.name)
-        waiting = _waiting_while(policy, lambda: not free <= presence.dead())
+        watching = deployments.slow_pins.watching(policy, presence, function.name, free)
         try:
-            with _without(free, presence.dead()), _without(free, presence.away()), waiting:
+            with _without(free, presence.dead()), _without(free, presence.away()), watching:
                 return pin(dag_name, function, *more)
-        except _NoExecutor:
+        except NoExecutor:
             return False
 
     def process_and_repair(status: Any) -> None:
@@ -131,26 +125,6 @@ def _pin(policy: Any, presence: Presence, dag_name: str, function: Any) -> None:
                 _log.warning("pinned %s again, because it has no executor with a sidecar", function.name)
     except ValueError:
         _log.warning("all free executors have refused the function %s", function.name)
-
-
-@contextlib.contextmanager
-def _waiting_while(policy: Any, can_answer: Callable[[], bool]) -> Iterator[None]:
-    """Let the policy send a pin again after a time-out only while an executor can answer."""
-    socket = policy.pin_accept_socket
-
-    def receive() -> Any:
-        try:
-            return socket.recv()
-        except zmq.Again:
-            if can_answer():
-                raise
-            raise _NoExecutor from None
-
-    policy.pin_accept_socket = types.SimpleNamespace(recv=receive)
-    try:
-        yield
-    finally:
-        policy.pin_accept_socket = socket
 
 
 @contextlib.contextmanager

@@ -1,8 +1,9 @@
 """What a scheduler knows of the sidecars of its executors."""
 
+import collections
 import threading
 import time
-from typing import Dict, List, Optional, Set, Tuple
+from typing import Counter, Dict, List, Optional, Set, Tuple
 
 #: An executor's address and thread number, as Cloudburst's policy names it.
 Executor = Tuple[str, int]
@@ -22,6 +23,7 @@ class Presence:
         self._away: Dict[Executor, float] = {}
         #: The executors among them whose connection has closed.
         self._dead: Set[Executor] = set()
+        self._deaths: Counter[Executor] = collections.Counter()
 
     def note(self, location: str, sender: Optional[bytes]) -> None:
         """Take note of a report. ``sender`` is ``None`` if the executor has no sidecar."""
@@ -42,6 +44,12 @@ class Presence:
             heard_at, _ = self._present.pop(executor, (time.monotonic(), b""))
             self._away.setdefault(executor, heard_at)
             self._dead.add(executor)
+            self._deaths[executor] += 1
+
+    def count_deaths(self) -> Counter[Executor]:
+        """Say how often each executor has died. It may have started again."""
+        with self._lock:
+            return collections.Counter(self._deaths)
 
     def dead(self) -> Set[Executor]:
         """Name the dead executors."""

@@ -22,7 +22,7 @@ from typing import (
 )
 
 from . import _messages as wire
-from ._errors import MissingReferences, Refused, TemporaryError
+from ._errors import MissingReferences, Refused, TemporaryError, as_plain_errors
 from ._futures import is_generated
 from ._joins import warn_of_conditional_member
 from ._link import ChildLink
@@ -93,7 +93,8 @@ class Store:
         """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
         run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
         try:
-            result = work()
+            with as_plain_errors():
+                result = work()
             if run.is_in_child:
                 sys.exit(0)
             return result

@@ -1,6 +1,7 @@
 """A scheduler forgets the pin of an executor that has restarted before it could report that pin."""
 
 import contextlib
+import itertools
 import time
 from types import SimpleNamespace
 
@@ -8,6 +9,7 @@ import pytest
 import zmq
 
 from aft_cloudburst._deployments import Deployments
+from aft_cloudburst._peers import FORWARDED
 from aft_cloudburst._placement import avoiding
 from aft_cloudburst._presence import Presence
 
@@ -47,32 +49,74 @@ def test_a_late_first_report_of_a_registered_function_gets_one_warning(caplog):
     assert ["earlier code of pay" in message for message in caplog.messages] == [True]
 
 
-@pytest.mark.parametrize("dies", [False, True])
-def test_a_pin_is_sent_again_only_while_an_executor_lives(dies):
-    presence, waits = Presence(), []
+class Scheduler:
+    """Cloudburst's loop that pins a function, on its executors in turn. The first pins time out."""
 
-    def receive():
-        waits.append("wait")
-        if dies:
-            presence.note_death("127.0.0.1:0")
-        if len(waits) < 3:
+    def __init__(self, executors, time_outs, on_wait=lambda executor: None):
+        self.presence, self.asked, self.sent = Presence(), [], []
+        self._executors, self._time_outs, self._on_wait = executors, time_outs, on_wait
+        utils = SimpleNamespace(
+            get_pin_address=lambda _, tid: f"pin {tid}",
+            get_unpin_address=lambda _, tid: f"unpin {tid}",
+            get_ip_set=None,
+        )
+        self.server = SimpleNamespace(sched_utils=utils, delete_dag=lambda *_: None)
+        self.policy = SimpleNamespace(
+            function_locations={},
+            unpinned_cpu_executors=set(executors),
+            pin_accept_socket=SimpleNamespace(recv=self._receive),
+            pusher_cache=SimpleNamespace(get=self._pusher),
+            pick_executor=None,
+            pin_function=self._pin,
+            process_status=None,
+        )
+        messages = SimpleNamespace(GenericResponse=lambda **_: SimpleNamespace(SerializeToString=bytes))
+        avoiding(self.policy, self.presence, Deployments(self.server, messages))
+
+    def _pusher(self, address):
+        return SimpleNamespace(send_string=lambda name: self.sent.append((address, name)))
+
+    def _receive(self):
+        self._on_wait(f"127.0.0.1:{self.asked[-1][1]}")
+        if len(self.asked) <= self._time_outs:
             raise zmq.Again
 
-    def pin_function(*_):
-        """Cloudburst's loop."""
-        while True:
+    def _pin(self, *_):
+        for executor in itertools.cycle(self._executors):
+            self.asked.append(executor)
+            self.policy.pusher_cache.get(f"pin {executor[1]}")
             with contextlib.suppress(zmq.ZMQError):
-                policy.pin_accept_socket.recv()
+                self.policy.pin_accept_socket.recv()
+                self.policy.function_locations["pay"] = [executor]
                 return True
 
-    policy = SimpleNamespace(
-        function_locations={},
-        unpinned_cpu_executors={EXECUTOR},
-        pin_accept_socket=SimpleNamespace(recv=receive),
-        pick_executor=None,
-        pin_function=pin_function,
-        process_status=None,
-    )
-    avoiding(policy, presence, Deployments(None, None))
-    is_pinned = policy.pin_function("shop", SimpleNamespace(name="pay", gpu=False), [])
-    assert (is_pinned, len(waits)) == ((False, 1) if dies else (True, 3))
+    def pin(self):
+        return self.policy.pin_function("shop", SimpleNamespace(name="pay", gpu=False), [])
+
+    def delete(self, request):
+        dags = {"shop": (SimpleNamespace(functions=[SimpleNamespace(name="pay")]), ())}
+        socket = SimpleNamespace(recv_string=lambda: request, send=lambda _: None)
+        self.server.delete_dag(socket, dags, self.policy, {})
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_a_pin_is_sent_again_only_while_an_executor_lives(dies):
+    scheduler = Scheduler([EXECUTOR], 2, lambda asked: dies and scheduler.presence.note_death(asked))
+    assert (scheduler.pin(), len(scheduler.asked)) == ((False, 1) if dies else (True, 3))
+
+
+def test_a_pin_fails_after_it_has_killed_three_executors():
+    def restart(asked):
+        scheduler.presence.note_death(asked)
+        scheduler.presence.note(asked, b"socket")
+
+    scheduler = Scheduler([EXECUTOR], 100, restart)
+    assert (scheduler.pin(), len(scheduler.asked)) == (False, 3)
+
+
+@pytest.mark.parametrize("request_text", ["shop", FORWARDED + "shop"])
+def test_a_deletion_reaches_the_executors_that_still_load(request_text):
+    scheduler = Scheduler([("127.0.0.1", tid) for tid in range(4)], 2)
+    assert scheduler.pin()
+    scheduler.delete(request_text)
+    assert scheduler.sent == [("unpin 0", "pay"), ("unpin 1", "pay")]

@@ -88,5 +88,7 @@ def _take_step(library, read, verb, words):
         os.kill(words[0], signal.SIGCONT)
     elif verb == "raise":
         raise ValueError(words[0])
+    elif verb == "cancel":
+        raise GeneratorExit
     elif verb == "exit":
         sys.exit(3)

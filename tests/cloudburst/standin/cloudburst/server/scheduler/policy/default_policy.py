@@ -19,6 +19,7 @@ class DefaultCloudburstSchedulerPolicy:
         self.function_locations = collections.defaultdict(list)
         self.local, self.kvs_client = local, kvs_client
         self.pin_accept_socket = pin_accept_socket
+        self.pusher_cache = pusher_cache
         self.pending_dags = {}
         self._turns, self._reported = itertools.count(), {}
 
