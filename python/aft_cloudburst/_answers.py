@@ -3,7 +3,7 @@
 import logging
 from typing import Callable, Optional
 
-from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError
+from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError, as_plain_errors
 from ._futures import may_be_plain
 from ._history import CONFLICT
 from ._link import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, YIELD, Intent, Link
@@ -196,7 +196,9 @@ class Answers:
         if plan.deaths:
             self._link.tell_running(plan.try_name)
         try:
-            work(*arguments)
+            # The user's code also runs while its values are encoded.
+            with as_plain_errors():
+                work(*arguments)
         finally:
             if plan.deaths:
                 self._link.tell_running("")

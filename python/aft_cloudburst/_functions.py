@@ -111,7 +111,11 @@ class Functions:
 
 def describe(error: BaseException) -> str:
     """Give the text of an error for the caller."""
-    return str(error) if isinstance(error, Exception) and str(error) else repr(error)
+    try:
+        return str(error) if isinstance(error, Exception) and str(error) else repr(error)
+    except Exception:
+        # The class of the error is the user's, and a fault in it must not end the executor.
+        return type(error).__name__
 
 
 def _row_of(_library: Any, *columns: List[Any]) -> List[Any]:

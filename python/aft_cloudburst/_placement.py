@@ -24,6 +24,7 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
     process_status = policy.process_status
     pinned_here: Set[str] = set()
     policy.deleted_functions = deployments.deleted
+    policy.is_fatal = deployments.slow_pins.is_fatal
     deployments.pins = policy.function_locations
     unreported: Dict[Executor, Dict[str, float]] = {}
 
@@ -47,6 +48,15 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
                 return pin(dag_name, function, *more)
         except NoExecutor:
             return False
+        except ValueError:
+            # Cloudburst draws from the executors that are left, also from none.
+            _log.warning("all free executors have refused the function %s", function.name)
+            return False
+
+    def discard_with_slow_pins(dag: Any, *more: Any) -> None:
+        for function in dag.functions:
+            deployments.slow_pins.unpin(policy, function.name)
+        discard(dag, *more)
 
     def process_and_repair(status: Any) -> None:
         # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
@@ -66,6 +76,9 @@ def avoiding(policy: Any, presence: Presence, deployments: Deployments) -> Any:
     if hasattr(policy, "update_function_locations"):
         update_locations = policy.update_function_locations
         policy.update_function_locations = take_report_of_scheduler
+    if hasattr(policy, "discard_dag"):
+        discard = policy.discard_dag
+        policy.discard_dag = discard_with_slow_pins
     policy.pick_executor, policy.pin_function = pick_executor, pin_function
     policy.process_status = process_and_repair
     return policy
@@ -108,7 +121,11 @@ def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
             continue
         is_stranded = all(away.get(one, 0) >= _PINNED_ELSEWHERE_AFTER_S for one in locations)
         # In local mode, the pin of a batching function ends an executor that has other functions.
-        if is_stranded and not (function.batching and policy.local):
+        if (
+            is_stranded
+            and not (function.batching and policy.local)
+            and not policy.is_fatal(function.name)
+        ):
             _pin(policy, presence, dag.name, function)
 
 
@@ -118,13 +135,10 @@ def _pin(policy: Any, presence: Presence, dag_name: str, function: Any) -> None:
     unfit = free - {executor for executor, _ in presence.present()}
     if unfit == free:
         return
-    try:
-        with _without(free, unfit):
-            if policy.pin_function(dag_name, function, []):
-                policy.commit_dag(dag_name)
-                _log.warning("pinned %s again, because it has no executor with a sidecar", function.name)
-    except ValueError:
-        _log.warning("all free executors have refused the function %s", function.name)
+    with _without(free, unfit):
+        if policy.pin_function(dag_name, function, []):
+            policy.commit_dag(dag_name)
+            _log.warning("pinned %s again, because it has no executor with a sidecar", function.name)
 
 
 @contextlib.contextmanager

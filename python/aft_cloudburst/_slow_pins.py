@@ -1,20 +1,25 @@
 """The pins that an executor does not answer within Cloudburst's ten seconds.
 
-Cloudburst sends such a pin to the next executor, and forgets the first one. If that executor is still
-loading, it misses the deletion of its DAG, and serves the old code beside the new one.
+An executor may be busy with a call, or its constructor may keep it from reporting. Cloudburst sends the
+pin to the next executor, and forgets the first one. That one misses the deletion of its DAG, and serves
+the old code beside the new one.
 """
 
 import contextlib
 import logging
+import time
 import types
 from typing import Any, Dict, Iterator, List, Set
 
 import zmq
 
+from ._loading_reports import STILL_LOADING
 from ._presence import Executor, Presence
 
 #: A pin fails after this number of dead executors, since its function may be the cause.
 _DEATHS_MAX = 3
+#: For this long, only a registration pins such a function again. Each try blocks the scheduler.
+_BARRED_S = 300.0
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -29,11 +34,18 @@ class SlowPins:
         self._server = server
         #: For each function, the executors that have got its pin, and have not answered in time.
         self._silent: Dict[str, Set[Executor]] = {}
+        #: When each function has last killed its executors.
+        self._fatal_at: Dict[str, float] = {}
+
+    def is_fatal(self, name: str) -> bool:
+        """Whether the last pin of a function has killed its executors a short time ago."""
+        return name in self._fatal_at and time.monotonic() < self._fatal_at[name] + _BARRED_S
 
     @contextlib.contextmanager
     def watching(self, policy: Any, presence: Presence, name: str, free: Any) -> Iterator[None]:
         """Follow the time-outs of a pin on the executors ``free``. May raise `NoExecutor`."""
         socket, pushers, executors = policy.pin_accept_socket, policy.pusher_cache, set(free)
+        self._fatal_at.pop(name, None)
         deaths_before = presence.count_deaths()
         addresses: List[str] = []
         silent: Set[Executor] = set()
@@ -44,7 +56,7 @@ class SlowPins:
 
         def receive() -> Any:
             try:
-                return socket.recv()
+                return next(answer for answer in iter(socket.recv, None) if answer != STILL_LOADING)
             except zmq.Again:
                 address_of = self._server.sched_utils.get_pin_address
                 silent.update(one for one in executors if address_of(*one) == addresses[-1])
@@ -52,6 +64,7 @@ class SlowPins:
                 deaths = presence.count_deaths() - deaths_before
                 if sum(deaths[executor] for executor in silent) >= _DEATHS_MAX:
                     _log.error("%s is not pinned: %d executors died of its pin", name, _DEATHS_MAX)
+                    self._fatal_at[name] = time.monotonic()
                     raise NoExecutor from None
                 if free <= presence.dead():
                     raise NoExecutor from None

@@ -1,7 +1,6 @@
 """A scheduler forgets the pin of an executor that has restarted before it could report that pin."""
 
 import contextlib
-import itertools
 import time
 from types import SimpleNamespace
 
@@ -9,8 +8,9 @@ import pytest
 import zmq
 
 from aft_cloudburst._deployments import Deployments
+from aft_cloudburst._loading_reports import STILL_LOADING, reporting_progress
 from aft_cloudburst._peers import FORWARDED
-from aft_cloudburst._placement import avoiding
+from aft_cloudburst._placement import avoiding, pin_elsewhere
 from aft_cloudburst._presence import Presence
 
 EXECUTOR = ("127.0.0.1", 0)
@@ -55,6 +55,7 @@ class Scheduler:
     def __init__(self, executors, time_outs, on_wait=lambda executor: None):
         self.presence, self.asked, self.sent = Presence(), [], []
         self._executors, self._time_outs, self._on_wait = executors, time_outs, on_wait
+        self.answers = [b"ok"]
         utils = SimpleNamespace(
             get_pin_address=lambda _, tid: f"pin {tid}",
             get_unpin_address=lambda _, tid: f"unpin {tid}",
@@ -69,6 +70,7 @@ class Scheduler:
             pick_executor=None,
             pin_function=self._pin,
             process_status=None,
+            discard_dag=lambda *_: None,
         )
         messages = SimpleNamespace(GenericResponse=lambda **_: SimpleNamespace(SerializeToString=bytes))
         avoiding(self.policy, self.presence, Deployments(self.server, messages))
@@ -80,13 +82,15 @@ class Scheduler:
         self._on_wait(f"127.0.0.1:{self.asked[-1][1]}")
         if len(self.asked) <= self._time_outs:
             raise zmq.Again
+        return self.answers.pop(0)
 
     def _pin(self, *_):
-        for executor in itertools.cycle(self._executors):
+        while True:
+            executor = self._executors[len(self.asked) % len(self._executors)]
             self.asked.append(executor)
             self.policy.pusher_cache.get(f"pin {executor[1]}")
             with contextlib.suppress(zmq.ZMQError):
-                self.policy.pin_accept_socket.recv()
+                assert self.policy.pin_accept_socket.recv() == b"ok"
                 self.policy.function_locations["pay"] = [executor]
                 return True
 
@@ -112,6 +116,11 @@ def test_a_pin_fails_after_it_has_killed_three_executors():
 
     scheduler = Scheduler([EXECUTOR], 100, restart)
     assert (scheduler.pin(), len(scheduler.asked)) == (False, 3)
+    dag = SimpleNamespace(
+        name="shop", functions=[SimpleNamespace(name="pay", gpu=False, batching=False)]
+    )
+    pin_elsewhere(scheduler.policy, scheduler.presence, dag)
+    assert len(scheduler.asked) == 3
 
 
 @pytest.mark.parametrize("request_text", ["shop", FORWARDED + "shop"])
@@ -120,3 +129,29 @@ def test_a_deletion_reaches_the_executors_that_still_load(request_text):
     assert scheduler.pin()
     scheduler.delete(request_text)
     assert scheduler.sent == [("unpin 0", "pay"), ("unpin 1", "pay")]
+
+
+def test_a_failed_registration_reaches_the_executors_that_still_load():
+    scheduler = Scheduler([("127.0.0.1", tid) for tid in range(2)], 1)
+    assert scheduler.pin()
+    scheduler.policy.discard_dag(SimpleNamespace(functions=[SimpleNamespace(name="pay")]), True)
+    assert scheduler.sent == [("unpin 0", "pay")]
+
+
+def test_a_scheduler_waits_for_an_executor_that_reports():
+    scheduler = Scheduler([("127.0.0.1", tid) for tid in range(2)], 0)
+    scheduler.answers = [STILL_LOADING, STILL_LOADING, b"ok"]
+    assert (scheduler.pin(), scheduler.answers) == (True, [])
+
+
+def test_an_executor_reports_while_it_loads(monkeypatch):
+    monkeypatch.setattr("aft_cloudburst._loading_reports._PAUSE_S", 0.01)
+    with zmq.Context.instance().socket(zmq.PULL) as answers:
+        answers.rcvtimeo = 60_000
+        address = f"tcp://127.0.0.1:{answers.bind_to_random_port('tcp://127.0.0.1')}"
+
+        def pin(_socket, pushers):
+            return pushers.get(address), answers.recv(), answers.recv()
+
+        heard = reporting_progress(pin)(None, {address: "pusher"})
+    assert heard == ("pusher", STILL_LOADING, STILL_LOADING)

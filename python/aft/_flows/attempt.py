@@ -342,7 +342,7 @@ class Attempt(Operations):
         if reply.warnings:
             self._log_warnings(reply)
         self._commit_token, self.phase = token, COMMITTED
-        self.settings.session.add(token, is_local, self._sidecar)
+        self.settings.session.add(token, is_local)
         if self._callbacks:
             self.has_callbacks_due = True
 

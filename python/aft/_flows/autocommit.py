@@ -202,7 +202,7 @@ def _at_once(
     if isinstance(first, AftError) or first.HasField("error") or first.replayed:
         return (yield from _repeat(settings, sidecar, parsed(message), first, (now_s, until), retried))
     sidecar.keep_id(first.next_id)
-    settings.session.add(first.token, sidecar.is_local, sidecar)
+    settings.session.add(first.token, sidecar.is_local)
     return _Committed(first, 1)
 
 

@@ -88,6 +88,8 @@ def _take_step(library, read, verb, words):
         os.kill(words[0], signal.SIGCONT)
     elif verb == "raise":
         raise ValueError(words[0])
+    elif verb == "garble":
+        raise type("Garbled", (Exception,), {"__str__": lambda _: 404})
     elif verb == "cancel":
         raise GeneratorExit
     elif verb == "exit":

@@ -76,9 +76,10 @@ def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefi
         (["raise", "no luck"], "no luck"),
         (["exit"], "SystemExit"),
         (["cancel"], "GeneratorExit"),
+        (["garble"], "Garbled"),
         (["try to put", "_aft.results/x", 1], "reserved"),
     ],
-    ids=["raises", "exits", "is cancelled", "ignores a failed put"],
+    ids=["raises", "exits", "is cancelled", "has no text", "ignores a failed put"],
 )
 def test_a_function_that_fails_has_no_effect(
     cloudburst: Cloudburst, prefix: str, step: list[object], text: str
