@@ -181,3 +181,17 @@ def test_ordinary_jobs_get_a_turn_between_two_jobs_that_run_alone(monkeypatch):
     assert not payments._try_alone("second")
     mails.leave("mail")
     assert payments._try_alone("second")
+
+
+def test_a_job_that_runs_alone_for_long_holds_up_no_other_such_job(monkeypatch):
+    clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(gate, "time", clock)
+    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
+    orders = Gate(lambda: False)
+    Gate(lambda: True).enter_alone("part")
+    clock.now_s = 10
+    assert orders.enter_alone("order")
+    clock.now_s = 9 + gate.PATIENCE_S
+    assert not orders._try_alone("part")
+    clock.now_s = 10 + gate.PATIENCE_S
+    assert orders._try_alone("part")

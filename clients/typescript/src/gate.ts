@@ -20,13 +20,14 @@ function giveTurn(): void {
   const now = performance.now();
   openUntil = now + Math.min(now - refusedAt, PATIENCE_MS);
   refusedAt = undefined;
-  for (const slot of lone.keys()) lone.set(slot, openUntil + PATIENCE_MS);
+  for (const slot of lone.keys()) if (!running.has(slot)) lone.set(slot, openUntil + PATIENCE_MS);
 }
 
 function mayRunAlone(slot: object): boolean {
   const now = performance.now();
-  const isPatient = now < (lone.get(slot) ?? 0);
-  return openUntil <= now && ![...running].some((other) => isPatient || lone.has(other));
+  const hasTime = (job: object) => now < (lone.get(job) ?? 0);
+  // Another job that runs alone has its own time, but it may be waiting for this one.
+  return openUntil <= now && ![...running].some((other) => hasTime(slot) || hasTime(other));
 }
 
 /** Admits the jobs of one worker. */

@@ -91,7 +91,10 @@ test("ordinary jobs get a turn between two jobs that run alone", async (context)
   shared.leave(mail);
   now += 8000;
   await secondEntry;
-  shared.leave(second);
+  // A job that runs alone for long holds up no other such job.
+  const thirdEntry = shared.enterAlone({});
+  now += 30_000;
+  assert.equal(await thirdEntry, true);
   assert.deepEqual([hasEnteredBeside, hasEnteredBetween], [false, true]);
 });
 

@@ -76,17 +76,20 @@ class Gate:
             return
         jobs.open_until_s = now_s + min(now_s - jobs.refused_at_s, PATIENCE_S)
         jobs.refused_at_s = None
-        self._lone.update(dict.fromkeys(self._lone, jobs.open_until_s + PATIENCE_S))
+        waiting = self._lone.keys() - self._running
+        self._lone.update(dict.fromkeys(waiting, jobs.open_until_s + PATIENCE_S))
 
     def _is_open(self) -> bool:
         now_s = time.monotonic()
         return not self._lone or now_s < self._jobs.open_until_s or max(self._lone.values()) <= now_s
 
     def _try_alone(self, slot: object) -> bool:
-        if time.monotonic() < self._jobs.open_until_s:
+        now_s = time.monotonic()
+        if now_s < self._jobs.open_until_s:
             return False
-        is_patient = time.monotonic() < self._lone.get(slot, 0)
-        if any(is_patient or other in self._lone for other in self._running):
+        is_patient = now_s < self._lone.get(slot, 0)
+        # Another job that runs alone has its own time, but it may be waiting for this one.
+        if any(is_patient or now_s < self._lone.get(other, 0) for other in self._running):
             return False
         self._running.add(slot)
         self._lone[slot] = time.monotonic() + PATIENCE_S
