@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
+import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from types import TracebackType
@@ -121,6 +122,7 @@ class Client(Runner[V]):
             deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline, fresh
         )
         self._driver = Driver(_transport_for(ipc_dir, credentials))
+        self._settings.session.transport = weakref.ref(self._driver.transport)
 
     @classmethod
     def _with_driver(cls, driver: Driver, settings: Settings) -> Client[Any]:
@@ -128,6 +130,8 @@ class Client(Runner[V]):
         client = cls.__new__(cls)
         client._settings = settings
         client._driver = driver
+        if settings.session.transport() is None:
+            settings.session.transport = weakref.ref(driver.transport)
         return client
 
     def __repr__(self) -> str:
@@ -158,7 +162,7 @@ class Client(Runner[V]):
         if attempt is None:
             return self
         # As a decorated function, a map of another client keeps that client's level.
-        if self._settings.isolation > attempt.settings.isolation:
+        if self._settings.session is not attempt.settings.session:
             attempt.raise_level(self._settings.isolation)
         return Transaction(driver, attempt, self._settings.codec)
 
@@ -288,7 +292,7 @@ class Client(Runner[V]):
             reply = self._driver.transport.transact(request, settings.deadline_s)
             if reply.HasField("error"):
                 raise error_of(reply, None)
-            settings.session.add(reply.token, self._driver.transport.is_local, self._driver.transport)
+            settings.session.add(reply.token, self._driver.transport.is_local)
             return
         except (RetryableError, NeedsId) as error:
             again = autocommit.write_again(settings, self._driver.transport, request, error)

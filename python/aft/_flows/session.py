@@ -43,8 +43,8 @@ _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 """Makes a token cumulative if it is appended: the last value of a field counts."""
 
 
-Listener: TypeAlias = Callable[[bytes, "Session", Any], None]
-"""Takes a commit, the session of its client, and the sidecar that has made it."""
+Listener: TypeAlias = Callable[[bytes, "Session"], None]
+"""Takes a commit that a client has made or found, and the session of that client."""
 
 _listeners: ContextVar[tuple[Listener, ...]] = ContextVar("aft_commit_listeners", default=())
 
@@ -81,23 +81,26 @@ class Session:
         #: The timestamps of the latest commits, and a time that no other commit exceeds.
         self._times_ns: dict[int, None] = {}
         self._others_up_to_ns = time.time_ns() if self._earlier else 0
-        for commit in recent:
-            self.add(commit)
+        #: Gives the transport of the client, if that is known. It must not keep a child alive.
+        self.transport: Callable[[], Any] = lambda: None
+        for commit in filter(None, recent):
+            self.add_quietly(commit, False)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without the times, which hold on this machine only."""
         self._shorten()
         return Session, (tuple(self._recent.copy()), self._earlier.copy())
 
-    def add(self, commit: bytes, is_local: bool = False, sidecar: object = None) -> None:
-        """Note a commit. An empty token names none. ``is_local``: the client's own node has made it.
-
-        ``sidecar`` has made the commit for this client. It is ``None`` for a commit that was only found.
-        """
+    def add(self, commit: bytes, is_local: bool = False) -> None:
+        """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
         if not commit:
             return
         for listener in _listeners.get():
-            listener(commit, self, sidecar)
+            listener(commit, self)
+        self.add_quietly(commit, is_local)
+
+    def add_quietly(self, commit: bytes, is_local: bool) -> None:
+        """Note a commit, and tell no listener: it is a copy from another session."""
         now_s = time.monotonic()
         token = wire.CommitToken.FromString(commit)
         place = (token.incarnation, token.number) if token.node else None

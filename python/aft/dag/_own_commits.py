@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from aft._flows import stand_ins
+from aft._flows import nesting, stand_ins
 from aft._flows.session import Session
 from aft.client import Client
 from aft.dag._tasks import is_in_function
@@ -22,21 +22,33 @@ class OwnCommits:
         self._session = Session()
         self._has_started_call = False
         self._has_commit_after_call = False
+        self._has_foreign_commit = False
 
-    def note(self, commit: bytes, session: Session, sidecar: Any) -> None:
+    def note(self, commit: bytes, session: Session) -> None:
         """Take a commit of any client, if it has written to the plan's store."""
         if is_in_function.get() or session_of_commit(commit) is None:
             return
-        is_of_store = session is self._client._settings.session or (
-            sidecar is not None and stand_ins.have_one_store(sidecar, self._client._driver.transport)
-        )
-        if is_of_store:
-            self._session.add(commit)
-            self._has_commit_after_call |= self._has_started_call
+        if not self._is_of_store(session):
+            self._has_foreign_commit = True
+            return
+        self._session.add_quietly(commit, False)
+        self._has_commit_after_call |= self._has_started_call
+
+    def _is_of_store(self, session: Session) -> bool:
+        if session is self._client._settings.session:
+            return True
+        transport = session.transport()
+        own = self._client._driver.transport
+        return transport is not None and stand_ins.have_one_store(transport, own)
 
     def for_call(self, function_name: str) -> Token | None:
         """Give the commits that a call must see."""
         self._has_started_call = True
+        self._warn_of_hidden_writes(function_name)
+        commits = self._session.commits()
+        return Token(commits=commits) if commits else None
+
+    def _warn_of_hidden_writes(self, function_name: str) -> None:
         # Reads are repeatable and atomic, and only the tokens know the keys that were read.
         if self._has_commit_after_call:
             stand_ins.warn_once(
@@ -44,8 +56,18 @@ class OwnCommits:
                 "has read one of its keys: write before the first call, to new keys, or in a function",
                 function_name,
             )
-        commits = self._session.commits()
-        return Token(commits=commits) if commits else None
+        if self._has_foreign_commit:
+            stand_ins.warn_once(
+                "a plan has committed on another sidecar before %s, which may miss that commit even if "
+                "the store is the same: write with the client of the plan",
+                function_name,
+            )
+        if any(block.attempt._writes and block.concerns_caller() for block in nesting.open_blocks()):
+            stand_ins.warn_once(
+                "%s does not see the writes of the transaction around its plan, which the plan's maps "
+                "and decorated functions join: run the plan after that transaction",
+                function_name,
+            )
 
     def warn_of_conflict(self, key: str | None) -> None:
         """Name the plan as the possible winner of its own conflict."""

@@ -195,9 +195,13 @@ def test_a_default_level_that_does_not_hold_gets_a_warning(tmp_path, caplog):
             assert ("without the isolation" in caplog.text) == is_warned
 
 
-@pytest.mark.parametrize("way", ["plan", "run"])
+@pytest.mark.parametrize("way", ["plan", "run", "lowered run"])
 def test_a_map_keeps_the_level_of_its_client(tmp_path, way):
-    with aft.start(tmp_path, isolation="update-atomic") as safe, aft.start(tmp_path) as plain:
+    level = "serializable" if way == "lowered run" else "read-atomic"
+    with (
+        aft.start(tmp_path, isolation="update-atomic") as safe,
+        aft.start(tmp_path, isolation=level) as plain,
+    ):
         wallets = safe.map("")
 
         @plain.function
@@ -211,5 +215,5 @@ def test_a_map_keeps_the_level_of_its_client(tmp_path, way):
         if way == "plan":
             dag.run(lambda: dag.call(pay), client=plain)
         else:
-            plain.run(pay)
+            plain.run(pay, isolation="read-atomic")
         assert plain.get("wallet") == b"120"

@@ -135,3 +135,45 @@ def test_a_plan_that_conflicts_with_itself_gets_a_warning(caplog):
     with pytest.raises(aft.Conflict):
         dag.run(plan, client=client, isolation="serializable", retries=1)
     assert "has then lost a conflict on 'visits'" in caplog.text
+
+
+def test_a_call_sees_a_commit_that_a_second_client_has_found(nodes, of_plan, on):
+    key = aft.new_id()
+
+    def upload(client):
+        return client.run(lambda txn: txn.put(key, b"new"), id=key)
+
+    def plan(second):
+        with ThreadPoolExecutor(1) as duplicate:
+            duplicate.submit(upload, of_plan).result()
+        assert upload(second).replayed
+        return dag.call(read, key)
+
+    of_plan.put(key, b"old")
+    with aft.Client(nodes[0].daemon.ipc) as second:
+        assert dag.run(plan, second, client=of_plan, on=on).value == b"new"
+
+
+def test_a_commit_on_another_sidecar_gets_a_warning(nodes, of_plan, caplog):
+    stand_ins.warn_once.cache_clear()
+
+    def plan():
+        nodes[1].client.put("price", b"30")
+        return dag.call(read, "price")
+
+    dag.run(plan, client=of_plan)
+    assert "has committed on another sidecar" in caplog.text
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_writes_of_a_transaction_around_the_plan_get_a_warning(caplog, writes):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+
+    def plan():
+        if writes:
+            client.map("")["price"] = b"30"
+        return dag.call(read, "price")
+
+    client.run(lambda _: dag.run(plan, client=client).value)
+    assert ("transaction around its plan" in caplog.text) == writes
