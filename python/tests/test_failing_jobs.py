@@ -195,3 +195,19 @@ def test_a_job_that_runs_alone_for_long_holds_up_no_other_such_job(monkeypatch):
     assert not orders._try_alone("part")
     clock.now_s = 10 + gate.PATIENCE_S
     assert orders._try_alone("part")
+
+
+def test_ordinary_jobs_get_a_turn_after_the_time_of_a_job_that_runs_alone(monkeypatch):
+    clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(gate, "time", clock)
+    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
+    exports, mails = Gate(lambda: False), Gate(lambda: False)
+    assert exports.enter_alone("first")
+    Gate(lambda: True).enter_alone("second")
+    assert not mails.enter("mail")
+    clock.now_s = gate.PATIENCE_S
+    assert not exports._try_alone("second")
+    assert mails.enter("mail")
+    mails.leave("mail")
+    clock.now_s = 2 * gate.PATIENCE_S
+    assert exports._try_alone("second")

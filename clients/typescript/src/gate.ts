@@ -20,14 +20,20 @@ function giveTurn(): void {
   const now = performance.now();
   openUntil = now + Math.min(now - refusedAt, PATIENCE_MS);
   refusedAt = undefined;
-  for (const slot of lone.keys()) if (!running.has(slot)) lone.set(slot, openUntil + PATIENCE_MS);
+  for (const slot of lone.keys()) lone.set(slot, openUntil + PATIENCE_MS);
+}
+
+function remove(slot: object): void {
+  const wasRunning = running.delete(slot);
+  if (lone.delete(slot) && wasRunning) giveTurn();
 }
 
 function mayRunAlone(slot: object): boolean {
   const now = performance.now();
   const hasTime = (job: object) => now < (lone.get(job) ?? 0);
-  // Another job that runs alone has its own time, but it may be waiting for this one.
-  return openUntil <= now && ![...running].some((other) => hasTime(slot) || hasTime(other));
+  // A job that has had its time alone no longer counts. It may be waiting for this one.
+  for (const other of running) if (lone.has(other) && !hasTime(other)) remove(other);
+  return openUntil <= now && ![...running].some((other) => hasTime(slot) || lone.has(other));
 }
 
 /** Admits the jobs of one worker. */
@@ -61,8 +67,7 @@ export class Gate {
 
   /** Notes that a job has ended or is overdue. */
   leave(slot: object): void {
-    const wasRunning = running.delete(slot);
-    if (lone.delete(slot) && wasRunning) giveTurn();
+    remove(slot);
   }
 
   #isOpen(): boolean {

@@ -64,10 +64,13 @@ class Gate:
     def leave(self, slot: object) -> None:
         """Note that a job has ended or is overdue."""
         with self._lock:
-            has_run_alone = self._lone.pop(slot, None) is not None and slot in self._running
-            self._running.discard(slot)
-            if has_run_alone:
-                self._give_turn()
+            self._remove(slot)
+
+    def _remove(self, slot: object) -> None:
+        has_run_alone = self._lone.pop(slot, None) is not None and slot in self._running
+        self._running.discard(slot)
+        if has_run_alone:
+            self._give_turn()
 
     def _give_turn(self) -> None:
         """Open for as long as ordinary jobs have waited: one crash can leave many jobs to run alone."""
@@ -76,8 +79,7 @@ class Gate:
             return
         jobs.open_until_s = now_s + min(now_s - jobs.refused_at_s, PATIENCE_S)
         jobs.refused_at_s = None
-        waiting = self._lone.keys() - self._running
-        self._lone.update(dict.fromkeys(waiting, jobs.open_until_s + PATIENCE_S))
+        self._lone.update(dict.fromkeys(self._lone, jobs.open_until_s + PATIENCE_S))
 
     def _is_open(self) -> bool:
         now_s = time.monotonic()
@@ -85,11 +87,14 @@ class Gate:
 
     def _try_alone(self, slot: object) -> bool:
         now_s = time.monotonic()
+        # A job that has had its time alone no longer counts. It may be waiting for this one.
+        for other in self._running & self._lone.keys():
+            if self._lone[other] <= now_s:
+                self._remove(other)
         if now_s < self._jobs.open_until_s:
             return False
         is_patient = now_s < self._lone.get(slot, 0)
-        # Another job that runs alone has its own time, but it may be waiting for this one.
-        if any(is_patient or now_s < self._lone.get(other, 0) for other in self._running):
+        if any(is_patient or other in self._lone for other in self._running):
             return False
         self._running.add(slot)
         self._lone[slot] = time.monotonic() + PATIENCE_S
