@@ -131,6 +131,7 @@ def put_if_absent(
     try:
         yield from _at_once(settings, sidecar, steps, settings.isolation, Options(), RetryableError)
     except UnexpectedValue:
+        settings.session.note_check()
         return False
     return True
 

@@ -132,6 +132,7 @@ class Holder:
         self._valid_until = valid_until
         self._renew_at = sent_s + result.lease.renew_ms / 1000
         self._acquire.token, self._acquire.wait_ms = result.lease.token, 0
+        self._settings.session.note_check()
         return True
 
     def keep(self, transport: Transport) -> None:

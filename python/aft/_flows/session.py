@@ -44,7 +44,10 @@ _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 
 
 Listener: TypeAlias = Callable[[bytes, "Session"], None]
-"""Takes a commit that a client has made or found, and the session of that client."""
+"""Takes a commit that a client has made or found, and the session of that client.
+
+The commit is empty if the client has relied on the store's state, and has written nothing.
+"""
 
 _listeners: ContextVar[tuple[Listener, ...]] = ContextVar("aft_commit_listeners", default=())
 
@@ -93,11 +96,14 @@ class Session:
 
     def add(self, commit: bytes, is_local: bool = False) -> None:
         """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
-        if not commit:
-            return
         for listener in _listeners.get():
             listener(commit, self)
-        self.add_quietly(commit, is_local)
+        if commit:
+            self.add_quietly(commit, is_local)
+
+    def note_check(self) -> None:
+        """Note a call that rests on the commits of others: a failed condition, or a granted lock."""
+        self.add(b"")
 
     def add_quietly(self, commit: bytes, is_local: bool) -> None:
         """Note a commit, and tell no listener: it is a copy from another session."""

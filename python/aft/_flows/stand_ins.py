@@ -38,6 +38,14 @@ def may_have_one_store(transport: Any, other: Any) -> bool:
     return transport.address == other.address or _children_agree("scheme", transport, other)
 
 
+def _are_known_apart(transport: Any, other: Any) -> bool:
+    """Whether two sidecars surely have different stores. One daemon can have several addresses."""
+    if transport.is_in_memory or other.is_in_memory:
+        return True
+    are_children = all(hasattr(sidecar, "child") for sidecar in (transport, other))
+    return are_children and not may_have_one_store(transport, other)
+
+
 def _children_agree(subject: str, *transports: object) -> bool:
     """Only a child of `aft.start` tells anything of its store."""
     told = {getattr(getattr(transport, "child", None), subject, None) for transport in transports}
@@ -84,7 +92,7 @@ def _warn_of_twin(transport: Any) -> None:
             return
         # A platform chooses the sidecar of a plan's function, so its author may not know of it.
         is_of_plan = block.attempt.function is not None and block.attempt.function.call > 0
-        is_suspect = is_of_plan or may_have_one_store(transport, block.attempt._sidecar)
+        is_suspect = is_of_plan or not _are_known_apart(transport, block.attempt._sidecar)
         if is_suspect and block.concerns_caller():
             warn_once(
                 "a call on the sidecar %s misses the transaction around it, and commits by itself or "

@@ -20,13 +20,18 @@ class OwnCommits:
     def __init__(self, client: Client[Any]) -> None:
         self._client = client
         self._session = Session()
+        #: Whether the plan has relied on commits that no token names, as under a lock.
+        self.needs_fresh_reads = False
         self._has_started_call = False
         self._has_commit_after_call = False
         self._has_foreign_commit = False
 
     def note(self, commit: bytes, session: Session) -> None:
         """Take a commit of any client, if it has written to the plan's store."""
-        if is_in_function.get() or session_of_commit(commit) is None:
+        if is_in_function.get():
+            return
+        if session_of_commit(commit) is None:
+            self.needs_fresh_reads = self.needs_fresh_reads or self._is_of_store(session)
             return
         if not self._is_of_store(session):
             self._has_foreign_commit = True
@@ -62,9 +67,11 @@ class OwnCommits:
                 "the store is the same: write with the client of the plan",
                 function_name,
             )
-        if any(block.attempt._writes and block.concerns_caller() for block in nesting.open_blocks()):
+        around = [block.attempt for block in nesting.open_blocks() if block.concerns_caller()]
+        # Only the sidecar knows what the tokens of earlier steps hold.
+        if any(attempt._writes or attempt.earlier for attempt in around):
             stand_ins.warn_once(
-                "%s does not see the writes of the transaction around its plan, which the plan's maps "
+                "%s sees no writes of the transaction around its plan, which the plan's maps "
                 "and decorated functions join: run the plan after that transaction",
                 function_name,
             )

@@ -341,7 +341,16 @@ class Schedule:
         reads: Reads = "alone" if is_alone and not self._is_row else self._reads
         after = self.own_commits.for_call(name_of(waiting.function))
         task = Task(
-            waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain, reads, after
+            waiting.function,
+            args,
+            kwargs,
+            tokens,
+            number,
+            self._timeout_s,
+            waiting.chain,
+            reads,
+            after,
+            self.own_commits.needs_fresh_reads,
         )
         waiting.runs += 1
         future = self._platform.start(task)

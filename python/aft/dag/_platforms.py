@@ -27,6 +27,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar, get_args
 
 from aft import errors
 from aft._flows.key_uses import KeyUses
+from aft._flows.settings import checked_fresh
 from aft._process import PerProcess
 from aft.client import Client
 from aft.dag._tasks import FunctionFailed, FunctionLost, Reads, Reply, Source, Task, by_name
@@ -237,6 +238,7 @@ class Handler:
                 branch = more.get("branch", 0)
                 reads: Any = more.get("reads")
                 after: Any = more.get("after")
+                fresh: Any = more.get("fresh", False)
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
         if not isinstance(branch, int) or not 0 <= branch <= max(number, 0) < 1 << 63:
@@ -262,6 +264,7 @@ class Handler:
                     branch=branch,
                     reads=reads,
                     after=None if after is None else Token.parse(after),
+                    fresh=checked_fresh(fresh),
                 )
         raise InvalidRequest("the arguments of the event are not a list and an object")
 
@@ -285,6 +288,7 @@ class ThreadedPlatform:
             "branch": task.branch,
             "reads": task.reads,
             **({} if task.after is None else {"after": str(task.after)}),
+            **({"fresh": True} if task.fresh else {}),
             # Tells a rerun from a recorded request.
             "run": os.urandom(8).hex(),
         }

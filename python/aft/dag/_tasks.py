@@ -255,6 +255,9 @@ class Task:
     after: Token | None = None
     """The commits that the plan has made by itself before the call. The function sees them."""
 
+    fresh: bool = False
+    """Whether the function sees all earlier commits, since the plan has relied on some of them."""
+
     @property
     def name(self) -> str:
         """The name of the function, with its module."""
@@ -296,6 +299,8 @@ class Task:
                 label_of(self.name), self.number, self.reads == "moment", self.reads in ("alone", "row")
             )
         with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+            if self.fresh and "fresh" in client._driver.transport.features:
+                txn._attempt.read_fresh_from_now()
             if self.reads == "row":
                 txn._attempt.record_uses()
             value = self._call(txn)

@@ -217,3 +217,11 @@ def test_a_map_keeps_the_level_of_its_client(tmp_path, way):
         else:
             plain.run(pay, isolation="read-atomic")
         assert plain.get("wallet") == b"120"
+
+
+def test_a_second_address_of_a_daemon_gets_a_warning(start, caplog):
+    stand_ins.warn_once.cache_clear()
+    daemon = start("--storage", "memory", "--http", "127.0.0.1:0")
+    with aft.Client(daemon.ipc) as shop, aft.Client(daemon.url("http")) as remote:
+        shop.run(lambda _: remote.map("").update(paid=b"30"))
+    assert "commits by itself" in caplog.text

@@ -32,7 +32,7 @@ class Pickling:
 @pytest.fixture
 def nodes(cluster_of):
     """Two nodes that learn each other's commits late, unless a session names them."""
-    return cluster_of(2, "--gossip-interval", "2s")
+    return cluster_of(2, "--gossip-interval", "2s", "--anna-isolation")
 
 
 @pytest.fixture
@@ -177,3 +177,33 @@ def test_writes_of_a_transaction_around_the_plan_get_a_warning(caplog, writes):
 
     client.run(lambda _: dag.run(plan, client=client).value)
     assert ("transaction around its plan" in caplog.text) == writes
+
+
+@pytest.mark.parametrize("check", ["put_if_absent", "setdefault", "lock"])
+def test_a_call_sees_what_a_check_of_its_plan_has_relied_on(of_plan, on, check):
+    key = aft.new_id()
+
+    def plan():
+        with ThreadPoolExecutor(1) as rival:
+            rival.submit(of_plan.put, key, b"new").result()
+        if check == "lock":
+            with of_plan.lock(key):
+                return dag.call(read, key).result()
+        if check == "put_if_absent":
+            assert not of_plan.put_if_absent(key, b"mine")
+        else:
+            assert of_plan.map("").setdefault(key, b"mine") == b"new"
+        return dag.call(read, key)
+
+    of_plan.put(key, b"old")
+    assert dag.run(plan, client=of_plan, on=on).value == b"new"
+
+
+def test_writes_of_earlier_steps_around_the_plan_get_a_warning(caplog):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+    with client.step(id="order", name="price") as txn:
+        txn.put("price", b"30")
+    with client.step(txn.token, name="bill"):
+        dag.run(lambda: dag.call(read, "price"), client=client)
+    assert "transaction around its plan" in caplog.text
