@@ -195,12 +195,16 @@ class Answers:
         """After a death, let the schedulers know whether this try runs at the next one."""
         if plan.deaths:
             self._link.tell_running(plan.try_name)
+        is_dying = False
         try:
             # The user's code also runs while its values are encoded.
             with as_plain_errors():
                 work(*arguments)
+        except KeyboardInterrupt:
+            is_dying = True
+            raise
         finally:
-            if plan.deaths:
+            if plan.deaths and not is_dying:
                 self._link.tell_running("")
 
     def tell_replay(self, token: bytes) -> None:

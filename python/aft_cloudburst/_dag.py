@@ -8,7 +8,7 @@ from ._answers import Answers
 from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
-from ._functions import FUNCTION_ERRORS, Functions, describe
+from ._functions import FUNCTION_ERRORS, Functions, describe, log_failure
 from ._joins import joined, warn_of_conditional_member
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, Handover, Plan
 from ._repairs import BatchSize
@@ -87,7 +87,7 @@ class _Part:
         elif isinstance(error, TemporaryError):
             self.failure = Handover(RETRY, text=text, history=self.transaction.history(error))
         else:
-            _log.error("the function %s has failed", self.name, exc_info=error)
+            log_failure(self.name, error)
             self.failure = Handover(FAILED, text=text, history=self.transaction.history())
 
 

@@ -10,7 +10,7 @@ from ._dag import DagCalls
 from ._functions import Functions
 from ._link import Link, Pushers
 from ._loading import naming_causes, surviving_errors
-from ._loading_reports import reporting_progress
+from ._pinning import Pinning
 from ._repairs import repair_empty_receives, spare_empty_inboxes
 from ._sidecar import Sidecar
 from ._single import SingleCalls
@@ -52,7 +52,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     utils = cloudburst.executor_utils
     utils.retrieve_function = surviving_errors(naming_causes(utils.retrieve_function))
     if hasattr(server, "pin"):
-        server.pin = reporting_progress(server.pin)
+        server.pin = Pinning(server.pin).handle
     cloudburst.call._resolve_ref_normal = functions.references.resolve
     waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)
     copies = Copies(sidecar, options.ipc_dir)

@@ -1,5 +1,6 @@
 """Loads and runs the functions of users."""
 
+import logging
 from typing import Any, Iterable, List, Optional, Sequence, Set
 
 from ._code import RegisteredCode
@@ -12,6 +13,7 @@ from ._variants import AFT_SUPPORT, Cloudburst
 
 #: What a function may raise without ending the executor.
 FUNCTION_ERRORS = (Exception, SystemExit)
+_log = logging.getLogger("aft_cloudburst")
 
 
 class Functions:
@@ -116,6 +118,14 @@ def describe(error: BaseException) -> str:
     except Exception:
         # The class of the error is the user's, and a fault in it must not end the executor.
         return type(error).__name__
+
+
+def log_failure(name: str, error: BaseException) -> None:
+    """Log the error of a function. Python raises for some tracebacks that it cannot print."""
+    try:
+        _log.error("the function %s has failed", name, exc_info=error)
+    except Exception:
+        _log.error("the function %s has failed: %s", name, describe(error))
 
 
 def _row_of(_library: Any, *columns: List[Any]) -> List[Any]:

@@ -1,16 +1,22 @@
 """What Cloudburst needs to run with newer libraries, without the original AFT, and to lose no call."""
 
+import functools
+import logging
 import pickle
 import random
+import re
 import sys
 import types
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, List
+from typing import Any, Callable, List
 
 from . import _messages as wire
 
 _AFT_MESSAGES = "cloudburst.shared.proto.aft_pb2"
+#: How a pickle of the protocols 2 to 5 begins.
+_PICKLE = re.compile(b"\x80[\x02-\x05]")
+_log = logging.getLogger("aft_cloudburst")
 
 
 def repair_serializer() -> None:
@@ -30,6 +36,27 @@ def repair_serializer() -> None:
     if not hasattr(module.pa, "serialize"):
         module.Serializer._dump_numpy = lambda _, array: pickle.dumps(array)
         module.Serializer._load_numpy = lambda _, data: pickle.loads(data) if data else data
+    if hasattr(module.Serializer, "_load_default"):
+        module.Serializer._load_default = warning_of_lost_objects(module.Serializer._load_default)
+
+
+def warning_of_lost_objects(load: Callable[[Any, bytes], Any]) -> Callable[[Any, bytes], Any]:
+    """Cloudburst gives the bytes of what it cannot decode. That may be meant, so it is no error."""
+
+    def load_or_warn(serializer: Any, data: bytes) -> Any:
+        try:
+            return load(serializer, data)
+        except Exception as error:
+            if _PICKLE.match(data) and data.endswith(pickle.STOP):
+                _warn_of_pickle(repr(error)[:200])
+            raise
+
+    return load_or_warn
+
+
+@functools.lru_cache(maxsize=100)
+def _warn_of_pickle(cause: str) -> None:
+    _log.warning("a value cannot be decoded, so Cloudburst gives the bytes of its pickle: %s", cause)
 
 
 def repair_policy() -> None:

@@ -9,7 +9,7 @@ import zmq
 from ._answers import Answers
 from ._copies import Copies
 from ._errors import Abandoned, AlreadyCommitted, MissingReferences, Refused, TemporaryError
-from ._functions import FUNCTION_ERRORS, Functions, describe
+from ._functions import FUNCTION_ERRORS, Functions, describe, log_failure
 from ._futures import is_generated
 from ._plan import Handover, Note, Plan
 from ._store import Store
@@ -73,7 +73,7 @@ class SingleCalls:
                 next_try = self._retry(call, transaction, error)
             except FUNCTION_ERRORS as error:
                 transaction.end("abort")
-                _log.exception("the function %s has failed", call.name)
+                log_failure(call.name, error)
                 failed = transaction.plan.leaving(transaction.history().merged_members)
                 self._fail(call, failed, describe(error))
 

@@ -1,19 +1,18 @@
 """The pins that an executor does not answer within Cloudburst's ten seconds.
 
-An executor may be busy with a call, or its constructor may keep it from reporting. Cloudburst sends the
-pin to the next executor, and forgets the first one. That one misses the deletion of its DAG, and serves
-the old code beside the new one.
+Cloudburst sends such a pin to the next executor, and forgets the first one. That one would miss the
+deletion of its DAG, and serve the old code beside the new one. So the pin is withdrawn, which helps if
+the executor was busy with a call. If it was loading, it gets the deletion.
 """
 
 import contextlib
 import logging
 import time
-import types
-from typing import Any, Dict, Iterator, List, Set
+from typing import Any, Callable, Dict, Iterator, Set
 
 import zmq
 
-from ._loading_reports import STILL_LOADING
+from ._pin_labels import PIN, WITHDRAWN, Label, label_of, new_pin_id
 from ._presence import Executor, Presence
 
 #: A pin fails after this number of dead executors, since its function may be the cause.
@@ -25,6 +24,39 @@ _log = logging.getLogger("aft_cloudburst")
 
 class NoExecutor(Exception):
     """No executor is going to answer a pin."""
+
+
+class _Exchange:
+    """Stands for the policy's sockets during one pin, and labels its messages."""
+
+    def __init__(self, answers: Any, pushers: Any, on_time_out: Callable[[str], None]) -> None:
+        self._answers = answers
+        self._pushers = pushers
+        self._on_time_out = on_time_out
+        self._label = Label(PIN, new_pin_id())
+        self._address = ""
+        self._message = b""
+
+    def get(self, address: str) -> "_Exchange":
+        self._address = address
+        return self
+
+    def send(self, message: bytes) -> None:
+        self._message = message
+        self._pushers.get(self._address).send(self._label.on(message))
+
+    def recv(self) -> bytes:
+        try:
+            while True:
+                answer: bytes = self._answers.recv()
+                # Reports only renew the wait. An executor of an earlier release sends no label.
+                if label_of(answer).kind == b"" or label_of(answer) == self._label:
+                    return answer
+        except zmq.Again:
+            withdrawn = self._label._replace(kind=WITHDRAWN)
+            self._pushers.get(self._address).send(withdrawn.on(self._message))
+            self._on_time_out(self._address)
+            raise
 
 
 class SlowPins:
@@ -44,34 +76,28 @@ class SlowPins:
     @contextlib.contextmanager
     def watching(self, policy: Any, presence: Presence, name: str, free: Any) -> Iterator[None]:
         """Follow the time-outs of a pin on the executors ``free``. May raise `NoExecutor`."""
-        socket, pushers, executors = policy.pin_accept_socket, policy.pusher_cache, set(free)
+        # Cloudburst calls itself if it cannot place functions together. A pin must have only one label.
+        if isinstance(policy.pusher_cache, _Exchange):
+            yield
+            return
+        executors, deaths_before = set(free), presence.count_deaths()
         self._fatal_at.pop(name, None)
-        deaths_before = presence.count_deaths()
-        addresses: List[str] = []
         silent: Set[Executor] = set()
 
-        def get_pusher(address: str) -> Any:
-            addresses.append(address)
-            return pushers.get(address)
+        def note_time_out(address: str) -> None:
+            address_of = self._server.sched_utils.get_pin_address
+            silent.update(executor for executor in executors if address_of(*executor) == address)
+            self._silent.setdefault(name, set()).update(silent)
+            deaths = presence.count_deaths() - deaths_before
+            if sum(deaths[executor] for executor in silent) >= _DEATHS_MAX:
+                _log.error("%s is not pinned: %d executors died of its pin", name, _DEATHS_MAX)
+                self._fatal_at[name] = time.monotonic()
+                raise NoExecutor from None
+            if free <= presence.dead():
+                raise NoExecutor from None
 
-        def receive() -> Any:
-            try:
-                return next(answer for answer in iter(socket.recv, None) if answer != STILL_LOADING)
-            except zmq.Again:
-                address_of = self._server.sched_utils.get_pin_address
-                silent.update(one for one in executors if address_of(*one) == addresses[-1])
-                self._silent.setdefault(name, set()).update(silent)
-                deaths = presence.count_deaths() - deaths_before
-                if sum(deaths[executor] for executor in silent) >= _DEATHS_MAX:
-                    _log.error("%s is not pinned: %d executors died of its pin", name, _DEATHS_MAX)
-                    self._fatal_at[name] = time.monotonic()
-                    raise NoExecutor from None
-                if free <= presence.dead():
-                    raise NoExecutor from None
-                raise
-
-        policy.pin_accept_socket = types.SimpleNamespace(recv=receive)
-        policy.pusher_cache = types.SimpleNamespace(get=get_pusher)
+        socket, pushers = policy.pin_accept_socket, policy.pusher_cache
+        policy.pin_accept_socket = policy.pusher_cache = _Exchange(socket, pushers, note_time_out)
         try:
             yield
         finally:

@@ -1,6 +1,8 @@
 """A scheduler forgets the pin of an executor that has restarted before it could report that pin."""
 
+import collections
 import contextlib
+import pickle
 import time
 from types import SimpleNamespace
 
@@ -8,10 +10,12 @@ import pytest
 import zmq
 
 from aft_cloudburst._deployments import Deployments
-from aft_cloudburst._loading_reports import STILL_LOADING, reporting_progress
 from aft_cloudburst._peers import FORWARDED
+from aft_cloudburst._pin_labels import LOADING, PIN, Label, label_of, new_pin_id
+from aft_cloudburst._pinning import Pinning
 from aft_cloudburst._placement import avoiding, pin_elsewhere
 from aft_cloudburst._presence import Presence
+from aft_cloudburst._repairs import warning_of_lost_objects
 
 EXECUTOR = ("127.0.0.1", 0)
 
@@ -55,7 +59,7 @@ class Scheduler:
     def __init__(self, executors, time_outs, on_wait=lambda executor: None):
         self.presence, self.asked, self.sent = Presence(), [], []
         self._executors, self._time_outs, self._on_wait = executors, time_outs, on_wait
-        self.answers = [b"ok"]
+        self.answers, self.pins = [lambda _: b"ok"], collections.defaultdict(list)
         utils = SimpleNamespace(
             get_pin_address=lambda _, tid: f"pin {tid}",
             get_unpin_address=lambda _, tid: f"unpin {tid}",
@@ -76,26 +80,30 @@ class Scheduler:
         avoiding(self.policy, self.presence, Deployments(self.server, messages))
 
     def _pusher(self, address):
-        return SimpleNamespace(send_string=lambda name: self.sent.append((address, name)))
+        return SimpleNamespace(
+            send=self.pins[address].append, send_string=lambda name: self.sent.append((address, name))
+        )
 
     def _receive(self):
         self._on_wait(f"127.0.0.1:{self.asked[-1][1]}")
         if len(self.asked) <= self._time_outs:
             raise zmq.Again
-        return self.answers.pop(0)
+        return self.answers.pop(0)(label_of(self.pins[f"pin {self.asked[-1][1]}"][-1]))
 
-    def _pin(self, *_):
+    def _pin(self, dag_name, function, colocated):
+        if colocated:
+            return self.policy.pin_function(dag_name, function, [])
         while True:
             executor = self._executors[len(self.asked) % len(self._executors)]
             self.asked.append(executor)
-            self.policy.pusher_cache.get(f"pin {executor[1]}")
+            self.policy.pusher_cache.get(f"pin {executor[1]}").send(b"pay")
             with contextlib.suppress(zmq.ZMQError):
-                assert self.policy.pin_accept_socket.recv() == b"ok"
+                assert self.policy.pin_accept_socket.recv().startswith(b"ok")
                 self.policy.function_locations["pay"] = [executor]
                 return True
 
-    def pin(self):
-        return self.policy.pin_function("shop", SimpleNamespace(name="pay", gpu=False), [])
+    def pin(self, colocated=()):
+        return self.policy.pin_function("shop", SimpleNamespace(name="pay", gpu=False), colocated)
 
     def delete(self, request):
         dags = {"shop": (SimpleNamespace(functions=[SimpleNamespace(name="pay")]), ())}
@@ -138,20 +146,71 @@ def test_a_failed_registration_reaches_the_executors_that_still_load():
     assert scheduler.sent == [("unpin 0", "pay")]
 
 
-def test_a_scheduler_waits_for_an_executor_that_reports():
-    scheduler = Scheduler([("127.0.0.1", tid) for tid in range(2)], 0)
-    scheduler.answers = [STILL_LOADING, STILL_LOADING, b"ok"]
-    assert (scheduler.pin(), scheduler.answers) == (True, [])
+@pytest.mark.parametrize("colocated", [[], ["ship"]])
+def test_a_scheduler_takes_only_the_answer_to_its_pin(colocated):
+    scheduler = Scheduler([EXECUTOR], 0)
+    scheduler.answers = [
+        lambda _: Label(PIN, new_pin_id()).on(b"late"),
+        lambda label: label._replace(kind=LOADING).on(b""),
+        lambda label: label.on(b"ok"),
+    ]
+    assert (scheduler.pin(colocated), scheduler.answers) == (True, [])
+
+
+def handle_all(messages, pinning, answers):
+    socket = SimpleNamespace(recv=lambda: messages.pop(0), poll=lambda _: len(messages))
+    pushers = SimpleNamespace(get=lambda _: SimpleNamespace(send=answers.append))
+    pinning.handle(socket, pushers, False)
+
+
+def loading_into(loaded):
+    def pin(socket, pushers, batching):
+        loaded.append(socket.recv()[:3])
+        pushers.get("inproc://answers").send(b"ok")
+        return batching
+
+    return Pinning(pin)
+
+
+def test_a_busy_executor_loads_no_pin_that_has_gone_elsewhere():
+    scheduler, loaded, answers = Scheduler([("127.0.0.1", tid) for tid in range(2)], 1), [], []
+    assert scheduler.pin()
+    handle_all(scheduler.pins["pin 0"], loading_into(loaded), answers)
+    assert (loaded, answers) == ([], [])
+    handle_all(scheduler.pins["pin 1"], loading_into(loaded), answers)
+    assert (loaded, len(answers)) == ([b"pay"], 1)
+
+
+def test_a_pin_that_comes_again_runs_no_second_constructor():
+    scheduler, loaded, answers = Scheduler([EXECUTOR], 1), [], []
+    assert scheduler.pin()
+    first, *later = scheduler.pins["pin 0"]
+    pinning = loading_into(loaded)
+    handle_all([first], pinning, answers)
+    handle_all(later, pinning, answers)
+    assert (loaded, answers) == ([b"pay"], [label_of(first).on(b"ok")] * 2)
 
 
 def test_an_executor_reports_while_it_loads(monkeypatch):
-    monkeypatch.setattr("aft_cloudburst._loading_reports._PAUSE_S", 0.01)
-    with zmq.Context.instance().socket(zmq.PULL) as answers:
-        answers.rcvtimeo = 60_000
-        address = f"tcp://127.0.0.1:{answers.bind_to_random_port('tcp://127.0.0.1')}"
+    monkeypatch.setattr("aft_cloudburst._pinning._PAUSE_S", 0.01)
+    label, heard = Label(PIN, new_pin_id()), []
+    with zmq.Context.instance().socket(zmq.PULL) as scheduler:
+        scheduler.rcvtimeo = 60_000
+        address = f"tcp://127.0.0.1:{scheduler.bind_to_random_port('tcp://127.0.0.1')}"
 
-        def pin(_socket, pushers):
-            return pushers.get(address), answers.recv(), answers.recv()
+        def pin(_socket, pushers, _batching):
+            pushers.get(address)
+            heard.extend(label_of(scheduler.recv()) for _ in range(2))
 
-        heard = reporting_progress(pin)(None, {address: "pusher"})
-    assert heard == ("pusher", STILL_LOADING, STILL_LOADING)
+        handle_all([label.on(b"pay")], Pinning(pin), [])
+    assert heard == [label._replace(kind=LOADING)] * 2
+
+
+@pytest.mark.parametrize(
+    ("data", "warns"), [(b"\x80\x03cshop\nDeclined\n.", True), (b"\x80 raw.", False)]
+)
+def test_a_pickle_that_arrives_as_bytes_gets_a_warning(caplog, data, warns):
+    load = warning_of_lost_objects(lambda _, data: pickle.loads(data))
+    with pytest.raises((ImportError, AttributeError, ValueError)):
+        load(None, data)
+    assert ("bytes of its pickle" in caplog.text) == warns

@@ -90,6 +90,8 @@ def _take_step(library, read, verb, words):
         raise ValueError(words[0])
     elif verb == "garble":
         raise type("Garbled", (Exception,), {"__str__": lambda _: 404})
+    elif verb == "misquote":
+        raise SyntaxError("bad record", ("in.csv", 1, 2, b"a;b"))
     elif verb == "cancel":
         raise GeneratorExit
     elif verb == "exit":

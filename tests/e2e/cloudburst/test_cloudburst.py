@@ -77,9 +77,10 @@ def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefi
         (["exit"], "SystemExit"),
         (["cancel"], "GeneratorExit"),
         (["garble"], "Garbled"),
+        (["misquote"], "bad record"),
         (["try to put", "_aft.results/x", 1], "reserved"),
     ],
-    ids=["raises", "exits", "is cancelled", "has no text", "ignores a failed put"],
+    ids=["raises", "exits", "is cancelled", "has no text", "has no traceback", "ignores a failed put"],
 )
 def test_a_function_that_fails_has_no_effect(
     cloudburst: Cloudburst, prefix: str, step: list[object], text: str
