@@ -211,3 +211,17 @@ def test_ordinary_jobs_get_a_turn_after_the_time_of_a_job_that_runs_alone(monkey
     mails.leave("mail")
     clock.now_s = 2 * gate.PATIENCE_S
     assert exports._try_alone("second")
+
+
+def test_a_job_that_has_missed_a_short_turn_gets_the_next_one(monkeypatch):
+    clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(gate, "time", clock)
+    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
+    exports, sleeps = Gate(lambda: False), []
+    clock.sleep = sleeps.append
+    assert exports.enter_alone("first")
+    Gate(lambda: True).enter_alone("second")
+    Gate(lambda: bool(sleeps)).wait_until_open()
+    clock.now_s = 10
+    exports.leave("first")
+    assert not exports._try_alone("second")

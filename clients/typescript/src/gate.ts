@@ -42,10 +42,7 @@ export class Gate {
 
   /** Lets an ordinary job begin, unless another one must run alone. */
   enter(slot: object): boolean {
-    if (!this.#isOpen()) {
-      refusedAt ??= performance.now();
-      return false;
-    }
+    if (!this.#knock()) return false;
     running.add(slot);
     return true;
   }
@@ -62,7 +59,7 @@ export class Gate {
 
   /** Waits until ordinary jobs may begin, or the worker stops. */
   async untilOpen(): Promise<void> {
-    while (!this.#isOpen() && !this.stop.aborted) await sleep(POLL_MS);
+    while (!this.#knock() && !this.stop.aborted) await sleep(POLL_MS);
   }
 
   /** Notes that a job has ended or is overdue. */
@@ -70,8 +67,11 @@ export class Gate {
     remove(slot);
   }
 
-  #isOpen(): boolean {
+  /** Tells whether ordinary jobs may begin. If not, they earn their next turn from now on. */
+  #knock(): boolean {
     const now = performance.now();
-    return now < openUntil || [...lone.values()].every((patienceEnd) => patienceEnd <= now);
+    const isOpen = now < openUntil || [...lone.values()].every((patienceEnd) => patienceEnd <= now);
+    if (!isOpen) refusedAt ??= now;
+    return isOpen;
   }
 }

@@ -44,11 +44,9 @@ class Gate:
     def enter(self, slot: object) -> bool:
         """Let an ordinary job begin, unless another one must run alone."""
         with self._lock:
-            is_open = self._is_open()
+            is_open = self._knock()
             if is_open:
                 self._running.add(slot)
-            elif self._jobs.refused_at_s is None:
-                self._jobs.refused_at_s = time.monotonic()
             return is_open
 
     def enter_alone(self, slot: object) -> bool:
@@ -59,7 +57,7 @@ class Gate:
 
     def wait_until_open(self) -> None:
         """Wait until ordinary jobs may begin, or the worker stops."""
-        self._wait_for(self._is_open)
+        self._wait_for(self._knock)
 
     def leave(self, slot: object) -> None:
         """Note that a job has ended or is overdue."""
@@ -80,6 +78,13 @@ class Gate:
         jobs.open_until_s = now_s + min(now_s - jobs.refused_at_s, PATIENCE_S)
         jobs.refused_at_s = None
         self._lone.update(dict.fromkeys(self._lone, jobs.open_until_s + PATIENCE_S))
+
+    def _knock(self) -> bool:
+        """Tell whether ordinary jobs may begin. If not, they earn their next turn from now on."""
+        is_open = self._is_open()
+        if not is_open and self._jobs.refused_at_s is None:
+            self._jobs.refused_at_s = time.monotonic()
+        return is_open
 
     def _is_open(self) -> bool:
         now_s = time.monotonic()
