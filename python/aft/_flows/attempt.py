@@ -131,6 +131,11 @@ class Attempt(Operations):
         """Let the attempt commit with at least this level."""
         self._isolation = max(self._isolation, level)
 
+    def note_commit_beside(self) -> None:
+        """Let a later step see what its function has committed apart. It may prefer older versions."""
+        if self.earlier and self.is_running and "fresh" in self._sidecar.features:
+            self.read_fresh_from_now()
+
     def note_call(self) -> object:
         """Refuse to commit until `note_return`: a write that waits for its turn belongs to the work."""
         call = object()

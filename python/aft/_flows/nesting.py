@@ -25,9 +25,8 @@ from types import FrameType
 from typing import Any
 
 from aft._flows.attempt import Attempt
+from aft._flows.context import blocks as _blocks
 from aft.errors import InvalidRequest
-
-_blocks: ContextVar[tuple[Block, ...]] = ContextVar("aft_blocks", default=())
 
 open_blocks = _blocks.get
 """Gives the blocks of this context. Without any, no call can join a transaction."""

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, TypeAlias
 
+from aft._flows import context
 from aft._protocol.encoding import AFTER, field
 from aft._wire import aft_pb2 as wire
 from aft._wire import v1_pb2 as v1
@@ -43,10 +44,10 @@ _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 """Makes a token cumulative if it is appended: the last value of a field counts."""
 
 
-Listener: TypeAlias = Callable[[bytes, "Session"], None]
+Listener: TypeAlias = Callable[[bytes | None, "Session"], None]
 """Takes a commit that a client has made or found, and the session of that client.
 
-The commit is empty if the client has relied on the store's state, and has written nothing.
+``None`` stands for a check: see `Session.note_check`.
 """
 
 _listeners: ContextVar[tuple[Listener, ...]] = ContextVar("aft_commit_listeners", default=())
@@ -96,14 +97,19 @@ class Session:
 
     def add(self, commit: bytes, is_local: bool = False) -> None:
         """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
-        for listener in _listeners.get():
-            listener(commit, self)
+        self._tell(commit)
         if commit:
             self.add_quietly(commit, is_local)
 
     def note_check(self) -> None:
         """Note a call that rests on the commits of others: a failed condition, or a granted lock."""
-        self.add(b"")
+        self._tell(None)
+
+    def _tell(self, commit: bytes | None) -> None:
+        for listener in _listeners.get():
+            listener(commit, self)
+        for block in context.blocks.get():
+            block.attempt.note_commit_beside()
 
     def add_quietly(self, commit: bytes, is_local: bool) -> None:
         """Note a commit, and tell no listener: it is a copy from another session."""

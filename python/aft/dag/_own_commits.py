@@ -10,6 +10,24 @@ from aft.client import Client
 from aft.dag._tasks import is_in_function
 from aft.tokens import Token, session_of_commit
 
+_OF_CHECK = (
+    "the plan %s has taken a lock, or has lost a put_if_absent. A plan commits after its end, and may "
+    "run again: hold the lock around dag.run, and let id= make the work take effect once"
+)
+_OF_OTHER_SIDECAR = (
+    "the plan %s has committed on another sidecar, and its calls may miss that commit even if the store "
+    "is the same: write with the client of the plan"
+)
+_OF_LATE_COMMIT = (
+    "the plan %s has committed by itself after a call. If a call uses one of these keys, it may keep "
+    "the old value, overwrite the new one, or conflict in each try: write before the first call, to new "
+    "keys, or in a function"
+)
+_OF_OUTER_WRITES = (
+    "the calls of %s see no writes of the transaction around the plan, which the plan's maps and "
+    "decorated functions join: run the plan after that transaction"
+)
+
 
 class OwnCommits:
     """The commits of one try at a plan, in the plan's own context.
@@ -17,27 +35,39 @@ class OwnCommits:
     Those of other threads stay out: a busy client would keep the branches from agreeing.
     """
 
-    def __init__(self, client: Client[Any]) -> None:
+    def __init__(self, client: Client[Any], plan_name: str) -> None:
         self._client = client
+        self._plan_name = plan_name
         self._session = Session()
-        #: Whether the plan has relied on commits that no token names, as under a lock.
-        self.needs_fresh_reads = False
         self._has_started_call = False
-        self._has_commit_after_call = False
-        self._has_foreign_commit = False
+        #: Whether the plan has relied on commits that no token names, as by a write without a change.
+        self.needs_fresh_reads = False
 
-    def note(self, commit: bytes, session: Session) -> None:
-        """Take a commit of any client, if it has written to the plan's store."""
+    def note(self, commit: bytes | None, session: Session) -> None:
+        """Take a commit or a check of any client."""
         if is_in_function.get():
             return
-        if session_of_commit(commit) is None:
-            self.needs_fresh_reads = self.needs_fresh_reads or self._is_of_store(session)
-            return
-        if not self._is_of_store(session):
-            self._has_foreign_commit = True
-            return
-        self._session.add_quietly(commit, False)
-        self._has_commit_after_call |= self._has_started_call
+        if commit is None:
+            self._warn(_OF_CHECK)
+        if commit is None or session_of_commit(commit) is None:
+            self.needs_fresh_reads = True
+        elif not self._is_of_store(session):
+            self._warn(_OF_OTHER_SIDECAR)
+        else:
+            self._session.add_quietly(commit, False)
+            # Only the tokens know the keys that the calls have used.
+            if self._has_started_call:
+                self._warn(_OF_LATE_COMMIT)
+
+    def for_call(self) -> Token | None:
+        """Give the commits that a call must see."""
+        self._has_started_call = True
+        around = [block.attempt for block in nesting.open_blocks() if block.concerns_caller()]
+        # Only the sidecar knows what the tokens of earlier steps hold.
+        if any(attempt._writes or attempt.earlier for attempt in around):
+            self._warn(_OF_OUTER_WRITES)
+        commits = self._session.commits()
+        return Token(commits=commits) if commits else None
 
     def _is_of_store(self, session: Session) -> bool:
         if session is self._client._settings.session:
@@ -46,41 +76,5 @@ class OwnCommits:
         own = self._client._driver.transport
         return transport is not None and stand_ins.have_one_store(transport, own)
 
-    def for_call(self, function_name: str) -> Token | None:
-        """Give the commits that a call must see."""
-        self._has_started_call = True
-        self._warn_of_hidden_writes(function_name)
-        commits = self._session.commits()
-        return Token(commits=commits) if commits else None
-
-    def _warn_of_hidden_writes(self, function_name: str) -> None:
-        # Reads are repeatable and atomic, and only the tokens know the keys that were read.
-        if self._has_commit_after_call:
-            stand_ins.warn_once(
-                "a plan has committed by itself before %s, which misses that commit if an earlier call "
-                "has read one of its keys: write before the first call, to new keys, or in a function",
-                function_name,
-            )
-        if self._has_foreign_commit:
-            stand_ins.warn_once(
-                "a plan has committed on another sidecar before %s, which may miss that commit even if "
-                "the store is the same: write with the client of the plan",
-                function_name,
-            )
-        around = [block.attempt for block in nesting.open_blocks() if block.concerns_caller()]
-        # Only the sidecar knows what the tokens of earlier steps hold.
-        if any(attempt._writes or attempt.earlier for attempt in around):
-            stand_ins.warn_once(
-                "%s sees no writes of the transaction around its plan, which the plan's maps "
-                "and decorated functions join: run the plan after that transaction",
-                function_name,
-            )
-
-    def warn_of_conflict(self, key: str | None) -> None:
-        """Name the plan as the possible winner of its own conflict."""
-        if self._has_commit_after_call:
-            stand_ins.warn_once(
-                "a plan has committed by itself, and has then lost a conflict on %r. If it has written "
-                "that key, it does so again in each try: write the key in a function",
-                key or "",
-            )
+    def _warn(self, text: str) -> None:
+        stand_ins.warn_once(text, self._plan_name)

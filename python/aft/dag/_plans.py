@@ -187,6 +187,7 @@ class Schedule:
         timeout_s: float,
         reruns: Reruns,
         reads: Reads,
+        plan_name: str,
     ) -> None:
         self._client = client
         self._is_sealed = is_sealed(token)
@@ -203,7 +204,7 @@ class Schedule:
         self._awaited = 0
         #: The plan's value with its branches, in a list. Empty until all calls have ended.
         self._returned: list[Any] = []
-        self.own_commits = OwnCommits(client)
+        self._own_commits = OwnCommits(client, plan_name)
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -222,7 +223,7 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            with telling(self.own_commits.note):
+            with telling(self._own_commits.note):
                 returned = calls.call_function(plan)
             value = self._join(returned)
             self._check_all_joined()
@@ -339,7 +340,7 @@ class Schedule:
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
         reads: Reads = "alone" if is_alone and not self._is_row else self._reads
-        after = self.own_commits.for_call(name_of(waiting.function))
+        after = self._own_commits.for_call()
         task = Task(
             waiting.function,
             args,
@@ -350,7 +351,7 @@ class Schedule:
             waiting.chain,
             reads,
             after,
-            self.own_commits.needs_fresh_reads,
+            self._own_commits.needs_fresh_reads,
         )
         waiting.runs += 1
         future = self._platform.start(task)
@@ -576,6 +577,7 @@ def run(
     run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
         lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
     )
+    plan_name = getattr(plan, "__qualname__", type(plan).__name__)
     first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
     reads: Reads = "moment"
@@ -587,8 +589,6 @@ def run(
         dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, Level.READ_ATOMIC)
         failure = dag.last_error
         reruns.tries += not needs_row(failure)
-        if schedule is not None and isinstance(failure, Conflict):
-            schedule.own_commits.warn_of_conflict(failure.key)
         # A try that needs a row uses no retry up. So only one such try may end without taking the row.
         if schedule is not None and not (has_needed_row and needs_row(failure)):
             has_needed_row = has_needed_row or needs_row(failure)
@@ -606,7 +606,7 @@ def run(
         with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass
         token = in_trace(txn.token, _telemetry.traceparent())
-        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns, reads)
+        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns, reads, plan_name)
         try:
             return run_plan(schedule)
         except BaseException as error:

@@ -121,7 +121,7 @@ def test_a_commit_between_calls_gets_a_warning(caplog, between):
 
     client.put("batch", b"1")
     dag.run(plan, client=client)
-    assert ("if an earlier call has read" in caplog.text) == (between == "put")
+    assert ("by itself after a call" in caplog.text) == (between == "put")
 
 
 def test_a_plan_that_conflicts_with_itself_gets_a_warning(caplog):
@@ -134,7 +134,7 @@ def test_a_plan_that_conflicts_with_itself_gets_a_warning(caplog):
 
     with pytest.raises(aft.Conflict):
         dag.run(plan, client=client, isolation="serializable", retries=1)
-    assert "has then lost a conflict on 'visits'" in caplog.text
+    assert "by itself after a call" in caplog.text
 
 
 def test_a_call_sees_a_commit_that_a_second_client_has_found(nodes, of_plan, on):
@@ -176,7 +176,7 @@ def test_writes_of_a_transaction_around_the_plan_get_a_warning(caplog, writes):
         return dag.call(read, "price")
 
     client.run(lambda _: dag.run(plan, client=client).value)
-    assert ("transaction around its plan" in caplog.text) == writes
+    assert ("transaction around the plan" in caplog.text) == writes
 
 
 @pytest.mark.parametrize("check", ["put_if_absent", "setdefault", "lock"])
@@ -206,4 +206,40 @@ def test_writes_of_earlier_steps_around_the_plan_get_a_warning(caplog):
         txn.put("price", b"30")
     with client.step(txn.token, name="bill"):
         dag.run(lambda: dag.call(read, "price"), client=client)
-    assert "transaction around its plan" in caplog.text
+    assert "transaction around the plan" in caplog.text
+
+
+@pytest.mark.parametrize("way", ["plan", "step without a name"])
+def test_a_function_sees_what_its_client_commits_beside_it(daemon, way):
+    with aft.Client(daemon.ipc) as client:
+
+        @client.function
+        def bill(txn):
+            client.put("price", b"30")
+            return txn.get("price")
+
+        client.put("price", b"10")
+        if way == "plan":
+            price = dag.run(lambda: dag.call(bill), client=client).value
+        else:
+            with client.step() as first:
+                pass
+            with client.step(first.token) as txn:
+                price = bill(txn)
+    assert price == b"30"
+
+
+@pytest.mark.parametrize("check", ["lock", "claim"])
+def test_a_lock_or_a_lost_claim_of_a_plan_gets_a_warning(caplog, check):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+
+    def plan():
+        if check == "claim":
+            return client.put_if_absent("claim", b"") and dag.call(read, "price")
+        with client.lock("price"):
+            return dag.call(read, "price").result()
+
+    client.put("claim", b"")
+    dag.run(plan, client=client)
+    assert "plan has taken a lock, or has lost a put_if_absent" in caplog.text
