@@ -31,7 +31,6 @@ class _Work(NamedTuple):
 
     function: Any
     library: Any
-    batching: bool
     runtimes: Dict[str, List[float]]
 
 
@@ -75,6 +74,12 @@ class _Part:
         wanted = {source for _, sources in row[position + 1 :] for source in sources}
         results = {**self.before.results, self.name: own}
         return {name: result for name, result in results.items() if name in wanted}
+
+    @property
+    def takes_lists(self) -> bool:
+        """Whether the call's DAG batches this function. Cloudburst goes by the executor's last pin."""
+        members = self.step.schedule.dag.functions
+        return any(member.batching for member in members if member.name == self.name)
 
     def fail(self, error: BaseException) -> None:
         """End the attempt after an error."""
@@ -134,7 +139,7 @@ class DagCalls:
             self._batches.follow(schedules)
         plans = [_plan_of(schedule) for schedule in schedules]
         steps = [Step(schedule, plan, pushers, schedulers) for schedule, plan in zip(schedules, plans)]
-        work = _Work(function, library, batching, runtimes)
+        work = _Work(function, library, runtimes)
         if any(plan.conditional for plan in plans):
             return [self._choose(step, triggers, work) for step, triggers in zip(steps, trigger_sets)]
         parts = [self._part_for(step, triggers) for step, triggers in zip(steps, trigger_sets)]
@@ -178,7 +183,7 @@ class DagCalls:
 
     def _run_and_leave(self, part: _Part, work: _Work, results: Dict[_Part, Any]) -> None:
         if part.failure is None and part not in results:
-            results.update(self._run(part, work.function, work.library, work.batching))
+            results.update(self._run(part, work.function, work.library))
         if part in results:
             self._leave(part, results[part], work.runtimes)
 
@@ -224,9 +229,9 @@ class DagCalls:
         if part.failure is not None:
             self._pass_on(part.step, part.failure)
 
-    def _run(self, part: _Part, function: Any, library: Any, batching: bool) -> Dict[_Part, Any]:
+    def _run(self, part: _Part, function: Any, library: Any) -> Dict[_Part, Any]:
         """Run a function for one call. There is no result if the function has to wait."""
-        run = self._functions.run_in_batch_of_one if batching else self._functions.run
+        run = self._functions.run_in_batch_of_one if part.takes_lists else self._functions.run
         arguments = self._functions.load(part.arguments())
         try:
             return {part: run(part.name, function, part.transaction, arguments, library)}
@@ -272,6 +277,7 @@ class DagCalls:
         """Run a function once for several calls, if that is possible."""
         # A death during a batch would not show which call is the cause.
         parts = [part for part in parts if part.failure is None and not part.step.plan.deaths]
+        parts = [part for part in parts if part.takes_lists]
         if len(parts) < 2:
             return {}
         transactions = [part.transaction for part in parts]

@@ -2,7 +2,7 @@
 
 import logging
 import pickle
-from typing import Any, Callable
+from typing import Any, Callable, Dict
 
 from ._errors import as_plain_errors
 
@@ -49,11 +49,15 @@ def surviving_errors(retrieve: Callable[..., Any]) -> Callable[..., Any]:
 
     Cloudburst's executor would end, and its scheduler would send the pin to one after the other.
     """
+    pinned: Dict[str, Any] = {}
 
-    def retrieve_for_pin(*arguments: Any, **options: Any) -> Any:
-        try:
-            return retrieve(*arguments, **options)
-        except (Exception, SystemExit):
-            return _Unloaded(lambda: retrieve(*arguments, **options))
+    def retrieve_for_pin(name: str, *arguments: Any, **options: Any) -> Any:
+        # For a second DAG, Cloudburst would run the constructor again, and keep the first instance.
+        if not pinned.get(name):
+            try:
+                pinned[name] = retrieve(name, *arguments, **options)
+            except (Exception, SystemExit):
+                pinned[name] = _Unloaded(lambda: retrieve(name, *arguments, **options))
+        return pinned[name]
 
     return retrieve_for_pin

@@ -10,6 +10,7 @@ import pytest
 import zmq
 
 from aft_cloudburst._deployments import Deployments
+from aft_cloudburst._loading import surviving_errors
 from aft_cloudburst._peers import FORWARDED
 from aft_cloudburst._pin_labels import LOADING, PIN, Label, label_of, new_pin_id
 from aft_cloudburst._pinning import Pinning
@@ -214,3 +215,9 @@ def test_a_pickle_that_arrives_as_bytes_gets_a_warning(caplog, data, warns):
     with pytest.raises((ImportError, AttributeError, ValueError)):
         load(None, data)
     assert ("bytes of its pickle" in caplog.text) == warns
+
+
+def test_a_second_pin_of_a_function_runs_no_constructor():
+    instances = iter(["first", "second", "third"])
+    retrieve = surviving_errors(lambda name: next(instances))
+    assert [retrieve(name) for name in ("pay", "pay", "ship")] == ["first", "first", "second"]

@@ -76,3 +76,13 @@ def test_a_pinned_function_that_cannot_be_loaded_fails_only_its_calls(cloudburst
     assert cloudburst.run(cloudburst.dag("b").call({}))["name"] == "b"
     register(cloudburst, dag.name + "a", True)
     assert cloudburst.run(dag.call({})) is True
+
+
+def test_each_dag_says_whether_its_function_takes_lists(cloudburst):
+    batched = cloudburst.dag("a", batched="a")
+    plain = cloudburst.twin(batched, batching=False)
+    for _ in range(4):
+        assert cloudburst.run(batched.call({}))["batch"] == 1
+        call = batched.call({})
+        call.name = plain.name
+        assert "batch" not in cloudburst.run(call)

@@ -278,9 +278,11 @@ class Cloudburst:
         assert self._ask(_CREATE_DAG, message).success
         return dag
 
-    def twin(self, dag: Dag) -> Dag:
+    def twin(self, dag: Dag, batching: bool | None = None) -> Dag:
         """Register another DAG with the same functions."""
         message = messages().Dag(name=uuid.uuid4().hex, functions=self._dags[dag.name].functions)
+        for member in message.functions if batching is not None else ():
+            member.batching = batching
         assert self._ask(_CREATE_DAG, message).success
         return Dag(message.name, dag.letters)
 
