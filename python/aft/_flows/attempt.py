@@ -132,8 +132,10 @@ class Attempt(Operations):
         self._isolation = max(self._isolation, level)
 
     def note_commit_beside(self) -> None:
-        """Let a later step see what its function has committed apart. It may prefer older versions."""
-        if self.earlier and self.is_running and "fresh" in self._sidecar.features:
+        """Let the function of a plan see what it has committed apart: it may prefer older versions."""
+        # Fresh reads can keep branches from agreeing. Only a plan cures that, by running in a row.
+        is_of_plan = self.function is not None and self.function.call > 0
+        if is_of_plan and self.is_running and "fresh" in self._sidecar.features:
             self.read_fresh_from_now()
 
     def note_call(self) -> object:

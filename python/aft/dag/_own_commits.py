@@ -23,6 +23,10 @@ _OF_LATE_COMMIT = (
     "the old value, overwrite the new one, or conflict in each try: write before the first call, to new "
     "keys, or in a function"
 )
+_OF_RERUN = (
+    "the plan %s runs again, and finds what it has committed by itself. If that was a claim, the plan "
+    "takes its work for done: let id= make the work take effect once"
+)
 _OF_OUTER_WRITES = (
     "the calls of %s see no writes of the transaction around the plan, which the plan's maps and "
     "decorated functions join: run the plan after that transaction"
@@ -68,6 +72,11 @@ class OwnCommits:
             self._warn(_OF_OUTER_WRITES)
         commits = self._session.commits()
         return Token(commits=commits) if commits else None
+
+    def note_rerun(self) -> None:
+        """Note that a further try follows this one."""
+        if self._session.commits():
+            self._warn(_OF_RERUN)
 
     def _is_of_store(self, session: Session) -> bool:
         if session is self._client._settings.session:

@@ -204,7 +204,7 @@ class Schedule:
         self._awaited = 0
         #: The plan's value with its branches, in a list. Empty until all calls have ended.
         self._returned: list[Any] = []
-        self._own_commits = OwnCommits(client, plan_name)
+        self.own_commits = OwnCommits(client, plan_name)
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -223,7 +223,7 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            with telling(self._own_commits.note):
+            with telling(self.own_commits.note):
                 returned = calls.call_function(plan)
             value = self._join(returned)
             self._check_all_joined()
@@ -340,7 +340,7 @@ class Schedule:
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
         reads: Reads = "alone" if is_alone and not self._is_row else self._reads
-        after = self._own_commits.for_call()
+        after = self.own_commits.for_call()
         task = Task(
             waiting.function,
             args,
@@ -351,7 +351,7 @@ class Schedule:
             waiting.chain,
             reads,
             after,
-            self._own_commits.needs_fresh_reads,
+            self.own_commits.needs_fresh_reads,
         )
         waiting.runs += 1
         future = self._platform.start(task)
@@ -602,6 +602,8 @@ def run(
 
     def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002
         nonlocal schedule
+        if schedule is not None:
+            schedule.own_commits.note_rerun()
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass

@@ -209,8 +209,7 @@ def test_writes_of_earlier_steps_around_the_plan_get_a_warning(caplog):
     assert "transaction around the plan" in caplog.text
 
 
-@pytest.mark.parametrize("way", ["plan", "step without a name"])
-def test_a_function_sees_what_its_client_commits_beside_it(daemon, way):
+def test_a_function_sees_what_its_client_commits_beside_it(daemon):
     with aft.Client(daemon.ipc) as client:
 
         @client.function
@@ -219,14 +218,39 @@ def test_a_function_sees_what_its_client_commits_beside_it(daemon, way):
             return txn.get("price")
 
         client.put("price", b"10")
-        if way == "plan":
-            price = dag.run(lambda: dag.call(bill), client=client).value
-        else:
-            with client.step() as first:
-                pass
-            with client.step(first.token) as txn:
-                price = bill(txn)
-    assert price == b"30"
+        assert dag.run(lambda: dag.call(bill), client=client).value == b"30"
+
+
+def test_branches_that_note_their_progress_agree_beside_a_writer(daemon):
+    with aft.Client(daemon.ipc) as client, aft.Client(daemon.ipc) as writer:
+
+        def branch(token, name):
+            with client.step(token, name=name) as txn:
+                client.put(f"progress/{name}", b"begun")
+                writer.increment("rate")
+                txn.put(name, txn.get("rate"))
+            return txn.token
+
+        def chain(id):
+            with client.step(id=id, name="begin") as txn:
+                txn.put("order", b"")
+            return aft.Uncommitted(None, [branch(txn.token, name) for name in ("left", "right")])
+
+        writer.increment("rate")
+        client.run_dag(chain, retries=2)
+        assert client.get("left") == client.get("right")
+
+
+def test_a_plan_that_runs_again_after_its_own_commit_gets_a_warning(caplog):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+    count = dag.function(lambda txn: txn.put("count", b"%d" % (int(txn.get("count") or 0) + 1)))
+
+    def plan():
+        return client.increment("claim") == 1 and [dag.call(count), dag.call(count)]
+
+    dag.run(plan, client=client)
+    assert "runs again, and finds what it has committed" in caplog.text
 
 
 @pytest.mark.parametrize("check", ["lock", "claim"])
