@@ -5,13 +5,13 @@ import time
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
 from ._answers import Answers
+from ._batch_size import BatchSize
 from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe, log_failure
 from ._joins import joined, warn_of_conditional_member
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, Handover, Plan
-from ._repairs import BatchSize
 from ._session import decode, encode
 from ._siblings import SiblingNews
 from ._sidecar import Sidecar
@@ -119,7 +119,7 @@ class DagCalls:
         self._aside: Dict[Tuple[str, ...], _Part] = {}
         #: The functions of conditional DAGs that still expect triggers.
         self._choices: Dict[Tuple[str, ...], Choice] = {}
-        self._batches = BatchSize(cloudburst.server)
+        self._batches = BatchSize(cloudburst.server, cloudburst.messages.MULTIEXEC)
 
     def execute(
         self,

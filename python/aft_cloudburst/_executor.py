@@ -9,7 +9,7 @@ from ._copies import Copies
 from ._dag import DagCalls
 from ._functions import Functions
 from ._link import Link, Pushers
-from ._loading import naming_causes, surviving_errors
+from ._loading import surviving_errors
 from ._pinning import Pinning
 from ._repairs import repair_empty_receives, spare_empty_inboxes
 from ._sidecar import Sidecar
@@ -50,7 +50,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         spare_empty_inboxes(server.CloudburstUserLibrary)
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
     utils = cloudburst.executor_utils
-    utils.retrieve_function = surviving_errors(naming_causes(utils.retrieve_function))
+    utils.retrieve_function = surviving_errors(functions.find_for_pin)
     if hasattr(server, "pin"):
         server.pin = Pinning(server.pin).handle
     cloudburst.call._resolve_ref_normal = functions.references.resolve

@@ -1,6 +1,7 @@
 """Loads and runs the functions of users."""
 
 import logging
+import uuid
 from typing import Any, Iterable, List, Optional, Sequence, Set
 
 from ._code import RegisteredCode
@@ -33,6 +34,11 @@ class Functions:
         """Give the function of a single call, or ``None``. Does not wait for a sidecar."""
         self._tag(library)
         return self._code.find(name, registration, library)
+
+    def find_for_pin(self, name: str, _kvs: Any, library: Any, *_more: Any, **_options: Any) -> Any:
+        """Replace Cloudburst's ``retrieve_function``. Pins and single calls share a class's instance."""
+        # An unknown mark makes the executor compare its code with the store.
+        return self.find(name, uuid.uuid4().hex, library)
 
     def load(self, arguments: Iterable[Any]) -> List[Any]:
         """Decode arguments."""

@@ -88,23 +88,6 @@ def spare_empty_inboxes(library_class: Any) -> None:
     library_class.close = close
 
 
-class BatchSize:
-    """Allows batches only while no call has waited for several triggers on this executor.
-
-    Cloudburst's main loop drops a call of a batch if some of its triggers are still missing.
-    """
-
-    def __init__(self, server: Any) -> None:
-        self._server, self._size = server, server.BATCH_SIZE_MAX
-        server.BATCH_SIZE_MAX = 1
-
-    def follow(self, schedules: List[Any]) -> None:
-        """Take note of calls that are about to run."""
-        if any(len(schedule.triggers) > 1 for schedule in schedules):
-            self._size = 1
-        self._server.BATCH_SIZE_MAX = self._size
-
-
 class _Random(random.Random):
     """Cloudburst's own generator makes a system call for each draw."""
 

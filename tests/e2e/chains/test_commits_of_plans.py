@@ -231,8 +231,8 @@ def test_branches_that_note_their_progress_agree_beside_a_writer(daemon):
                 txn.put(name, txn.get("rate"))
             return txn.token
 
-        def chain(id):
-            with client.step(id=id, name="begin") as txn:
+        def chain(order):
+            with client.step(id=order, name="begin") as txn:
                 txn.put("order", b"")
             return aft.Uncommitted(None, [branch(txn.token, name) for name in ("left", "right")])
 
