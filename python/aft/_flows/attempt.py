@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from aft import _telemetry, results
-from aft._flows import hand_over, outcomes, retries
+from aft._flows import context, hand_over, outcomes, retries
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
@@ -350,6 +350,7 @@ class Attempt(Operations):
             self._log_warnings(reply)
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
+        context.note_writes(self.settings.session, self.written)
         if self._callbacks:
             self.has_callbacks_due = True
 

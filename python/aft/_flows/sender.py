@@ -121,6 +121,8 @@ class Sender:
     _has_waited = False
     _has_missing = False
     """Whether `_read` may have missing keys. They may appear, so they stay only until the next reply."""
+    keys_beside: set[str] | None = None
+    """What the function has committed beside this attempt. Only the reads of these keys are fresh."""
     _writes = 0
     """Number of writes that have begun."""
     _written_bytes = 0
@@ -228,6 +230,7 @@ class Sender:
             not self.name
             or key in self.written
             or key in self._read
+            or self.keys_beside
             or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
@@ -254,6 +257,7 @@ class Sender:
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
+            or self.keys_beside
         ):
             return None
         step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)

@@ -43,6 +43,7 @@ class OwnCommits:
         self._client = client
         self._plan_name = plan_name
         self._session = Session()
+        self._has_committed = False
         self._has_started_call = False
         #: Whether the plan has relied on commits that no token names, as by a write without a change.
         self.needs_fresh_reads = False
@@ -53,6 +54,8 @@ class OwnCommits:
             return
         if commit is None:
             self._warn(_OF_CHECK)
+        # A transaction without writes can be a claim, too: by its id.
+        self._has_committed = self._has_committed or commit is not None
         if commit is None or session_of_commit(commit) is None:
             self.needs_fresh_reads = True
         elif not self._is_of_store(session):
@@ -75,7 +78,7 @@ class OwnCommits:
 
     def note_rerun(self) -> None:
         """Note that a further try follows this one."""
-        if self._session.commits():
+        if self._has_committed:
             self._warn(_OF_RERUN)
 
     def _is_of_store(self, session: Session) -> bool:

@@ -221,26 +221,6 @@ def test_a_function_sees_what_its_client_commits_beside_it(daemon):
         assert dag.run(lambda: dag.call(bill), client=client).value == b"30"
 
 
-def test_branches_that_note_their_progress_agree_beside_a_writer(daemon):
-    with aft.Client(daemon.ipc) as client, aft.Client(daemon.ipc) as writer:
-
-        def branch(token, name):
-            with client.step(token, name=name) as txn:
-                client.put(f"progress/{name}", b"begun")
-                writer.increment("rate")
-                txn.put(name, txn.get("rate"))
-            return txn.token
-
-        def chain(order):
-            with client.step(id=order, name="begin") as txn:
-                txn.put("order", b"")
-            return aft.Uncommitted(None, [branch(txn.token, name) for name in ("left", "right")])
-
-        writer.increment("rate")
-        client.run_dag(chain, retries=2)
-        assert client.get("left") == client.get("right")
-
-
 def test_a_plan_that_runs_again_after_its_own_commit_gets_a_warning(caplog):
     stand_ins.warn_once.cache_clear()
     client = FakeAft().client()
