@@ -221,13 +221,19 @@ def test_a_function_sees_what_its_client_commits_beside_it(daemon):
         assert dag.run(lambda: dag.call(bill), client=client).value == b"30"
 
 
-def test_a_plan_that_runs_again_after_its_own_commit_gets_a_warning(caplog):
+@pytest.mark.parametrize("claim", ["increment", "id"])
+def test_a_plan_that_runs_again_after_its_own_commit_gets_a_warning(caplog, claim):
     stand_ins.warn_once.cache_clear()
     client = FakeAft().client()
     count = dag.function(lambda txn: txn.put("count", b"%d" % (int(txn.get("count") or 0) + 1)))
 
+    def is_first():
+        if claim == "id":
+            return not client.run(lambda _: None, id="claim").replayed
+        return client.increment("claim") == 1
+
     def plan():
-        return client.increment("claim") == 1 and [dag.call(count), dag.call(count)]
+        return is_first() and [dag.call(count), dag.call(count)]
 
     dag.run(plan, client=client)
     assert "runs again, and finds what it has committed" in caplog.text
