@@ -208,7 +208,7 @@ def test_an_executor_reports_while_it_loads(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("data", "warns"), [(b"\x80\x03cshop\nDeclined\n.", True), (b"\x80 raw.", False)]
+    ("data", "warns"), [(b"\x80\x03cno_such_module\nDeclined\n.", True), (b"\x80 raw.", False)]
 )
 def test_a_pickle_that_arrives_as_bytes_gets_a_warning(caplog, data, warns):
     load = warning_of_lost_objects(lambda _, data: pickle.loads(data))
