@@ -267,7 +267,7 @@ class Dispatcher:
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         decision = b""
         with self._lock:
-            needs_answer = kind in (link.COMMITTING, link.RUNS, link.WANTS_NEWS)
+            needs_answer = kind in (link.COMMITTING, link.MERGING, link.RUNS, link.WANTS_NEWS)
             if kind == link.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
                 decision = self._decide(name, link.Intent.decode(more[0])) if more else b""
@@ -289,6 +289,8 @@ class Dispatcher:
                 self._end_try(name.decode())
             elif kind == link.NEWS:
                 self._tries.note_news(name.decode(), more[0])
+            elif kind == link.MERGING:
+                self._tries.note_news(more[0].decode(), more[1])
             elif kind == link.WANTS_NEWS:
                 decision = self._tries.news_of(more[0].decode()).encode()
             elif kind == link.ASIDE:

@@ -31,6 +31,8 @@ GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 ENDED = b"ended"
 #: To a scheduler, with the name of a try and `SiblingNews`.
 NEWS = b"news"
+#: To a scheduler, with a name, that of a try, and the `SiblingNews` of a merge that waits for the answer.
+MERGING = b"merging"
 #: To a scheduler, with a name and that of a try. The decision has all `SiblingNews` of that try.
 WANTS_NEWS = b"wants news"
 #: To a scheduler, with the name of a try: it waits for a reference.
@@ -195,8 +197,11 @@ class Link:
         self._tell(ASIDE, try_name.encode())
 
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
-        """Tell the schedulers which members a try would leave if its executor died."""
-        self.tell_news(try_name, SiblingNews(merged=members))
+        """Return when the schedulers know these members. A crash would drop an unsent message."""
+        with self._lock:
+            name = self._next_name()
+            self._ask(MERGING, name, try_name.encode(), SiblingNews(merged=members).encode())
+            self.wait_until_noted(name)
 
     def tell_news(self, try_name: str, news: SiblingNews) -> None:
         """Leave news with the schedulers, for a sibling that waits."""
@@ -270,9 +275,8 @@ class ChildLink:
         return self._connected().ask_for_news(try_name)
 
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
-        """Return when the schedulers know the members. The child's exit would drop an unsent message."""
+        """See `Link.tell_merge`."""
         self._connected().tell_merge(try_name, members)
-        self.ask_for_news(try_name)
 
     def _connected(self) -> Link:
         # The threads of the parent's context do not exist here.

@@ -1,4 +1,4 @@
-"""What Cloudburst needs to run with newer libraries, without the original AFT, and to lose no call."""
+"""What Cloudburst needs to run with newer libraries, and without the original AFT."""
 
 import functools
 import logging

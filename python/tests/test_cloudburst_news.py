@@ -1,7 +1,11 @@
 """What a scheduler tells a try about the members that other tries have merged."""
 
+import functools
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+from aft_cloudburst import _link
+from aft_cloudburst._dispatcher import Dispatcher
 from aft_cloudburst._plan import Plan
 from aft_cloudburst._siblings import SiblingNews
 from aft_cloudburst._tries import Tries, Try
@@ -17,3 +21,24 @@ def test_a_successor_learns_of_a_member_that_an_abandoned_try_adds_late():
     assert tries.news_of("old").has_failed
     tries.note_news("new", merge)
     assert tries.news_of("new").left == set()
+
+
+def test_the_scheduler_knows_a_member_before_the_store_gets_it(monkeypatch):
+    monkeypatch.setattr(Dispatcher, "_run", lambda _: None)
+    dispatcher = Dispatcher("tcp://127.0.0.1:*", 60, None, None)
+    port = int(dispatcher._socket.last_endpoint.rpartition(b":")[2])
+    monkeypatch.setattr(_link, "connect", functools.partial(_link.connect, port=port))
+    monkeypatch.setattr(_link, "_ANSWER_S", 60)
+    placed = Try(SimpleNamespace(call_id="vote"), Plan(try_name="first"), {"": "node:0"}, "")
+    dispatcher.add(placed)
+    link = _link.Link(["127.0.0.1"], "node:0")
+
+    def known_at_merge():
+        link.tell_merge("first", [("voters", 7)])
+        return set(placed.news.merged)
+
+    with dispatcher._socket, link._sockets["127.0.0.1"], ThreadPoolExecutor() as threads:
+        known = threads.submit(known_at_merge)
+        assert dispatcher._socket.poll(60_000)
+        dispatcher._handle_arrived()
+        assert known.result() == {("voters", 7)}
