@@ -31,7 +31,7 @@ GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 ENDED = b"ended"
 #: To a scheduler, with the name of a try and `SiblingNews`.
 NEWS = b"news"
-#: To a scheduler, with a name, that of a try, and the `SiblingNews` of a merge that waits for the answer.
+#: To a scheduler, with a name, that of a try, and `SiblingNews`. The merge waits for the answer.
 MERGING = b"merging"
 #: To a scheduler, with a name and that of a try. The decision has all `SiblingNews` of that try.
 WANTS_NEWS = b"wants news"
