@@ -8,6 +8,7 @@ import { randomBytes } from "./ids.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
 import { STATES } from "./messages.js";
 import { fenceStep, isolationOf } from "./options.js";
+import { SideCommits } from "./side_commits.js";
 import { type Call, type Sidecar, ifRepeatable } from "./sidecar.js";
 import { TRACE_CHARS, type Token, charsOf, readToken, sessionInToken, writeToken } from "./tokens.js";
 
@@ -41,6 +42,7 @@ export class Attempt {
   #attempt?: string;
   #isolation: number;
   readonly #fence?: Step;
+  readonly #beside?: SideCommits;
   #branch?: Buffer;
   #hasAdded = false;
   #hasReturned = false;
@@ -66,6 +68,7 @@ export class Attempt {
   ) {
     this.#isolation = isolationOf(call.options.isolation);
     this.#fence = fenceStep(call.options.lock);
+    if (chainStep?.tokens) this.#beside = new SideCommits(sidecar);
   }
 
   /** Comes with the first reason why the attempt cannot commit. */
@@ -82,8 +85,9 @@ export class Attempt {
     let onSignal = (): void => {};
     const stopped = signal && new Promise<never>((_, reject) => (onSignal = () => reject(this.#fail(signal.reason))));
     signal?.addEventListener("abort", onSignal);
+    const start = (): T | Promise<T> => (this.#beside ? this.#beside.collect(work) : work());
     try {
-      return await (stopped ? Promise.race([stopped, (async () => work())()]) : work());
+      return await (stopped ? Promise.race([stopped, (async () => start())()]) : start());
     } finally {
       this.#hasReturned = true;
       signal?.removeEventListener("abort", onSignal);
@@ -166,6 +170,7 @@ export class Attempt {
     return this.#ofFunction(async () => {
       for (const { key } of step.put?.changes ?? []) this.#readAhead.delete(key!);
       this.#noteAddition(step.accumulate);
+      SideCommits.note(this.sidecar, step, this.#beside);
       const isDue = this.#attempt && performance.now() - this.#lastRequestAt > BUFFER_FOR_MS;
       const grown = this.#bufferWith(step);
       if (!grown || isDue) return void (await this.#take(step));
@@ -331,10 +336,12 @@ export class Attempt {
 
   async #take(step: Step): Promise<StepResult> {
     this.#noteAddition(step.add);
+    if (step.add) SideCommits.note(this.sidecar, step, this.#beside);
     // The reply may show a key that was missing.
     for (const [key, { value }] of this.#readAhead) if (value === undefined) this.#readAhead.delete(key);
     if (this.#buffer.steps.length > 0 && !this.#bufferWith(step)) await this.#send();
-    return (await this.#send(step)).results?.at(-1) ?? {};
+    const isFresh = this.#beside?.concern(step) && this.sidecar.limits?.features?.includes("fresh");
+    return (await this.#send(step, isFresh ? { fresh: true } : undefined)).results?.at(-1) ?? {};
   }
 
   /** The size of the buffer with a further step. `undefined` if one request should not take both. */

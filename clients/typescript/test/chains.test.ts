@@ -205,3 +205,36 @@ onBoth("an undefined amount is refused", async (client) => {
   const added = client.run((txn) => txn.add("revenue", order.amount));
   await assert.rejects(added, { reason: "amount" });
 });
+
+const SIDE_COMMITS: Record<string, (client: Client, key: string) => Promise<unknown>> = {
+  put: (client, key) => client.put(key, "30"),
+  increment: (client, key) => client.increment(key, 30),
+  run: (client, key) => client.run((txn) => txn.put(key, "30")),
+};
+
+onBoth("a step that prefers a moment sees what its function commits beside it", async (client) => {
+  for (const [name, commit] of Object.entries(SIDE_COMMITS)) {
+    const { token } = await client.step(nothing);
+    const read = async (txn: Transaction) => {
+      await commit(client, `${name}/get`);
+      await commit(client, `${name}/scan`);
+      const seen = [String(await txn.get(`${name}/get`))];
+      for await (const [, value] of txn.scan(`${name}/scan`)) seen.push(String(value));
+      return seen;
+    };
+    assert.deepEqual((await client.step(read, { tokens: token })).value, ["30", "30"], name);
+  }
+});
+
+onBoth("a step keeps its moment beside other work of its client", async (client) => {
+  await client.put("rate", "1");
+  const { token } = await client.step(nothing);
+  let begin = (): void => {};
+  const written = new Promise<void>((resolve) => (begin = resolve)).then(() => client.put("rate", "2"));
+  const read = async (txn: Transaction) => {
+    begin();
+    await written;
+    return String(await txn.get("rate"));
+  };
+  assert.equal((await client.step(read, { tokens: token })).value, "1");
+});
