@@ -7,7 +7,8 @@ from typing import Any
 from aft._flows import nesting, stand_ins
 from aft._flows.session import Session
 from aft.client import Client
-from aft.dag._tasks import is_in_function
+from aft.dag._side_commits import SideCommits
+from aft.dag._tasks import Reply, is_in_function
 from aft.tokens import Token, session_of_commit
 
 _OF_CHECK = (
@@ -27,6 +28,10 @@ _OF_RERUN = (
     "the plan %s runs again, and finds what it has committed by itself. If that was a claim, the plan "
     "takes its work for done: let id= make the work take effect once"
 )
+_OF_RERUN_OF_FUNCTION = (
+    "the plan %s runs again, and one of its functions finds what it has committed beside its txn. If "
+    "that was a claim, the function takes its work for done: make the claim through txn"
+)
 _OF_OUTER_WRITES = (
     "the calls of %s see no writes of the transaction around the plan, which the plan's maps and "
     "decorated functions join: run the plan after that transaction"
@@ -34,37 +39,45 @@ _OF_OUTER_WRITES = (
 
 
 class OwnCommits:
-    """The commits of one try at a plan, in the plan's own context.
-
-    Those of other threads stay out: a busy client would keep the branches from agreeing.
-    """
+    """The side commits of one try at a plan, with the warnings for those that its calls may miss."""
 
     def __init__(self, client: Client[Any], plan_name: str) -> None:
         self._client = client
         self._plan_name = plan_name
-        self._session = Session()
+        self._commits = SideCommits(client)
         self._has_committed = False
+        self._has_function_committed = False
         self._has_started_call = False
-        #: Whether the plan has relied on commits that no token names, as by a write without a change.
-        self.needs_fresh_reads = False
+
+    @property
+    def needs_fresh_reads(self) -> bool:
+        """See `SideCommits.needs_fresh_reads`."""
+        return self._commits.needs_fresh_reads
 
     def note(self, commit: bytes | None, session: Session) -> None:
         """Take a commit or a check of any client."""
         if is_in_function.get():
             return
+        self._commits.note(commit, session)
         if commit is None:
             self._warn(_OF_CHECK)
+            return
         # A transaction without writes can be a claim, too: by its id.
-        self._has_committed = self._has_committed or commit is not None
-        if commit is None or session_of_commit(commit) is None:
-            self.needs_fresh_reads = True
-        elif not self._is_of_store(session):
+        self._has_committed = True
+        if session_of_commit(commit) is None:
+            return
+        if not self._commits.is_of_store(session):
             self._warn(_OF_OTHER_SIDECAR)
-        else:
-            self._session.add_quietly(commit, False)
-            # Only the tokens know the keys that the calls have used.
-            if self._has_started_call:
-                self._warn(_OF_LATE_COMMIT)
+        # Only the tokens know the keys that the calls have used.
+        elif self._has_started_call:
+            self._warn(_OF_LATE_COMMIT)
+
+    def note_reply(self, reply: Reply) -> None:
+        """Show the side commits of a function to the later calls, and to the plan's client."""
+        self._commits.add(reply._after, reply._fresh)
+        for commit in reply._after.commits if reply._after else ():
+            self._client._settings.session.add_quietly(commit, False)
+        self._has_function_committed = self._has_function_committed or reply._after is not None
 
     def for_call(self) -> Token | None:
         """Give the commits that a call must see."""
@@ -73,20 +86,14 @@ class OwnCommits:
         # Only the sidecar knows what the tokens of earlier steps hold.
         if any(attempt._writes or attempt.earlier for attempt in around):
             self._warn(_OF_OUTER_WRITES)
-        commits = self._session.commits()
-        return Token(commits=commits) if commits else None
+        return self._commits.token()
 
     def note_rerun(self) -> None:
         """Note that a further try follows this one."""
         if self._has_committed:
             self._warn(_OF_RERUN)
-
-    def _is_of_store(self, session: Session) -> bool:
-        if session is self._client._settings.session:
-            return True
-        transport = session.transport()
-        own = self._client._driver.transport
-        return transport is not None and stand_ins.have_one_store(transport, own)
+        if self._has_function_committed:
+            self._warn(_OF_RERUN_OF_FUNCTION)
 
     def _warn(self, text: str) -> None:
         stand_ins.warn_once(text, self._plan_name)

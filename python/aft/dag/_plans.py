@@ -403,6 +403,7 @@ class Schedule:
             self._run_again(ended, error)
             return
         self._check_row(ended, reply)
+        self.own_commits.note_reply(reply)
         ended.value, ended.token = reply.value, reply.token
         for child in ended.children:
             self._start_if_ready(child)

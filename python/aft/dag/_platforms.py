@@ -14,7 +14,7 @@ import json
 import multiprocessing
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import (
     BrokenExecutor,
     Executor,
@@ -220,7 +220,8 @@ class Handler:
             reply = task.run(self._client)
             if reply.error is None:
                 value = _packed(reply.value, f"the value of {task.name}")
-                return {"aft": FORMAT, "value": value, "token": str(reply.token), **_listed(reply._uses)}
+                more = _listed(reply._uses) | _side_commits(reply._after, reply._fresh)
+                return {"aft": FORMAT, "value": value, "token": str(reply.token), **more}
         except InvalidRequest as error:
             return failed_with(error)
         return {"aft": FORMAT, "error": _described(reply)}
@@ -237,16 +238,13 @@ class Handler:
             } if version == FORMAT and all(isinstance(text, str) for text in texts):
                 branch = more.get("branch", 0)
                 reads: Any = more.get("reads")
-                after: Any = more.get("after")
-                fresh: Any = more.get("fresh", False)
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
         if not isinstance(branch, int) or not 0 <= branch <= max(number, 0) < 1 << 63:
             raise InvalidRequest("the branch of the event is not the number of a call")
         if reads is not None and not (reads in get_args(Reads) and 0 < number < 1 << 32):
             raise InvalidRequest("the reads or the number of the event are not those of a call")
-        if not isinstance(after, str | None):
-            raise InvalidRequest("the field after of the event is not the text of a token")
+        after, fresh = _side_commits_in(more)
         if name not in self._functions:
             raise InvalidRequest(
                 f"this worker does not serve the function {quoted(name)}: give the worker its module, "
@@ -263,8 +261,8 @@ class Handler:
                     number,
                     branch=branch,
                     reads=reads,
-                    after=None if after is None else Token.parse(after),
-                    fresh=checked_fresh(fresh),
+                    after=after,
+                    fresh=fresh,
                 )
         raise InvalidRequest("the arguments of the event are not a list and an object")
 
@@ -287,8 +285,7 @@ class ThreadedPlatform:
             "number": task.number,
             "branch": task.branch,
             "reads": task.reads,
-            **({} if task.after is None else {"after": str(task.after)}),
-            **({"fresh": True} if task.fresh else {}),
+            **_side_commits(task.after, task.fresh),
             # Tells a rerun from a recorded request.
             "run": os.urandom(8).hex(),
         }
@@ -342,7 +339,9 @@ def reply_in(response: object, task: Task) -> Reply:
         case {"aft": 1, "value": str(value), "token": str(text), **rest}:
             token = Token.parse(text)
             tokens_of_one_transaction((task.tokens[0], token))
-            return Reply(_unpacked(value), token, _uses=_uses_in(rest.get("uses")))
+            after, fresh = _side_commits_in(rest)
+            uses = _uses_in(rest.get("uses"))
+            return Reply(_unpacked(value), token, _uses=uses, _after=after, _fresh=fresh)
         case {"aft": 1, "error": {"kind": str(kind), "message": str(message), **rest}}:
             error: AftError = FunctionFailed(f"{task.name} raised {kind}: {message}", task.id, kind)
             if restored := _RESTORED.get(str(rest.get("aft_kind"))):
@@ -356,6 +355,17 @@ def reply_in(response: object, task: Task) -> Reply:
                 error = AlreadyCommitted(message, error.id, Token.parse(session))
             return Reply(error=error, traceback=str(rest.get("traceback", "")))
     raise InvalidRequest(f"{task.name} got no response of aft.dag, but {quoted(str(response))}", task.id)
+
+
+def _side_commits(after: Token | None, fresh: bool) -> Json:
+    return ({} if after is None else {"after": str(after)}) | ({"fresh": True} if fresh else {})
+
+
+def _side_commits_in(fields: Mapping[Any, Any]) -> tuple[Token | None, bool]:
+    after = fields.get("after")
+    if not isinstance(after, str | None):
+        raise InvalidRequest("the field after is not the text of a token")
+    return None if after is None else Token.parse(after), checked_fresh(fields.get("fresh", False))
 
 
 def _listed(uses: KeyUses | None) -> Json:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import importlib
 import pickle
 import traceback
@@ -15,12 +16,13 @@ from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 from aft import _telemetry
 from aft._flows import stand_ins
 from aft._flows.key_uses import KeyUses
-from aft._flows.session import Session
+from aft._flows.session import Session, telling
 from aft._flows.settings import Settings
 from aft._flows.steps import PlannedTokens, Step, label_of
 from aft._functions import calls, defaults
 from aft.client import Client
 from aft.dag import _on_nodes
+from aft.dag._side_commits import SideCommits
 from aft.decorator import default_client
 from aft.errors import AftError, InvalidRequest, TransactionAborted, WrongType
 from aft.ids import id_of_attempt
@@ -215,6 +217,12 @@ class Reply:
 
     _uses: KeyUses | None = None
 
+    _after: Token | None = None
+    """What the function has committed beside its transaction."""
+
+    _fresh: bool = False
+    """Whether the function has relied on commits that no token names."""
+
     @classmethod
     def failed(cls, error: Exception) -> Reply:
         """Make the reply for an error."""
@@ -223,9 +231,10 @@ class Reply:
 
     def __reduce__(self) -> tuple[Any, ...]:
         error = None if self.error is None else _picklable(self.error)
-        # A plan of 0.6.0 knows four fields, and never asks for the fifth.
-        uses = () if self._uses is None else (self._uses,)
-        return Reply, (self.value, self.token, error, self.traceback, *uses)
+        # A plan of 0.6.0 knows four fields, and its tasks leave the others empty.
+        newer = (self._uses, self._after, self._fresh)
+        is_needed = newer != (None, None, False)
+        return Reply, (self.value, self.token, error, self.traceback, *(newer if is_needed else ()))
 
 
 @dataclass(frozen=True)
@@ -253,7 +262,7 @@ class Task:
     """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run in a row."""
 
     after: Token | None = None
-    """The commits that the plan has made by itself before the call. The function sees them."""
+    """What the plan and its ended calls have committed by themselves. The function sees that."""
 
     fresh: bool = False
     """Whether the function sees all earlier commits, since the plan has relied on some of them."""
@@ -281,18 +290,26 @@ class Task:
         try:
             span = _telemetry.dag_span(self.name, first.traceparent)
             with span, _client_for(self.function, client) as own:
-                value, token, uses = self._step(_seeing(self.after, own), may_repeat)
+                beside = SideCommits(own)
+                value, token, uses = self._step(_seeing(self.after, own), may_repeat, beside)
         except Exception as error:
             return Reply.failed(error)
         finally:
             is_in_function.reset(outer)
-        return Reply(value, in_trace(token, first.traceparent), _uses=uses)
+        reply = Reply(value, in_trace(token, first.traceparent), _uses=uses)
+        # A plan of 0.6.0 could not unpickle the further fields.
+        if self.reads is None:
+            return reply
+        return replace(reply, _after=beside.token(), _fresh=beside.needs_fresh_reads)
 
-    def _step(self, client: Client[Any], may_repeat: bool) -> tuple[Any, Token, KeyUses | None]:
+    def _step(
+        self, client: Client[Any], may_repeat: bool, beside: SideCommits
+    ) -> tuple[Any, Token, KeyUses | None]:
+        call = functools.partial(self._call, beside)
         if not is_sealed(self.tokens[0]):
             if may_repeat:
                 _on_nodes.record_delivery(self, client)
-            return *_on_nodes.step(self, client, self._call), None
+            return *_on_nodes.step(self, client, call), None
         tokens = PlannedTokens(self.tokens)
         if self.reads is not None:
             tokens.step = Step(
@@ -303,19 +320,20 @@ class Task:
                 txn._attempt.read_fresh_from_now()
             if self.reads == "row":
                 txn._attempt.record_uses()
-            value = self._call(txn)
+            value = call(txn)
         try:
             return value, txn.token, txn._attempt.uses
         except InvalidRequest as error:
             why = f"{self.name} has returned, but {error.message}: raise an exception to end a plan"
             raise InvalidRequest(why, error.id) from None
 
-    def _call(self, txn: Transaction[Any]) -> Any:
+    def _call(self, beside: SideCommits, txn: Transaction[Any]) -> Any:
         def refuse(*_: object, **__: object) -> NoReturn:
             raise InvalidRequest(f"{self.name} may not commit a part of its DAG: run commits", txn.id)
 
         txn.commit = refuse  # type: ignore[method-assign]
-        return calls.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
+        with telling(beside.note):
+            return calls.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
 
 
 def in_trace(token: Token, traceparent: str) -> Token:

@@ -253,3 +253,53 @@ def test_a_lock_or_a_lost_claim_of_a_plan_gets_a_warning(caplog, check):
     client.put("claim", b"")
     dag.run(plan, client=client)
     assert "plan has taken a lock, or has lost a put_if_absent" in caplog.text
+
+
+@pytest.mark.parametrize("platform", ["Local", "pickle", "JSON"])
+@pytest.mark.parametrize("write", ["put", "lost put_if_absent"])
+def test_later_calls_see_what_a_function_has_committed_beside(of_plan, of_worker, platform, write):
+    key = aft.new_id()
+
+    @dag.function
+    def upload(txn):
+        if write == "put":
+            of_worker.put(key, b"new")
+        else:
+            with ThreadPoolExecutor(1) as rival:
+                rival.submit(of_worker.put, key, b"new").result()
+            assert not of_worker.put_if_absent(key, b"mine")
+
+    def plan():
+        dag.call(upload).result()
+        assert write != "put" or of_plan.get(key) == b"new"
+        return [dag.call(read, key), dag.call(read, key)]
+
+    clients = iter([of_worker, of_plan, of_plan])
+
+    class PicklingReplies:
+        def start(self, task):
+            future = Future()
+            future.set_result(pickle.loads(pickle.dumps(task.run(next(clients)))))
+            return future
+
+    of_plan.put(key, b"old")
+    with dag.Invoker(lambda event: dag.Handler(upload, read, client=next(clients))(event)) as invoker:
+        on = {
+            "Local": dag.Local(of_worker, of_plan, of_plan),
+            "pickle": PicklingReplies(),
+            "JSON": invoker,
+        }
+        assert dag.run(plan, client=of_plan, on=on[platform]).value == [b"new", b"new"]
+
+
+def test_a_plan_that_runs_again_after_the_claim_of_a_function_gets_a_warning(caplog):
+    stand_ins.warn_once.cache_clear()
+    client = FakeAft().client()
+
+    @dag.function
+    def count(txn, name):
+        if client.put_if_absent(name, b""):
+            txn.put("count", b"%d" % (int(txn.get("count") or 0) + 1))
+
+    dag.run(lambda: [dag.call(count, "left"), dag.call(count, "right")], client=client)
+    assert "finds what it has committed beside its txn" in caplog.text
