@@ -18,8 +18,8 @@ pub(super) enum Standing {
     /// The commit does not have all claims. No request that decides it was sent.
     #[default]
     Unclaimed,
-    /// The commit has all claims, and may be decided.
-    InDoubt,
+    /// The commit has got all claims after this number of failovers, and may be decided.
+    InDoubt { failovers: u64 },
 }
 
 type Shared = Arc<tokio::sync::Mutex<Standing>>;
@@ -76,10 +76,10 @@ mod tests {
         let mut first = attempts.enter(&version).await;
         let mut second = Box::pin(attempts.enter(&version));
         assert!((&mut second).now_or_never().is_none());
-        *first.standing = Standing::InDoubt;
+        *first.standing = Standing::InDoubt { failovers: 0 };
         drop(first);
         let mut second = second.await;
-        assert_eq!(*second.standing, Standing::InDoubt);
+        assert_eq!(*second.standing, Standing::InDoubt { failovers: 0 });
         *second.standing = Standing::Unclaimed;
         drop(second);
         assert!(attempts.0.lock().is_empty(), "nothing is kept of a commit that has ended");

@@ -16,6 +16,8 @@
 mod attempts;
 mod key_claims;
 mod store;
+#[cfg(test)]
+mod tests;
 mod turns;
 
 use std::cmp::Ordering;
@@ -79,11 +81,19 @@ impl Claimant {
         }
         let mut attempt = self.attempts.enter(&batch.commit.version).await;
         let is_first = *attempt.standing == Standing::Unclaimed;
-        if is_first && let Err(why) = self.claim(store, batch).await {
-            return self.not_claimed(store, batch, why).await;
-        }
-        *attempt.standing = Standing::InDoubt;
-        let decided = decide.await;
+        let decided = match self.claim_after_failovers(store, batch, *attempt.standing).await {
+            Ok(standing) => {
+                *attempt.standing = standing;
+                decide.await
+            }
+            Err(why) if is_first => return self.not_claimed(store, batch, why).await,
+            // An earlier request may still decide the commit, so only an outcome is final.
+            Err(why) if why.is_refusal() => {
+                let outcome = store.give_up(&batch.commit.version).await;
+                outcome.map_err(|error| StorageError::Unconfirmed(error.to_string()))
+            }
+            Err(why) => Err(why),
+        };
         // After a refusal, an earlier request may still decide the commit.
         if decided.as_ref().err().is_none_or(|why| is_first && why.is_refusal()) {
             *attempt.standing = Standing::Unclaimed;
@@ -125,6 +135,23 @@ impl Claimant {
             self.release(store, &batch.commit).await;
         }
         Err(why)
+    }
+
+    /// Gets claims that follow the last known failover. Without its claims, a commit could land below a guarded one.
+    async fn claim_after_failovers(
+        &self,
+        store: &impl ClaimStore,
+        batch: &CommitBatch,
+        mut standing: Standing,
+    ) -> Result<Standing, StorageError> {
+        loop {
+            let needed = Standing::InDoubt { failovers: store.failovers_of_claims() };
+            if standing == needed {
+                return Ok(standing);
+            }
+            self.claim(store, batch).await?;
+            standing = needed;
+        }
     }
 
     /// Claims the written keys, and raises the floors of the keys that the commit relies on.

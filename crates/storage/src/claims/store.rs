@@ -54,6 +54,18 @@ pub trait ClaimStore: Sync {
         false
     }
 
+    /// As [`Storage::failovers`](crate::Storage::failovers), if a failover can take claims and leave their commit possible.
+    #[doc(hidden)]
+    fn failovers_of_claims(&self) -> u64 {
+        0
+    }
+
+    /// Makes ABORTED the outcome of a commit's id, unless that id has an outcome or may have had one. Returns the outcome.
+    #[doc(hidden)]
+    async fn give_up(&self, version: &Version) -> Result<Outcome, StorageError> {
+        Err(StorageError::Unconfirmed(format!("{} has lost its claims", version.writer)))
+    }
+
     /// Whether a read of claims makes the replacements fail that rest on earlier reads, and a failed replacement may still show.
     #[doc(hidden)]
     fn reads_preempt(&self) -> bool {

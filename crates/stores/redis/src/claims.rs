@@ -49,6 +49,15 @@ impl ClaimStore for RedisStore {
         true
     }
 
+    fn failovers_of_claims(&self) -> u64 {
+        // A claim that has waited for the replicas outlasts a failover.
+        if self.options.wait == 0 { self.failovers() } else { 0 }
+    }
+
+    async fn give_up(&self, version: &Version) -> Result<Outcome, StorageError> {
+        Ok(self.abort_commit(version).await?)
+    }
+
     async fn fates(&self, claims: &[Version]) -> Result<Vec<Fate>, StorageError> {
         let outcomes = match self.options.wait {
             0 => self.outcomes(claims.iter()).await?,

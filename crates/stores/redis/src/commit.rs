@@ -16,7 +16,7 @@ use super::{
     names, value_writes,
 };
 use aft_core::reserved::MESSAGES;
-use aft_core::{Commit, Outcome, Timestamp, TransactionId, WrittenKey};
+use aft_core::{Commit, Outcome, Timestamp, TransactionId, Version, WrittenKey};
 use aft_storage::{CommitBatch, StorageError, codec};
 
 /// Upper limit for the first number of a log, for the case that the clock is far ahead. Scores of a sorted set are exact
@@ -200,6 +200,12 @@ impl RedisStore {
     /// Makes ABORTED the outcome of an id, unless the id has one. Refuses if the id may have had an outcome that is forgotten.
     pub(super) async fn abort_unless_forgotten(&self, id: &TransactionId) -> Result<Outcome> {
         self.settle(id, Outcome::Aborted, id.created_ns().map(Timestamp)).await
+    }
+
+    /// Makes ABORTED the outcome of a commit's id, unless the id has one. Refuses if the commit may be forgotten.
+    pub(super) async fn abort_commit(&self, version: &Version) -> Result<Outcome> {
+        let id = version.writer.transaction_id();
+        self.settle(&id, Outcome::Aborted, Some(version.timestamp)).await
     }
 
     /// Makes ABORTED the outcome of an id of any age, unless the id has one. Then its values and claims can go.
