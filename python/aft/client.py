@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, context, counters, messages, nesting, stand_ins
+from aft._flows import autocommit, counters, messages, nesting, stand_ins
 from aft._flows.consumers import Loop
 from aft._flows.locks import LockStatus, lock_status
 from aft._flows.messages import GroupStatus, Message, Peeker
@@ -229,7 +229,7 @@ class Client(Runner[V]):
         elif ttl is None and expires_at is None and not keep_ttl:
             is_plain = type(self) is Client and self._settings.codec is BYTES
             if is_plain and type(value) is bytes and len(value) < CHECKED_BYTES_MIN:
-                self._commit(put_step([(checked_key(key), value, UNLIMITED)]), (key,))
+                self._commit(put_step([(checked_key(key), value, UNLIMITED)]))
             else:
                 self.put_many({key: value})
         else:
@@ -275,10 +275,9 @@ class Client(Runner[V]):
             return
         if size >= CHECKED_BYTES_MIN:
             self._driver.drive(check_sizes(self._driver.transport, values, size, settings.deadline_s))
-        self._commit(put_step([(key, bytes(value), lifetime) for key, value in values.items()]), values)
+        self._commit(put_step([(key, bytes(value), lifetime) for key, value in values.items()]))
 
-    def _commit(self, fields: list[bytes], keys: Iterable[str]) -> None:
-        context.note_writes(self._settings.session, keys)
+    def _commit(self, fields: list[bytes]) -> None:
         if _telemetry.is_on():
             fields.append(_trace_field())
         settings = self._settings

@@ -126,6 +126,25 @@ async fn a_step_without_a_name_sees_the_commits_of_its_client() {
 }
 
 #[tokio::test]
+async fn a_step_sees_its_side_commit_after_branches_have_disagreed() {
+    for (_sidecar, client) in all_ways() {
+        let tokens = reserved(&client, "order").await;
+        let mut branches = Vec::new();
+        for name in ["left", "right"] {
+            put(&client, "rate", name).await;
+            let branch = client.next_step(name, &tokens).await.unwrap();
+            branch.get("rate").await.unwrap();
+            branches.push(branch.hand_on().await.unwrap());
+        }
+        assert_eq!(confirm(&client, &branches, 1).await.unwrap_err().code, ErrorCode::Aborted);
+
+        let branch = client.next_step("left", &reserved(&client, "order").await).await.unwrap();
+        put(&client, "upload", "30").await;
+        assert_eq!(branch.get("upload").await.unwrap().unwrap(), "30");
+    }
+}
+
+#[tokio::test]
 async fn a_token_of_the_greatest_size_goes_on() {
     let mut large = vec![0; 3_100_000];
     fastrand::Rng::with_seed(1).fill(&mut large);

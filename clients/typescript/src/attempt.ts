@@ -68,7 +68,7 @@ export class Attempt {
   ) {
     this.#isolation = isolationOf(call.options.isolation);
     this.#fence = fenceStep(call.options.lock);
-    if (chainStep?.tokens) this.#beside = new SideCommits(sidecar);
+    if (chainStep?.handsOn) this.#beside = new SideCommits(sidecar.session, chainStep);
   }
 
   /** Comes with the first reason why the attempt cannot commit. */
@@ -170,7 +170,6 @@ export class Attempt {
     return this.#ofFunction(async () => {
       for (const { key } of step.put?.changes ?? []) this.#readAhead.delete(key!);
       this.#noteAddition(step.accumulate);
-      SideCommits.note(this.sidecar, step, this.#beside);
       const isDue = this.#attempt && performance.now() - this.#lastRequestAt > BUFFER_FOR_MS;
       const grown = this.#bufferWith(step);
       if (!grown || isDue) return void (await this.#take(step));
@@ -197,7 +196,8 @@ export class Attempt {
       const seal = this.#branch
         ? undefined
         : { charsMax: charsMax - charsOf(commits) - (traceparent ? TRACE_CHARS : 0) };
-      const { attempt: named = "", node, nextToken } = await this.#send(undefined, { handOn: {}, seal });
+      const end = { handOn: {}, seal, sideCommits: this.#sideCommits() };
+      const { attempt: named = "", node, nextToken } = await this.#send(undefined, end);
       if (nextToken) return writeToken(commits, { ...readToken(nextToken), traceparent });
       const [attempt = ""] = named.split("@");
       const id = attempt.includes("=x") ? this.once.id : "";
@@ -336,12 +336,17 @@ export class Attempt {
 
   async #take(step: Step): Promise<StepResult> {
     this.#noteAddition(step.add);
-    if (step.add) SideCommits.note(this.sidecar, step, this.#beside);
     // The reply may show a key that was missing.
     for (const [key, { value }] of this.#readAhead) if (value === undefined) this.#readAhead.delete(key);
     if (this.#buffer.steps.length > 0 && !this.#bufferWith(step)) await this.#send();
-    const isFresh = this.#beside?.concern(step) && this.sidecar.limits?.features?.includes("fresh");
-    return (await this.#send(step, isFresh ? { fresh: true } : undefined)).results?.at(-1) ?? {};
+    // A first step reads the newest versions of its node anyway.
+    const sideCommits = this.chainStep?.tokens && this.#sideCommits();
+    return (await this.#send(step, { sideCommits })).results?.at(-1) ?? {};
+  }
+
+  #sideCommits(): Request["sideCommits"] {
+    // A beginning names the whole session anyway.
+    return this.#attempt && this.sidecar.limits?.features?.includes("steps") ? this.#beside?.field() : undefined;
   }
 
   /** The size of the buffer with a further step. `undefined` if one request should not take both. */

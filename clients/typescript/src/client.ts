@@ -20,7 +20,6 @@ import { Consumer, type Delivery, type FailOptions } from "./outbox.js";
 import { endDelivery } from "./pool.js";
 import { type Found, type Result, resultOf } from "./results.js";
 import { type Work, finish, run, runLast, runStep } from "./run.js";
-import { SideCommits } from "./side_commits.js";
 import { Call, Sidecar, ifRetryable } from "./sidecar.js";
 import { type Amount, type Sum, Transaction, sumOf } from "./transaction.js";
 import { transportFor } from "./transport.js";
@@ -221,7 +220,6 @@ export class Client {
   /** Runs a transaction of one step as one request. */
   async #whole<T>(step: Step, options: RunOptions, valueOf: (reply: Reply) => Found<T>): Promise<Result<T>> {
     const call = new Call(options);
-    SideCommits.note(this.#sidecar, step);
     const once = onceOf(options);
     if (!once.id) Object.assign(once, { id: this.#sidecar.newId(), isGenerated: true });
     const isolation = isolationOf(options.isolation);

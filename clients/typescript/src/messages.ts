@@ -63,6 +63,8 @@ const StepResult = {
   locks: [16, { name: [1, "string"], token: [2, "uint64"], leaseLeftMs: [3, "uint"], waiters: [4, "uint"] }, "repeated"],
 } as const;
 
+const SessionTimes = { latestNs: [1, "fixed64", "repeated"], othersUpToNs: [2, "fixed64"] } as const;
+
 // prettier-ignore
 export const TransactRequest = {
   attempt: [1, "string"], begin: [2, { waitMs: [1, "uint"] }], steps: [3, Step, "repeated"],
@@ -72,8 +74,9 @@ export const TransactRequest = {
   isolation: [10, "uint"], after: [11, "bytes", "repeated"], fromNode: [12, "string"], branch: [13, "fixed64"],
   traceparent: [14, "string"], wantsLimits: [15, "bool"], wantsId: [16, "bool"], fresh: [18, "bool"], confirm: [19, "bool"],
   tries: [20, "uint"], resume: [24, { tokens: [1, "string", "repeated"], isAlone: [2, "bool"], session: [3, "bytes", "repeated"],
-    sessionTimes: [4, { latestNs: [1, "fixed64", "repeated"], othersUpToNs: [2, "fixed64"] }] }],
+    sessionTimes: [4, SessionTimes] }],
   seal: [25, { charsMax: [1, "uint"] }], keepOpen: [26, "bool"], function: [27, { name: [1, "string"] }],
+  sideCommits: [28, { session: [1, "bytes", "repeated"], sessionTimes: [2, SessionTimes] }],
 } as const;
 
 // prettier-ignore

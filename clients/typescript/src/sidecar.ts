@@ -8,6 +8,7 @@ import { errorIn, invalid, isRetryable, lost, unsupported, warn } from "./errors
 import { randomId, timedId } from "./ids.js";
 import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.js";
 import { type ReadOptions, type RunOptions, whole } from "./options.js";
+import { SideCommits } from "./side_commits.js";
 import { Session, readToken } from "./tokens.js";
 import type { Transport } from "./transport.js";
 
@@ -133,7 +134,7 @@ export class Sidecar {
   limits: Reply["limits"];
   /** The loops and locks that `close` ends. */
   readonly activities = new Set<Activity>();
-  readonly #session = new Session();
+  readonly session = new Session();
   #nextId?: { id: string; at: number };
 
   /** `isFresh` is the default of the option `fresh`. */
@@ -243,10 +244,10 @@ export class Sidecar {
     if (!this.limits) request.wantsLimits = true;
     request.tries = tries || undefined;
     request.traceparent = options.traceparent;
-    if (!request.attempt || request.fromNode) request.after = this.#session.commits().concat(commits);
+    if (!request.attempt || request.fromNode) request.after = this.session.commits().concat(commits);
     if (request.resume) {
-      request.resume.session = this.#session.recentOneByOne();
-      if (!request.resume.isAlone) request.resume.sessionTimes = this.#session.times();
+      request.resume.session = this.session.recentOneByOne();
+      if (!request.resume.isAlone) request.resume.sessionTimes = this.session.times();
     }
     const reply = await this.transport.exchange(request, withinMs, options.signal).catch((error: Error) => error);
     if (reply instanceof Error) return reply;
@@ -254,7 +255,10 @@ export class Sidecar {
     if (reply.error?.code === "LOCK_LOST") options.lock?.noteRefusal?.(errorIn(reply)!);
     if (reply.replayed) noteReplay(request.once?.id ?? "");
     for (const { reason, detail } of reply.warnings ?? []) warn(`${detail} [${reason}]`);
-    if (reply.token) this.#session.add(reply.token);
+    if (reply.token) {
+      this.session.add(reply.token);
+      SideCommits.note(this.session, reply.token);
+    }
     if (reply.nextId) this.#nextId = { id: reply.nextId, at: Date.now() };
     return reply;
   }

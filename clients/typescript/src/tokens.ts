@@ -133,6 +133,8 @@ export class Session {
   readonly #recent: (Commit & { at: number })[] = [];
   readonly #timesNs: bigint[] = [];
   #othersUpToNs = 0n;
+  /** Counts the commits, so that a step can tell whether there are new ones. */
+  changes = 0;
 
   add(token: Buffer): void {
     const { incarnation, number = 0, timestamp = 0n } = decode(CommitToken, token);
@@ -140,6 +142,7 @@ export class Session {
     // A slice would keep the whole reply in memory.
     const commit = { incarnation, number, token: Buffer.from(token), at: performance.now() };
     this.#all.add(commit);
+    this.changes += 1;
     if (this.#recent.push(commit) > RECENT_MAX) this.#earlier.add(this.#recent.shift()!);
   }
 

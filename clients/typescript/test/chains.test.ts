@@ -238,3 +238,20 @@ onBoth("a step keeps its moment beside other work of its client", async (client)
   };
   assert.equal((await client.step(read, { tokens: token })).value, "1");
 });
+
+onBoth("a named step sees a commit that has left its context, after branches have disagreed", async (client) => {
+  const reserved = await first(client);
+  const branches: string[] = [];
+  for (const name of ["left", "right"]) {
+    await client.put("rate", name);
+    branches.push(await next(client, reserved, name, (txn) => txn.get("rate")));
+  }
+  await assert.rejects(client.finish(branches, nothing), { code: "ABORTED" });
+  let begin = (): void => {};
+  const queued = new Promise<void>((resolve) => (begin = resolve)).then(() => client.put("upload", "30"));
+  await next(client, await first(client), "left", async (txn) => {
+    begin();
+    await queued;
+    assert.equal(String(await txn.get("upload")), "30");
+  });
+});

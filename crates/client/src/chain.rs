@@ -46,6 +46,11 @@ impl ChainStep {
         !self.name.is_empty()
     }
 
+    /// Whether the step may prefer the versions on which branches agree.
+    pub(crate) fn is_in_middle(&self) -> bool {
+        !self.tokens.is_empty() && !self.is_last
+    }
+
     pub(crate) fn function(&self) -> v1::Function {
         v1::Function { name: self.name.clone(), ..v1::Function::default() }
     }
@@ -132,6 +137,21 @@ impl Client {
                 Err(Error::already_committed(SessionToken::of(&reply.token)))
             }
         }
+    }
+
+    /// How many commits the session has got so far.
+    pub(crate) fn session_changes(&self) -> u64 {
+        self.session.as_ref().map_or(0, |session| session.lock().changes)
+    }
+
+    /// The field of a running step, if this client has committed since `changes`.
+    pub(crate) fn side_commits_since(&self, changes: u64) -> Option<v1::SideCommits> {
+        let mut session = self.session.as_ref()?.lock();
+        (session.changes > changes).then(|| v1::SideCommits {
+            session: session.tokens().map(SessionToken::bytes).collect(),
+            session_times: Some(session.times()),
+            checked_keys: Vec::new(),
+        })
     }
 
     pub(crate) fn check_takes_tokens(&self) -> Result<(), Error> {

@@ -27,6 +27,8 @@ pub(crate) struct Session {
     recent: VecDeque<(SessionToken, Instant)>,
     earlier: VecDeque<Earlier>,
     times: SessionTimes,
+    /// Counts the commits, so that a step can tell whether there are new ones.
+    pub(crate) changes: u64,
 }
 
 /// The commits of an incarnation up to a number.
@@ -41,6 +43,7 @@ impl Session {
     pub(crate) fn add(&mut self, commit: &SessionToken) {
         if !commit.wrote_nothing() && self.recent.iter().all(|(known, _)| known != commit) {
             self.recent.push_back((commit.clone(), Instant::now()));
+            self.changes += 1;
             self.shorten();
             if let Some(time_ns) = commit.timestamp() {
                 self.add_time(time_ns);

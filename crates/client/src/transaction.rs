@@ -109,6 +109,8 @@ struct Progress {
     phase: Phase,
     /// The work has aborted by itself, and must not run again.
     has_given_up: bool,
+    /// Only in a named step: the number of the client's commits before it.
+    session_changes: Option<u64>,
 }
 
 enum Phase {
@@ -146,6 +148,9 @@ impl Client {
         name: v1::Once,
     ) -> Result<Beginning, Refusal> {
         let mut progress = Progress::new(name, once.options.isolation);
+        // Programs of 0.6.0 rely on steps without names that pass over the commits of their client's other tasks.
+        let is_named = once.step.as_ref().is_some_and(ChainStep::is_named);
+        progress.session_changes = is_named.then(|| self.session_changes());
         let place = OnceLock::new();
         // Under an id, the work must not run before the sidecar has said that this is no replay.
         let get = (!once.keys.is_empty()).then(|| get_step(&once.keys));
@@ -539,12 +544,15 @@ impl Transaction {
     /// The next request: the beginning if it is due, the buffer, and a step.
     fn request(&self, progress: &mut Progress, step: Option<Step>) -> TransactRequest {
         let Running { client, once, mode, place, .. } = &*self.0;
+        let may_read_old =
+            step.is_some() && once.step.as_ref().is_some_and(ChainStep::is_in_middle);
         let request = match place.get() {
             None => once.beginning(client, progress.name.clone()),
             Some((attempt, _)) => TransactRequest {
                 attempt: attempt.clone(),
                 isolation: once.options.isolation.into(),
                 tries: once.tries,
+                side_commits: may_read_old.then(|| self.side_commits(progress)).flatten(),
                 ..TransactRequest::default()
             },
         };
@@ -627,6 +635,7 @@ impl Progress {
             isolation,
             phase: Phase::Open,
             has_given_up: false,
+            session_changes: None,
         }
     }
 

@@ -8,12 +8,14 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from aft import _telemetry, results
-from aft._flows import context, hand_over, outcomes, retries
+from aft._flows import hand_over, outcomes, retries
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
+from aft._flows.session import Session
 from aft._flows.settings import Settings
+from aft._flows.side_commits import SideCommits
 from aft._flows.steps import Step
 from aft._flows.turns import Turns, nested_calls
 from aft._functions.typed import Returns
@@ -131,11 +133,24 @@ class Attempt(Operations):
         """Let the attempt commit with at least this level."""
         self._isolation = max(self._isolation, level)
 
-    def note_commit_beside(self) -> None:
-        """Let the function of a plan see what it has committed apart: it may prefer older versions."""
+    def run_step(self, step: Step | None) -> None:
+        """Say which function of a chain the attempt runs, before its first request."""
+        self.function = step
+        if step is not None:
+            self._beside = SideCommits(self.settings.session, step, is_first=not self.earlier)
+
+    def note_beside(self, session: Session, commit: bytes | None, checked_key: str) -> None:
+        """Let a step see what a call in its context has committed or checked apart."""
+        if self.function is None or self._beside is None or not self.is_running:
+            return
         # Fresh reads can keep branches from agreeing. Only a plan cures that, by running in a row.
-        is_of_plan = self.function is not None and self.function.call > 0
-        if is_of_plan and self.is_running and "fresh" in self._sidecar.features:
+        needs_fresh_reads = self.function.call > 0
+        if session is self.settings.session:
+            if commit:
+                self._beside.note_commit(commit)
+            elif checked_key and not self._beside.note_check(checked_key):
+                needs_fresh_reads = True
+        if needs_fresh_reads and "fresh" in self._sidecar.features:
             self.read_fresh_from_now()
 
     def note_call(self) -> object:
@@ -205,8 +220,8 @@ class Attempt(Operations):
 
     def join(self, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
         """Go on after earlier functions."""
-        self.function = step
         first, self.earlier = tokens[0], tokens
+        self.run_step(step)
         self.id, self.first = first.id or id_of_attempt(first.attempt) or "", first.attempt
         self.traceparent = _telemetry.traceparent_after(first.traceparent)
         self._isolation = strongest(self._isolation, tokens)
@@ -350,7 +365,6 @@ class Attempt(Operations):
             self._log_warnings(reply)
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
-        context.note_writes(self.settings.session, self.written)
         if self._callbacks:
             self.has_callbacks_due = True
 
@@ -571,7 +585,7 @@ class Attempt(Operations):
         end = hand_over.sealing(self.token_chars_max, self._commits_to_hand_on(), self.traceparent)
         # Large writes go to the store, so the answer may take as long as that to a commit.
         wait_s = self.settings.outcome_s - self.settings.deadline_s
-        reply = yield from self._send([b""], with_buffer=True, end=end, longer_s=wait_s)
+        reply = yield from self._send([b""], with_buffer=True, end=end, longer_s=wait_s, seals=True)
         self._next = token_of_sidecar(reply.next_token) if reply.next_token else None
 
     def _leave_on_node(self) -> Flow[Reply]:

@@ -6,7 +6,7 @@ import functools
 from typing import NamedTuple
 
 from aft import _telemetry, results
-from aft._flows import context, dead_letters, outcomes, retries
+from aft._flows import dead_letters, outcomes, retries
 from aft._flows.options import Options
 from aft._flows.retries import advised_pause_s, count_tries, pause_s, require
 from aft._flows.settings import Settings, checked_deadline
@@ -131,10 +131,8 @@ def put_if_absent(
     try:
         yield from _at_once(settings, sidecar, steps, settings.isolation, Options(), RetryableError)
     except UnexpectedValue:
-        settings.session.note_check()
+        settings.session.note_check(key)
         return False
-    finally:
-        context.note_writes(settings.session, (key,))
     return True
 
 
@@ -147,7 +145,6 @@ def increment(
     done = yield from _telemetry.traced(
         "aft.run", _at_once(settings, sidecar, step, level, options, RetryableError)
     )
-    context.note_writes(settings.session, (key,))
     reply = done.reply
     if (taken := reply.results) and (sum_text := taken[0].total):
         return int(sum_text)

@@ -33,7 +33,7 @@ def begin(
     level = max([level, *(dag.level for dag in tries)])
     attempt = Attempt(settings, sidecar, level, options.session())
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
-    attempt.function = step
+    attempt.run_step(step)
     hands_on = step is not None
     is_named = step is not None and step.is_named
     if is_named and len(tries) == 1 and attempt.once is not None:

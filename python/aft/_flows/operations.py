@@ -56,7 +56,6 @@ class Operations(Sender):
     ) -> Flow[dict[str, Any]]:
         """Read distinct keys. An older sidecar ignores ``fresh``."""
         self._check_running()
-        fresh = fresh or (self.keys_beside is not None and not self.keys_beside.isdisjoint(keys))
         if fresh and self._has_missing:
             self._forget_missing()
         self.note_nested(keys, Use.READ)

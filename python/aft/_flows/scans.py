@@ -70,8 +70,7 @@ class Scanner:
             if self._fresh:
                 yield from source.require("fresh")
             self._note_listing(source)
-            is_beside = any(key.startswith(self._scan.prefix) for key in [*(source.keys_beside or ())])
-            page = yield from source.step(step, bool(self._fresh) or is_beside)
+            page = yield from source.step(step, bool(self._fresh))
             # The page may show what another call has written meanwhile.
             self._note_listing(source)
         if self._scan.reverse:

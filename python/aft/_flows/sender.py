@@ -21,6 +21,7 @@ from aft._flows import dead_letters, outcomes, retries
 from aft._flows.key_uses import KeyUses
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
+from aft._flows.side_commits import SideCommits
 from aft._flows.steps import Step
 from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
@@ -121,8 +122,8 @@ class Sender:
     _has_waited = False
     _has_missing = False
     """Whether `_read` may have missing keys. They may appear, so they stay only until the next reply."""
-    keys_beside: set[str] | None = None
-    """What the function has committed beside this attempt. Only the reads of these keys are fresh."""
+    _beside: SideCommits | None = None
+    """What the client has done beside this attempt. ``None`` in a plain transaction."""
     _writes = 0
     """Number of writes that have begun."""
     _written_bytes = 0
@@ -230,7 +231,7 @@ class Sender:
             not self.name
             or key in self.written
             or key in self._read
-            or self.keys_beside
+            or (self._beside is not None and self._beside.concern_reads)
             or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
@@ -257,7 +258,7 @@ class Sender:
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
-            or self.keys_beside
+            or (self._beside is not None and self._beside.concern_reads)
         ):
             return None
         step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
@@ -423,6 +424,7 @@ class Sender:
         end: bytes = b"",
         wait_s: float = 0.0,
         longer_s: float = 0.0,
+        seals: bool = False,
     ) -> Flow[Reply]:
         """Send fields that do not commit. They take along what has to go before them.
 
@@ -437,11 +439,18 @@ class Sender:
                 steps = self._buffer_step(writes) + steps
             if self.name and not steps:
                 return Reply()
-            request = joined([self._address(wait_s), *steps, end])
+            request = joined([self._address(wait_s), *steps, end, self._side_commits(seals)])
             return (yield from self._await_reply(request, writes, wait_s + longer_s))
         finally:
             if is_exclusive:
                 self._sending.release()
+
+    def _side_commits(self, seals: bool) -> bytes:
+        beside = self._beside
+        if beside is None or not (seals or beside.concern_reads):
+            return b""
+        # A beginning names the whole session anyway.
+        return beside.field() if self.name and "steps" in self._sidecar.features else b""
 
     def _await_reply(
         self, request: Encoded, writes: int, wait_s: float, first: Answer | None = None

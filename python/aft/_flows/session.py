@@ -82,6 +82,8 @@ class Session:
         self.news = object()
         #: The `news` that the own node has caught up with. Calls then need not name the session.
         self.seen = None if self._earlier else self.news
+        #: A new object after each commit.
+        self.version = object()
         #: The timestamps of the latest commits, and a time that no other commit exceeds.
         self._times_ns: dict[int, None] = {}
         self._others_up_to_ns = time.time_ns() if self._earlier else 0
@@ -101,15 +103,15 @@ class Session:
         if commit:
             self.add_quietly(commit, is_local)
 
-    def note_check(self) -> None:
-        """Note a call that rests on the commits of others: a failed condition, or a granted lock."""
-        self._tell(None)
+    def note_check(self, key: str = "") -> None:
+        """Note a call that rests on others' commits: a failed condition on a key, or a granted lock."""
+        self._tell(None, key)
 
-    def _tell(self, commit: bytes | None) -> None:
+    def _tell(self, commit: bytes | None, checked_key: str = "") -> None:
         for listener in _listeners.get():
             listener(commit, self)
         for block in context.blocks.get():
-            block.attempt.note_commit_beside()
+            block.attempt.note_beside(self, commit, checked_key)
 
     def add_quietly(self, commit: bytes, is_local: bool) -> None:
         """Note a commit, and tell no listener: it is a copy from another session."""
@@ -134,6 +136,7 @@ class Session:
                 _keep_greatest(self._all)
         if is_foreign:
             self.news = object()
+        self.version = object()
         if len(self._recent) > 4 * RECENT_MAX:
             self._shorten()
 

@@ -532,7 +532,7 @@ class AsyncTransactionScope(Generic[V]):
         if self._hands_on:
             attempt.hands_on, attempt.token_chars_max = True, self._token_chars_max
             if self._tokens is None:
-                attempt.function = self._step
+                attempt.run_step(self._step)
                 attempt.keeps_open = self._keeps_open
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)

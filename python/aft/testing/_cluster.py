@@ -317,6 +317,8 @@ class View:
     last_steps: frozenset[str] = frozenset()
     #: The keys that this run reads at their newest versions, in spite of the moment.
     newest: set[str] = field(default_factory=set)
+    #: The keys that clients have written beside this run or earlier ones, after the moment.
+    side_keys: frozenset[str] = frozenset()
     #: The commits that all further functions must see.
     after: frozenset[bytes] = frozenset()
 

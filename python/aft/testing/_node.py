@@ -238,6 +238,9 @@ class _Served:
             if not view.after.issuperset(request.after):
                 view.after = view.after.union(request.after)
                 view.reads_at_moment = False
+            # The moment moves to the end of a run that is alone.
+            if request.HasField("side_commits") and not view.is_alone:
+                tries.note_side_commits(self._cluster, view, request.side_commits)
         for step in request.steps:
             self._take(step)
         if request.HasField("commit"):

@@ -123,6 +123,7 @@ def _merge(view: View, other: View) -> None:
     view.reads.merge(other.reads)
     view.moment = max(view.moment or 0, other.moment or 0)
     view.after |= other.after
+    view.side_keys |= other.side_keys
     view.fences |= other.fences
     _check_acks(view.acks, other.acks)
     view.acks += [ack for ack in other.acks if ack not in view.acks]

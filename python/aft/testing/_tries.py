@@ -30,7 +30,13 @@ def choose_versions(cluster: Cluster, view: View, resume: v1.Resume) -> None:
     ignores_session = is_unnamed and view.way is Way.WITHOUT_SESSIONS
     own = set[str]() if ignores_session else _keys_of_session(cluster, moment, resume)
     view.run.has_later_session = is_unnamed and bool(own)
-    view.newest = own | view.updated | _keys_of_commits(cluster, moment, view.after)
+    view.newest = own | view.updated | view.side_keys | _keys_of_commits(cluster, moment, view.after)
+
+
+def note_side_commits(cluster: Cluster, view: View, told: v1.SideCommits) -> None:
+    """Let a run and the later ones read what its client has committed beside it."""
+    view.side_keys |= {*_keys_of_session(cluster, view.moment or 0, told), *told.checked_keys}
+    view.newest |= view.side_keys
 
 
 def _prefers_moment(view: View) -> bool:
@@ -41,14 +47,14 @@ def _prefers_moment(view: View) -> bool:
     return view.run.function.has_siblings or view.way in _AFTER_DISAGREEMENT
 
 
-def _keys_of_session(cluster: Cluster, moment: int, resume: v1.Resume) -> set[str]:
-    times = resume.session_times
+def _keys_of_session(cluster: Cluster, moment: int, told: v1.Resume | v1.SideCommits) -> set[str]:
+    times = told.session_times
     # A cumulative token also stands for the commits of other clients, so the times are more exact.
-    if resume.HasField("session_times") and times.others_up_to_ns <= FIRST_TIMESTAMP + moment:
+    if told.HasField("session_times") and times.others_up_to_ns <= FIRST_TIMESTAMP + moment:
         return cluster.versions.keys_after(
             moment, lambda number: FIRST_TIMESTAMP + number in times.latest_ns
         )
-    return _keys_of_commits(cluster, moment, resume.session)
+    return _keys_of_commits(cluster, moment, told.session)
 
 
 def _keys_of_commits(cluster: Cluster, moment: int, commits: Iterable[bytes]) -> set[str]:

@@ -84,7 +84,9 @@ impl Transaction {
         self.check_open(&progress)?;
         let (end, seal) =
             (Some(End::HandOn(v1::Mark {})), Some(v1::Seal { chars_max, insists: false }));
-        let request = TransactRequest { end, seal, ..self.request(&mut progress, None) };
+        let side_commits = self.side_commits(&progress);
+        let request =
+            TransactRequest { end, seal, side_commits, ..self.request(&mut progress, None) };
         progress.phase = Phase::Failed(cancelled());
         let reply = self.noted(self.exchange(request).await).await?;
         progress.begun(&self.0.place, &reply);
@@ -97,6 +99,11 @@ impl Transaction {
             return Ok(Token::on_node(self.attempt(), &reply.node, &name.id, *isolation));
         }
         reply.next_token.parse()
+    }
+
+    /// What the client has committed since this step began.
+    pub(super) fn side_commits(&self, progress: &Progress) -> Option<v1::SideCommits> {
+        self.0.client.side_commits_since(progress.session_changes?)
     }
 
     /// Lets a drop end only this run of the function, so that a platform can run it again with the same tokens.

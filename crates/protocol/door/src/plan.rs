@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::attempt::{Attempt, READER, SUCCESSORS_MAX};
 use crate::caller::read_only;
 use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
-use crate::dag::{Function, Seal, Tokens, check_role};
+use crate::dag::{Function, Seal, Session, SideCommits, Tokens, check_role};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
@@ -47,6 +47,7 @@ pub(crate) struct Plan {
     pub(crate) age: Duration,
     pub(crate) view: Option<Box<View>>,
     pub(crate) resume: Option<Resume>,
+    pub(crate) side_commits: Option<Box<SideCommits>>,
     /// The request's `function`.
     pub(crate) role: Option<Arc<v1::Function>>,
     pub(crate) past: Past,
@@ -58,8 +59,7 @@ pub(crate) struct Resume {
     /// No function runs in parallel to this one.
     pub(crate) is_alone: bool,
     /// The client's own commits.
-    pub(crate) session: Vec<SessionToken>,
-    pub(crate) session_times: Option<v1::SessionTimes>,
+    pub(crate) session: Session,
 }
 
 /// What the earlier requests of a running attempt have left for its token.
@@ -286,6 +286,7 @@ impl Plan {
             age: Duration::from_millis(request.age_ms.into()),
             view,
             resume,
+            side_commits: request.side_commits.map(SideCommits::of).transpose()?.map(Box::new),
             role: request.function.map(Arc::new),
             past: Past::default(),
         };
@@ -409,14 +410,10 @@ impl Resume {
         if matches!(target, Target::New(_)) && (caller.is_remote || caller.rights.is_some()) {
             return Err(invalid("request", "resume with begin is only for the socket `call`"));
         }
-        if resume.session_times.as_ref().is_some_and(|times| times.latest_ns.len() > NAMES_MAX) {
-            return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
-        }
         Ok(Self {
             tokens: Tokens::parse(&resume.tokens)?,
             is_alone: resume.is_alone,
-            session: session(&resume.session)?,
-            session_times: resume.session_times.clone(),
+            session: Session::of(&resume.session, resume.session_times.clone())?,
         })
     }
 }
@@ -433,6 +430,9 @@ fn target(
     let is_alone = !is_running && !resumes && request.begin.is_none();
     if resumes && (!request.from_node.is_empty() || request.view.is_some()) {
         return malformed("resume takes no from_node and no view");
+    }
+    if request.side_commits.is_some() && (resumes || !is_running) {
+        return malformed("side_commits needs an attempt that runs, and takes no resume");
     }
     if !is_running && !request.from_node.is_empty() {
         return malformed("from_node needs the attempt that ran there");
@@ -579,7 +579,7 @@ pub(crate) fn level_of(isolation: Isolation) -> v1::Isolation {
     }
 }
 
-fn session(after: &[Bytes]) -> Result<Vec<SessionToken>, Failure> {
+pub(crate) fn session(after: &[Bytes]) -> Result<Vec<SessionToken>, Failure> {
     if after.len() > NAMES_MAX {
         return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
     }

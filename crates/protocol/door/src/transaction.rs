@@ -161,6 +161,9 @@ impl Request<'_> {
         if plan.is_fresh {
             Box::pin(self.refresh()).await?;
         }
+        if let Some(side_commits) = &plan.side_commits {
+            Box::pin(self.learn_side_commits(side_commits)).await?;
+        }
         // A get is the most frequent request. The boxes keep the other futures out of its allocation.
         match &plan.target {
             Target::Lone => self.lone().await,

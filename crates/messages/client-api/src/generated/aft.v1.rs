@@ -353,6 +353,9 @@ pub struct TransactRequest {
     /// outcome of the id, too. Needs the feature `steps`.
     #[prost(message, optional, tag = "27")]
     pub function: ::core::option::Option<Function>,
+    /// With `attempt`, in a step of a chain. Needs the feature `steps`.
+    #[prost(message, optional, tag = "28")]
+    pub side_commits: ::core::option::Option<SideCommits>,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
     pub end: ::core::option::Option<transact_request::End>,
 }
@@ -418,6 +421,20 @@ pub struct Resume {
     /// agreeing. A function that is alone does not need it.
     #[prost(message, optional, tag = "4")]
     pub session_times: ::core::option::Option<SessionTimes>,
+}
+/// What a client has done beside the transaction of a running step. Once there is any, the client sends this with each read of
+/// the step, and with `seal`. The reads and the later functions see these commits, and other keys keep the versions on which
+/// the branches agree.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SideCommits {
+    /// As in `Resume`.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub session: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "2")]
+    pub session_times: ::core::option::Option<SessionTimes>,
+    /// Keys whose `check` has failed, at most 1,024. No commit of the client names their versions.
+    #[prost(string, repeated, tag = "3")]
+    pub checked_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The timestamps of a client's own commits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

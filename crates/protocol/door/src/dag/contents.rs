@@ -226,12 +226,14 @@ impl Contents {
     pub(super) fn memory_bytes(&self) -> usize {
         let others: usize = self.commits.iter().map(|commit| commit.others.len()).sum();
         let writers: usize = self.writes.iter().map(|written| written.writers.len()).sum();
-        let keys = self.read_keys().count() + others + writers + self.parents.len();
+        let keys =
+            self.read_keys().count() + others + writers + self.parents.len() + self.side_keys.len();
         let messages = self.writes.len()
             + self.additions.len()
             + self.commits.len()
             + self.listed.len()
-            + self.session.len();
+            + self.session.len()
+            + self.side_commits.len();
         2 * size_of::<Self>() + self.encoded_len() + keys * KEY_BYTES + messages * MESSAGE_BYTES
     }
 }

@@ -14,7 +14,7 @@ use super::opening::{Header, Opened, Tokens, of_two_transactions};
 use super::overlaps::{self, Tolerated};
 use super::record::{Ended, Increments, Record};
 use super::role::Kind;
-use super::{flat, logged, own_commits, read_commits, reads, staging, writes};
+use super::{flat, logged, own_commits, read_commits, reads, side_commits, staging, writes};
 use crate::additions::{self, Addition};
 use crate::attempt::Attempt;
 use crate::failure::refused;
@@ -160,11 +160,12 @@ impl Function {
         let is_unnamed = Kind::of(self.role.as_deref()) == Kind::Unnamed;
         let written = match self.header.way {
             Way::WithoutSessions if is_unnamed => Some(Vec::new()),
-            _ => own_commits::written_after(task, moment, resume, &self.session).await,
+            _ => own_commits::written_after(task, moment, &resume.session, &self.session).await,
         };
         self.progress.lock().has_later_session =
             is_unnamed && written.as_ref().is_none_or(|keys| !keys.is_empty());
-        let newest = written.map(|written| [written, updated].concat());
+        let beside = side_commits::keys_in(&self.lineage())?;
+        let newest = written.map(|written| [written, updated, beside].concat());
         let txn = txn.clone();
         task.consult(move |_, node| node.read_newest(&txn, newest)).await;
         Ok(())
@@ -312,7 +313,9 @@ impl Function {
         let read: Vec<_> = plan.steps.iter().flat_map(Step::read_keys).cloned().collect();
         let mut newest: Vec<_> = plan.steps.iter().flat_map(Step::updated_keys).cloned().collect();
         newest.extend(read.iter().filter(|_| plan.is_fresh).cloned());
-        let ends_moment = (plan.is_fresh && lists) || plan.has_late_session();
+        let beside = self.keys_beside(task, plan).await;
+        let ends_moment = (plan.is_fresh && lists) || plan.has_late_session() || beside.is_none();
+        newest.extend(beside.into_iter().flatten());
         let txn = txn.clone();
         let read = (!lists).then_some(read);
         let known = task.consult(move |_, node| {
@@ -326,6 +329,16 @@ impl Function {
             let _ = task.refresh().await;
         }
         Ok(())
+    }
+
+    /// The keys that the side commits of a request have written after the moment. `None` stands for any key.
+    pub(super) async fn keys_beside(&self, task: &Task, plan: &Plan) -> Option<Vec<Key>> {
+        let Some(side_commits) = &plan.side_commits else { return Some(Vec::new()) };
+        // Without a moment, no sibling has to agree with this run.
+        if !self.has_moment() {
+            return None;
+        }
+        side_commits.keys_after(task, self.header.moment, &self.session).await
     }
 
     /// Fetches the staged values that the request reads or commits.

@@ -9,7 +9,7 @@
 //!   tells which are parallel. `reads`, with `read_commits`, and `writes` make one state of them.
 //! - **The rules of a join.** `overlaps` finds lost updates and duplicates, and `cycles` finds answers that no order explains.
 //! - **The attempt.** `function` is what the door remembers of it, and `role` is its name. `own_commits` keeps the promise of
-//!   sessions. `failures` prepares the next try, which reads the `notes`.
+//!   sessions, with `side_commits`. `failures` prepares the next try, which reads the `notes`.
 //! - **Out.** `record` makes the record of the run, with `contents`. `sealing` makes the token, and `layout` makes it fit.
 //! - **Older releases.** `flat` serves sidecars of 0.6.0, and `older_clients` serves programs that know no tokens.
 
@@ -34,6 +34,7 @@ mod record;
 mod role;
 mod sealing;
 mod secrets;
+mod side_commits;
 mod staging;
 mod writes;
 
@@ -45,10 +46,12 @@ pub(crate) use notes::{abort_by_step, why_aborted};
 pub(crate) use older_clients::send_retry_to_nodes;
 pub(crate) use opening::{Header, Opened, Tokens};
 pub(crate) use overlaps::FAULTS_OF_PROGRAM;
+pub(crate) use own_commits::Session;
 pub(crate) use role::check_role;
 pub(crate) use sealing::{Seal, no_token, seal};
 pub(crate) use secrets::has_sealed;
 pub use secrets::system_entropy;
+pub(crate) use side_commits::SideCommits;
 
 use crate::failure::invalid;
 use crate::task::Task;

@@ -13,7 +13,7 @@ use super::lineage::Lineage;
 use super::loading::Loader;
 use super::role::Kind;
 use super::secrets::{Format, unseal};
-use super::{foreign, overlaps};
+use super::{foreign, overlaps, side_commits};
 use crate::Caller;
 use crate::attempt::Attempt;
 use crate::config::NAMES_MAX;
@@ -200,6 +200,11 @@ impl Opened {
         demands.isolation = demands.isolation.max(envelope.isolation);
         demands.remember = demands.remember.max(further.remember);
         self.is_from_here |= *envelope.node == *task.shared.node.address;
+    }
+
+    /// What the clients of earlier functions have committed beside the transaction.
+    pub(crate) fn side_commits(&self) -> Result<Vec<SessionToken>, Failure> {
+        side_commits::commits_in(&self.lineage)
     }
 
     fn with_lineage(mut self, lineage: Arc<Lineage>) -> Result<Self, Failure> {

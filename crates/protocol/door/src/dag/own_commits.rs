@@ -5,14 +5,34 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::attempt::{Verdict, verdict};
-use crate::plan::Resume;
+use crate::config::NAMES_MAX;
+use crate::failure::refused;
+use crate::plan::session;
 use crate::task::Task;
+use aft_api::v1::{Failure, SessionTimes};
 use aft_core::{Commit, Key, Timestamp, reserved};
 use aft_node::{AttemptEnd, Event, Refusal, SessionToken};
 
 /// The most memory of the remembered commits.
 const BYTES_MAX: usize = 2 << 20;
+
+/// The commits of a function's client.
+pub(crate) struct Session {
+    pub(crate) tokens: Vec<SessionToken>,
+    times: Option<SessionTimes>,
+}
+
+impl Session {
+    pub(crate) fn of(tokens: &[Bytes], times: Option<SessionTimes>) -> Result<Self, Failure> {
+        if times.as_ref().is_some_and(|times| times.latest_ns.len() > NAMES_MAX) {
+            return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
+        }
+        Ok(Self { tokens: session(tokens)?, times })
+    }
+}
 
 /// The latest commits of this node.
 #[derive(Default)]
@@ -80,12 +100,10 @@ fn keys_of_users(commit: &Commit) -> impl Iterator<Item = Key> {
 pub(super) async fn written_after(
     task: &Task,
     moment: Timestamp,
-    resume: &Resume,
+    session: &Session,
     before: &[SessionToken],
 ) -> Option<Vec<Key>> {
-    if let Some(times) =
-        resume.session_times.as_ref().filter(|times| times.others_up_to_ns <= moment.0)
-    {
+    if let Some(times) = session.times.as_ref().filter(|times| times.others_up_to_ns <= moment.0) {
         let later = times.latest_ns.iter().copied().map(Timestamp).filter(|time| *time > moment);
         return task.state().chains.own_commits.keys_at(later.collect());
     }
@@ -94,7 +112,7 @@ pub(super) async fn written_after(
         false => token.at > moment,
     };
     let mut keys = Vec::new();
-    for token in resume.session.iter().filter(may_be_later) {
+    for token in session.tokens.iter().filter(may_be_later) {
         let known = task.state().chains.own_commits.keys_after(moment, token);
         match known {
             Some(known) => keys.extend(known),

@@ -10,7 +10,7 @@ use super::opening::Header;
 use super::record::{Ended, Increments, Record};
 use super::role::Kind;
 use super::secrets::{OVERHEAD_BYTES, Secret};
-use super::{Function, logged, notes};
+use super::{Function, logged, notes, side_commits};
 use crate::attempt::{Attempt, SUCCESSORS_MAX};
 use crate::caller::with_nonce;
 use crate::failure::invalid;
@@ -97,9 +97,17 @@ pub(crate) async fn seal(
         task.state().chains.older_clients.note_sealed(&first.stored, retry);
     }
     let session = further_session(plan, function);
-    let now = session.iter().map(|token| token.at).fold(packed.moment, Timestamp::max);
+    let beside = plan.side_commits.iter().flat_map(|side_commits| &side_commits.session.tokens);
+    let now =
+        session.iter().chain(beside).map(|token| token.at).fold(packed.moment, Timestamp::max);
+    let side_keys = match function {
+        Some(function) => function.keys_beside(task, plan).await,
+        None => None,
+    };
+    let side_keys = side_keys.as_deref().and_then(side_commits::keys_to_hand_on);
+    let keeps_moment = session.is_empty() && side_keys.is_some();
     let header = match function {
-        Some(function) => later_header(function, id, &packed, &session, now),
+        Some(function) => later_header(function, id, &packed, keeps_moment, now),
         None => Header {
             first: attempt.clone(),
             id,
@@ -122,6 +130,9 @@ pub(crate) async fn seal(
         )?,
     };
     record.contents.session = session.iter().map(SessionCommit::of).collect();
+    record.contents.side_commits =
+        plan.side_commits.iter().flat_map(|told| told.commits()).collect();
+    record.contents.side_keys = side_keys.unwrap_or_default();
     record.contents.updated = note.updated;
     record.contents.last_steps = note.last_steps;
     let layout = Layout::new(&function.map(Function::lineage).unwrap_or_default(), record);
@@ -190,7 +201,7 @@ fn later_header(
     function: &Function,
     id: String,
     packed: &Packed,
-    session: &[SessionToken],
+    keeps_moment: bool,
     now: Timestamp,
 ) -> Header {
     let mut header = function.header.clone();
@@ -200,7 +211,7 @@ fn later_header(
     }
     // The later functions must read the commits that this one has named. And after a function without siblings, all of them can
     // agree on a later moment.
-    if !session.is_empty() || function.is_alone {
+    if !keeps_moment || function.is_alone {
         header.moment = header.moment.max(now);
     }
     header

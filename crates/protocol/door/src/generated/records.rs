@@ -315,6 +315,12 @@ pub struct Contents {
     /// Only in the first run: see AbortNote.
     #[prost(string, repeated, tag = "21")]
     pub last_steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the client has committed beside the run. Unlike `session`, these commits may lie after the moment.
+    #[prost(message, repeated, tag = "22")]
+    pub side_commits: ::prost::alloc::vec::Vec<SessionCommit>,
+    /// The keys of those that do. Later runs read their newest versions.
+    #[prost(string, repeated, tag = "23")]
+    pub side_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Why a try was aborted: the value of `_aft.results/.tokens/aborted/ID`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,6 +3,7 @@
 use super::Request;
 use crate::attempt::{Attempt, Found, READER, Verdict};
 use crate::caller::read_only;
+use crate::config::NAMES_MAX;
 use crate::dag::{self, Function, Opened};
 use crate::failure::{mismatch, refused};
 use crate::plan::{End, Plan};
@@ -20,7 +21,9 @@ pub(super) async fn open(task: &Task, plan: &mut Plan) -> Result<Option<Opened>,
     if task.may_lag() {
         // The node of the first function was up to date. This one may not be.
         let needs_log = opened.demands.reads_fresh && !opened.is_from_here && !plan.is_fresh;
-        catch_up(task, &plan.after, &resume.session, needs_log).await?;
+        let own = [resume.session.tokens.clone(), opened.side_commits()?].concat();
+        // A start names only so many commits. A log scan brings all of them.
+        catch_up(task, &plan.after, &own, needs_log || own.len() > NAMES_MAX).await?;
     }
     Ok(Some(opened))
 }
@@ -81,6 +84,18 @@ impl Request<'_> {
             self.reply.attempt.clear();
         }
         result
+    }
+
+    /// Learns what the client has committed through other nodes. After a failure, the attempt goes on.
+    pub(super) async fn learn_side_commits(
+        &mut self,
+        told: &dag::SideCommits,
+    ) -> Result<(), Failure> {
+        if self.plan.steps.is_empty() || !self.task.may_lag() {
+            return Ok(());
+        }
+        let learned = catch_up(&self.task, &[], &told.session.tokens, false).await;
+        learned.inspect_err(|_| self.reply.set_state(State::Running))
     }
 
     /// The rules for a running attempt, which a plan can check only when the tokens are open.

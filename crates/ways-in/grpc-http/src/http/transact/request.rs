@@ -64,6 +64,7 @@ pub(super) struct Transact {
     #[serde(default)]
     keep_open: bool,
     function: Option<Function>,
+    side_commits: Option<SideCommits>,
     #[serde(default)]
     pub(super) encoding: Encoding,
 }
@@ -80,6 +81,19 @@ struct Resume {
     #[serde(default, deserialize_with = "counted")]
     session: Vec<String>,
     session_times: Option<SessionTimes>,
+}
+
+/// With the reads and the `seal` of a step: what its client has done beside it.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SideCommits {
+    /// The session tokens of the client's own commits
+    #[serde(default, deserialize_with = "counted")]
+    session: Vec<String>,
+    session_times: Option<SessionTimes>,
+    /// Keys whose `check` has failed
+    #[serde(default, deserialize_with = "counted")]
+    checked_keys: Vec<String>,
 }
 
 /// The `timestamp_ns` of the client's own commits. Only a session with cumulative tokens needs them.
@@ -393,6 +407,7 @@ impl TryFrom<Transact> for TransactRequest {
             function: asked.function.map(v1::Function::from),
             seal: asked.seal.map(|Seal { chars_max, insists }| v1::Seal { chars_max, insists }),
             keep_open: asked.keep_open,
+            side_commits: asked.side_commits.map(SideCommits::into_message).transpose()?,
         })
     }
 }
@@ -405,6 +420,16 @@ impl Resume {
             is_alone: self.is_alone,
             session,
             session_times: self.session_times.map(SessionTimes::into_message).transpose()?,
+        })
+    }
+}
+
+impl SideCommits {
+    fn into_message(self) -> Result<v1::SideCommits, Error> {
+        Ok(v1::SideCommits {
+            session: token::parse_all(&self.session)?,
+            session_times: self.session_times.map(SessionTimes::into_message).transpose()?,
+            checked_keys: self.checked_keys,
         })
     }
 }
