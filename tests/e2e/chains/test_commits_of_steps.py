@@ -149,3 +149,21 @@ def test_a_wide_join_takes_more_side_commits_than_a_start_may_name(clients):
         return aft.Uncommitted(None, txn.token)
 
     client.run_dag(chain, retries=0)
+
+
+def test_branches_that_disagree_again_name_the_cure(daemon):
+    with aft.Client(daemon.ipc) as client:
+
+        def branch(token, name):
+            with client.step(token, name=name) as txn:
+                client.increment("rate")
+                txn.get("rate")
+            return txn.token
+
+        def chain(order):
+            with client.step(id=order, name="begin") as txn:
+                pass
+            return aft.Uncommitted(None, [branch(txn.token, name) for name in ("left", "right")])
+
+        with pytest.raises(aft.TransactionAborted, match="a client of its own"):
+            client.run_dag(chain, retries=1)

@@ -24,6 +24,9 @@ use aft_node::{Isolation, Lifetime, NewValue, Refusal, ValueSource};
 const LOSES_VERSIONS_FROM: Duration = Duration::from_secs(1);
 /// The most keys and steps in a note.
 const NAMES_MAX: usize = 1_000;
+/// No further way lets branches agree, so the user has to act.
+const DISAGREED_AGAIN: &str = "; an earlier try has failed in the same way. Branches cannot agree while their clients write what they \
+                               read, or commit hundreds of times during the chain: give that work a client of its own";
 
 impl Function {
     /// Names the step that has caused a failure, and says so if no run with the same tokens can commit.
@@ -51,6 +54,9 @@ impl Function {
         let role = reader.map_or(self.role.as_deref(), |run| run.contents.function.as_ref());
         if Kind::of(role) > Kind::Unnamed {
             failure.detail += &format!(" (in the reads of {})", label(role));
+        }
+        if self.header.way == Way::AtMoment && has_reason(failure, Refusal::Fractured) {
+            failure.detail += DISAGREED_AGAIN;
         }
         if reader.is_some() {
             failure.culprit = Some(culprit(role));
