@@ -398,12 +398,13 @@ class Schedule:
             return
         del self._running[ended]
         try:
+            # The side commits of a function that has failed stay, too.
+            self.own_commits.note_reply(future.result())
             reply = _without_error(future.result())
         except Exception as error:
             self._run_again(ended, error)
             return
         self._check_row(ended, reply)
-        self.own_commits.note_reply(reply)
         ended.value, ended.token = reply.value, reply.token
         for child in ended.children:
             self._start_if_ready(child)

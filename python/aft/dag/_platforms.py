@@ -224,7 +224,7 @@ class Handler:
                 return {"aft": FORMAT, "value": value, "token": str(reply.token), **more}
         except InvalidRequest as error:
             return failed_with(error)
-        return {"aft": FORMAT, "error": _described(reply)}
+        return {"aft": FORMAT, "error": _described(reply), **_side_commits(reply._after, reply._fresh)}
 
     def _task_in(self, event: object) -> Task:
         match event:
@@ -342,7 +342,7 @@ def reply_in(response: object, task: Task) -> Reply:
             after, fresh = _side_commits_in(rest)
             uses = _uses_in(rest.get("uses"))
             return Reply(_unpacked(value), token, _uses=uses, _after=after, _fresh=fresh)
-        case {"aft": 1, "error": {"kind": str(kind), "message": str(message), **rest}}:
+        case {"aft": 1, "error": {"kind": str(kind), "message": str(message), **rest}, **beside}:
             error: AftError = FunctionFailed(f"{task.name} raised {kind}: {message}", task.id, kind)
             if restored := _RESTORED.get(str(rest.get("aft_kind"))):
                 of = rest.get("id")
@@ -353,7 +353,10 @@ def reply_in(response: object, task: Task) -> Reply:
             if isinstance(error, AlreadyCommitted) and isinstance(session := rest.get("token"), str):
                 # Without the token, the plan's node may not see the value that the commit has stored.
                 error = AlreadyCommitted(message, error.id, Token.parse(session))
-            return Reply(error=error, traceback=str(rest.get("traceback", "")))
+            after, fresh = _side_commits_in(beside)
+            return Reply(
+                error=error, traceback=str(rest.get("traceback", "")), _after=after, _fresh=fresh
+            )
     raise InvalidRequest(f"{task.name} got no response of aft.dag, but {quoted(str(response))}", task.id)
 
 

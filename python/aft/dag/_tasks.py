@@ -287,18 +287,20 @@ class Task:
         0.5.0, the task then costs one more commit, and only its first delivery runs.
         """
         first, outer = self.tokens[0], is_in_function.set(True)
+        beside = None
         try:
             span = _telemetry.dag_span(self.name, first.traceparent)
             with span, _client_for(self.function, client) as own:
                 beside = SideCommits(own)
                 value, token, uses = self._step(_seeing(self.after, own), may_repeat, beside)
         except Exception as error:
-            return Reply.failed(error)
+            reply = Reply.failed(error)
+        else:
+            reply = Reply(value, in_trace(token, first.traceparent), _uses=uses)
         finally:
             is_in_function.reset(outer)
-        reply = Reply(value, in_trace(token, first.traceparent), _uses=uses)
         # A plan of 0.6.0 could not unpickle the further fields.
-        if self.reads is None:
+        if self.reads is None or beside is None:
             return reply
         return replace(reply, _after=beside.token(), _fresh=beside.needs_fresh_reads)
 

@@ -29,6 +29,18 @@ class Pickling:
         return future
 
 
+class PicklingReplies:
+    """Runs each task with the next client."""
+
+    def __init__(self, clients):
+        self.clients = clients
+
+    def start(self, task):
+        future = Future()
+        future.set_result(pickle.loads(pickle.dumps(task.run(next(self.clients)))))
+        return future
+
+
 @pytest.fixture
 def nodes(cluster_of):
     """Two nodes that learn each other's commits late, unless a session names them."""
@@ -276,20 +288,41 @@ def test_later_calls_see_what_a_function_has_committed_beside(of_plan, of_worker
 
     clients = iter([of_worker, of_plan, of_plan])
 
-    class PicklingReplies:
-        def start(self, task):
-            future = Future()
-            future.set_result(pickle.loads(pickle.dumps(task.run(next(clients)))))
-            return future
-
     of_plan.put(key, b"old")
     with dag.Invoker(lambda event: dag.Handler(upload, read, client=next(clients))(event)) as invoker:
         on = {
             "Local": dag.Local(of_worker, of_plan, of_plan),
-            "pickle": PicklingReplies(),
+            "pickle": PicklingReplies(clients),
             "JSON": invoker,
         }
         assert dag.run(plan, client=of_plan, on=on[platform]).value == [b"new", b"new"]
+
+
+@pytest.mark.parametrize("platform", ["Local", "pickle", "JSON"])
+def test_a_plan_sees_the_side_commit_of_a_function_that_raises(of_plan, of_worker, platform):
+    key, seen = aft.new_id(), []
+
+    @dag.function
+    def charge(txn):
+        of_worker.put(key, b"new")
+        raise ValueError("declined")
+
+    def plan():
+        try:
+            dag.call(charge).result()
+        finally:
+            seen.append(of_plan.get(key))
+
+    of_plan.put(key, b"old")
+    with dag.Invoker(dag.Handler(charge, client=of_worker)) as invoker:
+        on = {
+            "Local": dag.Local(of_worker),
+            "pickle": PicklingReplies(iter([of_worker])),
+            "JSON": invoker,
+        }
+        with pytest.raises((ValueError, dag.FunctionFailed), match="declined"):
+            dag.run(plan, client=of_plan, on=on[platform])
+    assert seen == [b"new"]
 
 
 def test_a_plan_that_runs_again_after_the_claim_of_a_function_gets_a_warning(caplog):
