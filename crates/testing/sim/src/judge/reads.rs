@@ -342,12 +342,22 @@ fn is_asked_again(attempt: &Attempt, possible: &View, key: &Key, earlier: &Opera
     let is_own = |value: Option<Value>| {
         value == Some(OWN_DELETION) || value.and_then(|v| own_write(attempt, key, v)).is_some()
     };
-    attempt.operations.iter().any(|operation| {
+    let is_later = |operation: &Operation, value: Option<Value>| {
         operation.asked > earlier.asked
-            && possible.knows(operation)
-            && matches!(&operation.what, OperationKind::Read { seen, .. }
-                if seen.iter().any(|(asked, value)| asked == key && !is_own(*value)))
+            || (value.is_some() && overlaps_merge_of(attempt, operation, earlier))
+    };
+    attempt.operations.iter().any(|operation| {
+        possible.knows(operation)
+            && matches!(&operation.what, OperationKind::Read { seen, .. } if seen.iter().any(
+                |(asked, value)| asked == key && !is_own(*value) && is_later(operation, *value)
+            ))
     })
+}
+
+/// Whether a read was still under way when its node merged the branch with `other`. The read may then come after that merge.
+fn overlaps_merge_of(attempt: &Attempt, read: &Operation, other: &Operation) -> bool {
+    let knows_at = |done| View::of(attempt, read.site, done, Certainty::Possible).knows(other);
+    read.site != other.site && read.done.is_some_and(knows_at)
 }
 
 /// The writes of a key that a view knows.
@@ -373,4 +383,48 @@ pub(super) fn is_surely_before(attempt: &Attempt, one: &Operation, other: &Opera
     let view = View::before(attempt, other);
     let done = Operation { is_abandoned: false, ..one.clone() };
     view.knows(&done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Floor;
+
+    fn done_at(
+        site: usize,
+        asked: LogicalTime,
+        done: LogicalTime,
+        what: OperationKind,
+    ) -> Operation {
+        Operation { site, function: None, asked, done: Some(done), is_abandoned: false, what }
+    }
+
+    #[test]
+    fn a_key_may_appear_only_in_a_read_that_ends_after_the_merge_has_begun() {
+        let key = Key::parse("k").unwrap();
+        let read = |value| OperationKind::Read {
+            seen: vec![(key.clone(), value)],
+            observations: Vec::new(),
+            at: Duration::ZERO,
+            is_listing: false,
+        };
+        for (done, may_appear) in [(25, false), (40, true)] {
+            let missing = done_at(1, 20, 21, read(None));
+            let operations = vec![
+                done_at(0, 10, done, read(Some(7))),
+                missing.clone(),
+                done_at(0, 30, 31, OperationKind::Continue { upstream: 1 }),
+            ];
+            let attempt = Attempt {
+                id: None,
+                site: 0,
+                floor: Floor { promise: "", versions: BTreeMap::new() },
+                reported_commits: Vec::new(),
+                operations,
+                verdicts: Vec::new(),
+            };
+            let possible = View::of(&attempt, 0, 50, Certainty::Possible);
+            assert_eq!(is_asked_again(&attempt, &possible, &key, &missing), may_appear);
+        }
+    }
 }
