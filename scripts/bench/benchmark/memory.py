@@ -48,9 +48,8 @@ def key_memory(rig: Rig) -> list[Figure]:
         rig.sidecars[-1].wait()
         client = rig.sidecar(store)
         sizes.append(_resident_bytes(rig.sidecars[-1]))
-    return [
-        Figure("memory for a key of 16 bytes", "B", (sizes[1] - sizes[0]) / rig.effort.keys, at_most=200)
-    ]
+    title = "change of a start's memory for each further key, on the embedded store"
+    return [Figure(title, "B", (sizes[1] - sizes[0]) / rig.effort.keys, at_most=200)]
 
 
 def freed_memory(rig: Rig) -> list[Figure]:

@@ -49,7 +49,7 @@ def _replace(page: Path, text: str) -> None:
 
 
 def _table(results: Results) -> Iterator[str]:
-    yield "| measure | aft | peer | its result | cost of aft ÷ cost of peer | on one core |"
+    yield "| measure | aft | baseline | its result | cost of aft ÷ cost of baseline | on one core |"
     yield "| --- | ---: | --- | ---: | ---: | ---: |"
     for figure, on_one in lines_of(results):
         ratio = _score(figure) if figure.peer else ""
@@ -66,7 +66,7 @@ def _distant_table(figures: list[Figure]) -> Iterator[str]:
         line = store, what, figure.peer_title, figure.amount(figure.peer)
         lines.setdefault(line, dict.fromkeys(KINDS, ""))[kind] = _score(figure)
     yield "## With a distant store\n"
-    yield f"| store | measure | peer | its result | {' | '.join(KINDS)} |"
+    yield f"| store | measure | baseline | its result | {' | '.join(KINDS)} |"
     yield "| --- | --- | --- | ---: | ---: | ---: |"
     for cells, scores in lines.items():
         yield f"| {' | '.join([*cells, *scores.values()])} |"

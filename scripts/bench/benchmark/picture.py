@@ -30,7 +30,7 @@ def draw(results: Results, path: Path) -> None:
         axes.set_yticks(range(len(lines)), [line[0].title for line in lines])
         axes.invert_yaxis()
         axes.margins(x=0.1, y=0.02)
-        axes.set_xlabel("time of aft ÷ time of the peer: shorter is better")
+        axes.set_xlabel("time of aft ÷ time of the baseline: shorter is better")
         axes.spines[["top", "right"]].set_visible(False)
         canvas.legend(loc="outside upper right", ncols=2, frameon=False)
         canvas.savefig(path, metadata={"Date": None, "Creator": None, "Format": None, "Type": None})
