@@ -10,7 +10,7 @@ from ._conditions import Choice, is_invalid
 from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe, log_failure
-from ._joins import joined, warn_of_conditional_member
+from ._joins import joined
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, SKIPPED, Handover, Plan
 from ._session import decode, encode
 from ._siblings import SiblingNews
@@ -46,7 +46,7 @@ class _Part:
         self.triggers = triggers
         #: The triggers that make Cloudburst bring this part again.
         self.reminders = triggers
-        self.before = before = joined([Handover.of(trigger) for trigger in triggers], step.plan)
+        self.before = before = joined([Handover.of(trigger) for trigger in triggers])
         self.followers = _followers(step)
         self.transaction = Transaction(
             sidecar, step.plan, before, copies, is_last=not self.followers, function=self.name
@@ -196,9 +196,6 @@ class DagCalls:
             part = self._part_for(step, candidate)
             part.reminders = triggers
             self._serve(part, work, {})
-            if part.followers or part.failure is not None:
-                for key, _ in part.transaction.history().merged_members:
-                    warn_of_conditional_member(key)
             if part.is_aside:
                 return False
             choice.settle(candidate[:1], part.failure)

@@ -28,11 +28,6 @@ class Footprint:
         """The writes of this function and of those before it."""
         return self._before.written | self._written
 
-    @property
-    def own_writes(self) -> FrozenSet[int]:
-        """The writes of this function alone."""
-        return frozenset(self._written)
-
     def note_reads(self, keys: Sequence[str]) -> None:
         has_room = len(self._read) + len(keys) <= _DIGESTS_MAX
         self._read.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS, _ANY_KEY])

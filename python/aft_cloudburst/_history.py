@@ -44,10 +44,6 @@ class History(NamedTuple):
     polled_sets: Sequence[str] = ()
     #: With branches: when the sidecar chose the versions that they prefer, on the wall clock.
     began_at: float = 0.0
-    #: With branches: the digests that each function has put.
-    puts: Mapping[str, FrozenSet[int]] = {}
-    #: The keys that a branch has read after a possible signal of a sibling. ``None`` without a signal.
-    late_reads: Optional[Sequence[str]] = None
 
     @property
     def has_sets(self) -> bool:
@@ -73,8 +69,6 @@ def merged(branches: Sequence[History]) -> History:
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
         began_at=max(branch.began_at for branch in branches),
-        puts={function: digests for branch in branches for function, digests in branch.puts.items()},
-        late_reads=tuple({key for branch in branches for key in branch.late_reads or ()}) or None,
         polled_sets=tuple({key for branch in branches for key in branch.polled_sets}),
         set_updates=tuple({update for branch in branches for update in branch.set_updates}),
     )
@@ -91,15 +85,6 @@ def overlaps(branches: Sequence[History]) -> Dict[str, bool]:
         if not any(updates <= of_branch for of_branch in known):
             found[key] = found.get(key, False) or member is not None
     return found
-
-
-def unseen_puts(branch: History, joined: History) -> Dict[str, str]:
-    """Find the keys that a branch may have waited for, each with the sibling whose put it lacks."""
-    if not (branch.late_reads and (joined.has_side_effects or joined.merged_members)):
-        return {}
-    siblings = joined.puts.keys() - branch.puts.keys()
-    keys = {digest_of(key): key for key in branch.late_reads}
-    return {keys[digest]: name for name in siblings for digest in keys.keys() & joined.puts[name]}
 
 
 def digest_of(key: str) -> int:

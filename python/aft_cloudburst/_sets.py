@@ -97,10 +97,7 @@ class Sets:
                 self._child_notes.add(key)
         if not self._plan.asks_first:
             self._footprint.note_reads(list(entries))
-            shown = {key: self._new_members.read(key, entry) for key, entry in entries.items()}
-            if self._plan.has_branches:
-                self._members.note_get(shown)
-            return shown
+            return {key: self._new_members.read(key, entry) for key, entry in entries.items()}
         self._note_misses(entries)
         self._give_up_turns(self._members.note_get(entries))
         self._refuse_left_members(entries)
@@ -122,13 +119,10 @@ class Sets:
         """At read-atomic: take note of members that the store gets at once."""
         with self.lock:
             self._follow_children()
-            has_read = self._footprint.has_read(key)
             self._has_side_effects = True
-            if has_read and self._plan.has_branches:
-                self._claim(key, self._members.new_among(key, members))
-            # A sibling may have read the set, and a conditional branch may leave its members behind.
-            is_followed = has_read or self._plan.has_branches or bool(self._plan.conditional)
-            self._new_members.note_put(key, members, is_followed)
+            # A sibling may have read the set.
+            may_be_read = self._footprint.has_read(key) or self._plan.has_branches
+            self._new_members.note_put(key, members, may_be_read)
 
     def merge(self) -> None:
         """Show the held members to all, because the call ends, or another function may wait for them."""
@@ -236,13 +230,14 @@ class Sets:
             self._child_notes.add(key, (digest for _, digest in members))
 
     def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
-        """Note new members for the join. At update-atomic, also guard them against other calls."""
+        """At update-atomic: guard new members against siblings and other calls."""
+        if not self._plan.asks_first:
+            return
         if self._plan.has_branches:
             self._updates.update((key, member, self._function) for _, member in members)
-        if self._plan.asks_first:
-            self._note_update(key)
-            # A sibling that polls ends the guard of the whole set, but not those of its members.
-            self._claims.update(_set_digest(f"{key}/{member}") for _, member in members)
+        self._note_update(key)
+        # A sibling that polls ends the guard of the whole set, but not those of its members.
+        self._claims.update(_set_digest(f"{key}/{member}") for _, member in members)
 
 
 def _set_digest(key: str) -> int:

@@ -24,7 +24,6 @@ from typing import (
 from . import _messages as wire
 from ._errors import MissingReferences, Refused, TemporaryError, as_plain_errors
 from ._futures import is_generated
-from ._joins import warn_of_conditional_member
 from ._link import ChildLink
 from ._members import HIDDEN_SET, is_set, merge_lattice
 from ._polling import Polling, Repeats
@@ -187,8 +186,6 @@ class Store:
             messages = original_recv(library)
             if not messages and any(transaction.plan.follows_waits for transaction in self.running()):
                 self._note_questions([_INBOX])
-            for transaction in self.running() if messages else ():
-                transaction.note_signal()
             return messages
 
         library_class.send = send
@@ -297,7 +294,6 @@ class Store:
             lambda: self.sidecar.get(outside, transaction.after, versions, is_fresh), self.deadline_s
         )
         found.update(zip(outside, entries))
-        transaction.note_signal()
         return found
 
     def _write(self, run: _Run, keys: List[str], lattices: List[Any]) -> None:
@@ -313,9 +309,6 @@ class Store:
                 # A get gives a set as a list, so a function easily puts a list back.
                 _log.warning("%s", HIDDEN_SET.format(key))
             is_inside_set = is_set(lattice) and not is_outside
-            # The parent's history lacks the members of a child.
-            if is_inside_set and run.is_in_child and transaction.plan.conditional:
-                warn_of_conditional_member(key)
             if is_inside_set and self.sidecar.has_isolation():
                 if transaction.sets.put(key, lattice.reveal()):
                     run.repeats.note_progress()

@@ -58,8 +58,6 @@ _NO_ATTEMPT = "tokens"
 _FORWARD = b"\0aft forward "
 #: The name of a step has at most 200 bytes, and a character at most 4.
 _NAME_CHARACTERS_MAX = 45
-#: These keys only serve a warning, so a sample is enough.
-_LATE_READS_MAX = 100
 
 
 class Transaction:
@@ -95,7 +93,6 @@ class Transaction:
         self.has_side_effects = before.history.has_side_effects
         self._has_waited = before.history.has_waited
         self._began_at = before.history.began_at
-        self._late_reads = before.history.late_reads
         self._plain = self._inherited_values()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
@@ -131,8 +128,6 @@ class Transaction:
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
             began_at=self._began_at,
-            puts={**before.puts, self._function: self._footprint.own_writes} if self.is_branch else {},
-            late_reads=self._late_reads,
         )
         return self._sets.added_to(history) if self._sets else history
 
@@ -169,11 +164,6 @@ class Transaction:
                 self._seal()
             self._has_waited = True
             self._copies = None
-
-    def note_signal(self) -> None:
-        """Take note of a set, a message or a key outside of the transaction that a sibling may write."""
-        if self.is_branch:
-            self._late_reads = self._late_reads or ()
 
     def must_read(self, token: bytes) -> None:
         """Let the later functions of the call read a commit of this function."""
@@ -222,14 +212,10 @@ class Transaction:
             except OtherLattice:
                 found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
                 found.update(self._read([key for key in wanted if key not in found], known))
-            if self._late_reads is not None and len(self._late_reads) < _LATE_READS_MAX:
-                self._late_reads = tuple({*self._late_reads, *wanted[:_LATE_READS_MAX]})
             # A missing key may become a set.
             sets = {key: entry for key, entry in found.items() if entry.lattice or not has_value(entry)}
             if sets:
                 found.update(self.sets.follow_get(sets))
-                if self.sets.seen:
-                    self.note_signal()
             return found
 
     def put(self, key: str, value: bytes) -> None:

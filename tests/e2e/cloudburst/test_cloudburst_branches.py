@@ -97,27 +97,7 @@ def test_a_call_gets_through_beside_a_writer_without_the_adapter(cloudburst, pre
     assert result["read"] == {**result["inputs"][-1]["read"], keys[0]: "own"}
 
 
-def test_the_log_names_a_set_in_which_two_branches_claim_one_member(cloudburst, prefix, tmp_path):
-    claim = [["get", prefix], *gate(tmp_path), ["get", prefix], ["put", prefix, {"job"}]]
-    future = cloudburst.submit(cloudburst.dag(DIAMOND).call({"b": claim, "c": claim}))
-    until(lambda: runs(tmp_path / "arrived") == 2, PATIENCE_S)
-    (tmp_path / "open").touch()
-    assert cloudburst.result(future)["name"] == "d"
-    assert f"one member to the set {prefix!r}" in cloudburst.logs()
-
-
 def test_the_log_names_a_set_that_keeps_the_member_of_a_failed_call(cloudburst, prefix):
     steps = {"a": [["get", prefix], ["put", prefix, {"job"}]], "b": [["raise", "no luck"]]}
     assert "no luck" in error_of(cloudburst.run(cloudburst.dag("ab").call(steps)))
     assert f"{prefix!r} keeps a member" in cloudburst.logs()
-
-
-def test_the_log_names_a_put_that_a_polling_sibling_cannot_see(cloudburst, prefix):
-    ready = prefix + "ready"
-    steps = {
-        "a": [["put", prefix, 0]],
-        "b": [["put", prefix, 1], ["put", ready, {"b"}]],
-        "c": [["poll member", ready, "b"], ["get", prefix]],
-    }
-    cloudburst.run(cloudburst.dag(DIAMOND).call(steps))
-    assert f"has read {prefix!r} without the put" in cloudburst.logs()

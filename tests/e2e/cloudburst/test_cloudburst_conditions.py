@@ -94,11 +94,3 @@ def test_branches_take_effect_once_when_a_sidecar_is_killed(cloudburst, prefix, 
     taken = "acd" if letters else "abcd"
     assert written(cloudburst, prefix) == taken
     assert [cloudburst.result(prefix + letter) for letter in taken] == [1] * len(taken)
-
-
-@pytest.mark.parametrize("links", ["ab ac bd cd", "ab bc cd"])
-@pytest.mark.parametrize("put", ["put", "put in child"])
-def test_the_log_names_a_set_that_keeps_the_member_of_a_refused_branch(cloudburst, prefix, links, put):
-    dag = conditional(cloudburst, links, "b")
-    cloudburst.run(dag.call({"b": [[put, prefix, {"job"}], *NO]}))
-    assert f"{prefix!r} keeps the members" in cloudburst.logs()
