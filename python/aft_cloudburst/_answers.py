@@ -152,7 +152,8 @@ class Answers:
     def put(self, plan: Plan, key: str, value: bytes, replaces: bool = True) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
         try:
-            self._link.tell_commit(self._sidecar.put(key, value, replaces).token)
+            after = self._link.ask_for_session()
+            self._link.tell_commit(self._sidecar.put(key, value, after, replaces).token)
         except (TemporaryError, Refused) as error:
             self._put_elsewhere(plan, key, value, error, PUT if replaces else PUT_IF_MISSING)
 

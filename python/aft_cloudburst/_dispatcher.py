@@ -41,6 +41,7 @@ _HEARTBEAT_MS, _HEARTBEAT_TIMEOUT_MS = 1000, 5000
 _FIRST_REPORT_S = 10.0
 #: A flood of messages must not hold up the calls that are due.
 _READ_AT_ONCE = 1000
+_QUESTIONS = link.COMMITTING, link.MERGING, link.RUNS, link.WANTS_NEWS, link.WANTS_SESSION
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -177,6 +178,11 @@ class Dispatcher:
                 self._recent_writes.note([digest_of(key)])
         return timestamp
 
+    def session(self) -> List[str]:
+        """Give the session tokens of all calls that have answered."""
+        with self._lock:
+            return self._tokens_now()
+
     def _wake_up(self) -> None:
         try:
             os.write(self._wake, b".")
@@ -267,7 +273,7 @@ class Dispatcher:
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         decision = b""
         with self._lock:
-            needs_answer = kind in (link.COMMITTING, link.MERGING, link.RUNS, link.WANTS_NEWS)
+            needs_answer = kind in _QUESTIONS
             if kind == link.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
                 decision = self._decide(name, link.Intent.decode(more[0])) if more else b""
@@ -293,6 +299,8 @@ class Dispatcher:
                 self._tries.note_news(more[0].decode(), more[1])
             elif kind == link.WANTS_NEWS:
                 decision = self._tries.news_of(more[0].decode()).encode()
+            elif kind == link.WANTS_SESSION:
+                decision = " ".join(self._tokens_now()).encode()
             elif kind == link.ASIDE:
                 self._hot_keys.release(name.decode())
             elif kind == link.BLOCKED:
@@ -300,7 +308,7 @@ class Dispatcher:
             elif kind == link.RUNS:
                 self._watched[more[0].decode()] = more[1].decode()
             elif kind == link.TAKEN:
-                self._relay.taken(name, sender)
+                self._relay.taken(name, sender, " ".join(self._tokens_now()).encode())
             elif kind in (link.PUT, link.PUT_IF_MISSING):
                 self._relay.add(more[0].decode(), more[1], is_awaited=False, kind=kind)
             else:
@@ -356,6 +364,10 @@ class Dispatcher:
             del self._untold[next(iter(self._untold))]
         tokens = self._session.tokens()
         return [*tokens, UNTOLD] if self._untold else tokens
+
+    def _tokens_now(self) -> List[str]:
+        """Give tokens without a wait. The answer of a commit under way may overtake its token."""
+        return [*self._tokens(), UNTOLD] if self._committing else self._tokens()
 
     def _push(self, placed: Try) -> None:
         if not placed.is_abandoned:

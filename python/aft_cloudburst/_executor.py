@@ -41,6 +41,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
             link.tell_away()
 
     sidecar.on_away, store.on_commit = on_away, link.tell_commit
+    store.session = link.ask_for_session
     store.on_wait = link.tell_blocked
     sidecar.news_of = link.ask_for_news
     sidecar.on_merge = link.tell_merge

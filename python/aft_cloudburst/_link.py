@@ -13,6 +13,7 @@ from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Se
 import zmq
 
 from ._history import MemberDigest
+from ._session import UNTOLD, united
 from ._siblings import SiblingNews
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
@@ -35,6 +36,8 @@ NEWS = b"news"
 MERGING = b"merging"
 #: To a scheduler, with a name and that of a try. The decision has all `SiblingNews` of that try.
 WANTS_NEWS = b"wants news"
+#: To a scheduler, with a name. The decision has the session tokens of all calls that have answered.
+WANTS_SESSION = b"wants session"
 #: To a scheduler, with the name of a try: it waits for a reference.
 ASIDE = b"aside"
 #: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
@@ -48,6 +51,7 @@ REPORT, ISOLATION = b"report", b"isolation"
 #: To an executor, with the name of a put, and its answer: it lives, and can take the put.
 OFFER, TAKEN = b"offer", b"taken"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
+#: An executor gets the session tokens in a further frame.
 PUT = b"put"
 #: The same, but a value that the key has stays.
 PUT_IF_MISSING = b"put if missing"
@@ -217,6 +221,15 @@ class Link:
                 news.add(decision)
         return news
 
+    def ask_for_session(self) -> List[str]:
+        """Give the session tokens of all calls that have answered."""
+        with self._lock:
+            name = self._next_name()
+            self._ask(WANTS_SESSION, name)
+            tokens = b" ".join(self.wait_until_noted(name)).decode().split()
+            # Without an answer, only the store's log has these commits.
+            return united(tokens) if self._sockets.keys() - self._silent else [UNTOLD]
+
     def tell_blocked(self) -> None:
         """Tell the schedulers that the running function waits for another one."""
         self._tell(BLOCKED, self._location)
@@ -264,7 +277,7 @@ class Link:
 
 
 class ChildLink:
-    """The link of a function's forked child. It connects only if the child uses a set."""
+    """The link of a function's forked child. It connects at its first use."""
 
     def __init__(self, schedulers: Sequence[str]) -> None:
         self._schedulers = schedulers
@@ -277,6 +290,10 @@ class ChildLink:
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
         """See `Link.tell_merge`."""
         self._connected().tell_merge(try_name, members)
+
+    def ask_for_session(self) -> List[str]:
+        """See `Link.ask_for_session`."""
+        return self._connected().ask_for_session()
 
     def _connected(self) -> Link:
         # The threads of the parent's context do not exist here.

@@ -79,12 +79,12 @@ class Relay:
                 job.taker = None
                 self._offer(name, job)
 
-    def taken(self, name: bytes, sender: bytes) -> None:
-        """Send a value to the first executor that has answered an offer."""
+    def taken(self, name: bytes, sender: bytes, session: bytes) -> None:
+        """Send a value and the session tokens to the first executor that has answered an offer."""
         job = self._jobs.get(name)
         if job is None or job.taker is not None:
             return
-        if link.send(self._socket, sender, job.kind, name, job.key.encode(), job.value):
+        if link.send(self._socket, sender, job.kind, name, job.key.encode(), job.value, session):
             job.taker = sender
             job.taken_until = time.monotonic() + OUTCOME_S
             job.why = "the executor has not answered; the value may have been written"

@@ -42,6 +42,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     anna = change_scheduler(server, cloudburst.messages, store)
     check_continuations(server, cloudburst.messages)
     calls = _Calls(cloudburst, anna, conf["ip"], options)
+    store.session = calls.session
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
     policy = server.DefaultCloudburstSchedulerPolicy
     server.DefaultCloudburstSchedulerPolicy = lambda *given, **named: avoiding(
@@ -69,6 +70,7 @@ class _Calls:
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
         self._dispatcher = Dispatcher(address, options.deadline, self._main_loop, self._take_over)
         self.presence = self._dispatcher.presence
+        self.session = self._dispatcher.session
         self.deployments = Deployments(cloudburst.server, cloudburst.messages, ip)
 
     def call_function(self, socket: Any, pushers: Any, policy: Any) -> None:

@@ -3,7 +3,7 @@
 import binascii
 import time
 from collections import OrderedDict
-from typing import Dict, List, Tuple
+from typing import Dict, Iterable, List, Tuple
 
 from . import _messages as wire
 
@@ -24,6 +24,14 @@ def encode(data: bytes) -> str:
 def decode(text: str) -> bytes:
     """Undo `encode`."""
     return binascii.a2b_base64(text)
+
+
+def united(tokens: Iterable[str]) -> List[str]:
+    """Give a short list of tokens that covers the same commits."""
+    session, distinct = Session(), set(tokens)
+    for token in distinct - {UNTOLD}:
+        session.add(decode(token))
+    return session.tokens() + ([UNTOLD] if UNTOLD in distinct else [])
 
 
 class Session:

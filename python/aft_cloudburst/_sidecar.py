@@ -107,11 +107,12 @@ class Sidecar:
         add_get(request, keys, known)
         return list(self.ask(request).results[0].entries)
 
-    def put(self, key: str, value: bytes, replaces: bool = True) -> Any:
-        """Write a key in a transaction of its own. Returns the response."""
+    def put(self, key: str, value: bytes, after: Sequence[str], replaces: bool = True) -> Any:
+        """Write a key in a transaction of its own that follows ``after``. Returns the response."""
         if not replaces and has_value(self.get([key], is_fresh=True)[0]):
             return wire.TransactResponse()
-        request = wire.TransactRequest()
+        # A node with a slow clock would date the write below a commit that it has not heard of.
+        request = request_after(after)
         add_change(request.steps.add().put.changes, key, value)
         return self.ask(request, OUTCOME_S)
 

@@ -82,6 +82,8 @@ class Store:
         self._outside = outside
         #: Called with the session token of each put that a function makes outside of its transaction.
         self.on_commit: Callable[[bytes], None] = lambda _: None
+        #: Gives the session tokens that such a put must follow.
+        self.session: Callable[[], Sequence[str]] = tuple
         #: At update-atomic: called from time to time while a function waits for another one.
         self.on_wait: Callable[[], None] = lambda: None
         self._run: Optional[_Run] = None
@@ -210,6 +212,7 @@ class Store:
                 self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
                 self.on_wait = lambda: None
                 link = ChildLink(schedulers)
+                self.session = link.ask_for_session
                 self.sidecar.news_of = link.ask_for_news
                 self.sidecar.on_merge = link.tell_merge
             return pid
@@ -320,9 +323,7 @@ class Store:
                 merge_lattice(self.sidecar, key, lattice)
             elif is_outside:
                 transaction.has_side_effects = True
-                token = self._put_alone(key, lattice)
-                transaction.must_read(token)
-                self.on_commit(token)
+                transaction.must_read(self._put_alone(key, lattice))
             else:
                 transaction.put(key, lattice.reveal())
         # A function that reads its own put has not waited for the key.
@@ -341,7 +342,9 @@ class Store:
         if not _is_last_writer_wins(lattice):
             retry(lambda: merge_lattice(self.sidecar, key, lattice), self.deadline_s)
             return b""
-        token: bytes = retry(lambda: self.sidecar.put(key, lattice.reveal()), self.deadline_s).token
+        value = lattice.reveal()
+        token: bytes = retry(lambda: self.sidecar.put(key, value, self.session()), self.deadline_s).token
+        self.on_commit(token)
         return token
 
 

@@ -101,9 +101,10 @@ class Watcher:
         name: bytes,
         key: bytes,
         value: bytes,
+        after: bytes,
     ) -> None:
         try:
-            response = self._sidecar.put(key.decode(), value, replaces)
+            response = self._sidecar.put(key.decode(), value, after.decode().split(), replaces)
         except (TemporaryError, Refused) as error:
             kind = link.REFUSED if isinstance(error, Refused) else link.NOT_STORED
             link.send(socket, kind, name, str(error).encode())

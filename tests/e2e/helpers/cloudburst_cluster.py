@@ -27,7 +27,7 @@ import pytest
 import zmq
 from google.protobuf import descriptor_pb2, message_factory
 
-from anna import EXTERNAL, Reader, Server
+from anna import EXTERNAL, Reader, ReaderAt, Server
 from cluster import Cluster, on_this_machine
 from daemon import Daemon, until
 from places import temporary_place
@@ -135,8 +135,14 @@ class Cloudburst:
     """A scheduler, executors, sidecars and a store. The test is the caller."""
 
     def __init__(
-        self, installation: Installation, cleanup: contextlib.ExitStack, *sidecars: str
+        self,
+        installation: Installation,
+        cleanup: contextlib.ExitStack,
+        *sidecars: str,
+        replicas: int = 1,
+        of_first_node: Mapping[str, str] | None = None,
     ) -> None:
+        """`of_first_node` has further variables for the first sidecar."""
         if EXTERNAL:
             pytest.skip("Cloudburst needs a loopback address for each node")
         self.installation, self._cleanup = installation, cleanup
@@ -146,11 +152,12 @@ class Cloudburst:
         #: The address of the scheduler and of the store. Cloudburst's ports are fixed.
         self.ip = machines[0][0]
         self.environment["STANDIN_SCHEDULER"] = self.ip
-        self.server = server = Server(ip=self.ip, offset="0", routing_threads=4)
-        cleanup.callback(server.kill)
+        self._variables = {f"node{self.ip}": of_first_node or {}}
+        self.replicas = self._start_replicas([ip for ip, _ in machines[:replicas]])
+        self.server = server = self.replicas[0]
         self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1", *sidecars)
         cleanup.callback(self.nodes.close)
-        self.store = cleanup.enter_context(Reader(server.routing))
+        self.store = cleanup.enter_context(ReaderAt(server) if replicas > 1 else Reader(server.routing))
         self._processes: dict[Path, subprocess.Popen[bytes]] = {}
         self._dags: dict[str, Any] = {}
         self._responses = self.store.context.socket(zmq.PULL)
@@ -302,6 +309,11 @@ class Cloudburst:
         fields = {"name": self.function(), **fields}
         return self.submit(messages().FunctionCall(arguments=arguments, **fields))
 
+    def put_object(self, key: str, value: object) -> None:
+        """Write a key as a client with the adapter does."""
+        bodies = [{"body": key.encode()}, {"body": dump(value).SerializeToString()}]
+        self.submit(messages().FunctionCall(name="_aft.put_object", arguments={"values": bodies}))
+
     def stored(self, key: str) -> Any:
         """Wait for a plain key in the store, and return its `LWWValue`."""
         return until(lambda: self._checked(self.store.lww(key)), PATIENCE_S)
@@ -344,8 +356,17 @@ class Cloudburst:
             assert process.poll() is None, f"a process of Cloudburst has ended: {log.read_text()}"
         return value
 
+    def _start_replicas(self, ips: Sequence[str]) -> list[Server]:
+        servers = []
+        for ip in ips:
+            members = ("--members", ",".join(ips), "--replication", str(len(ips)), "--gossip", "0.2")
+            shared = {"more": members, "data": self.place / f"anna{ip}"} if len(ips) > 1 else {}
+            servers.append(Server(ip=ip, offset="0", routing_threads=4, **shared))
+            self._cleanup.callback(servers[-1].kill)
+        return servers
+
     def _launch(self, *arguments: str, **how: Any) -> Daemon:
-        daemon = Daemon(self.place, arguments, {}, **how)
+        daemon = Daemon(self.place, arguments, self._variables.get(how["name"], {}), **how)
         self._cleanup.callback(daemon.kill)
         return daemon
 
