@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import subprocess
 from pathlib import Path
 
+import pytest
 from aft._wire.anna_pb2 import SET
 
 from anna import ReaderAt, Server, ours
-from cloudburst_cluster import FILES, PATIENCE_S, Cloudburst, Installation, dump, messages
+from cloudburst_cluster import FILES, PATIENCE_S, Cloudburst, Installation, dump, gate, messages, runs
 from cluster import on_this_machine
 from daemon import until
 
@@ -30,6 +32,33 @@ def test_calls_start_while_anna_answers_the_scheduler_nothing(prefix: str) -> No
         assert not cloudburst.register(messages().Function(name=prefix, body=b"code"))
         cloudburst.server.misbehave()
         assert cloudburst.register(messages().Function(name=prefix, body=b"code"))
+
+
+@pytest.mark.parametrize("fate", ["pauses", "dies"])
+def test_a_counter_stays_exact_while_one_of_two_replicas_is_away(prefix, tmp_path, fate):
+    with contextlib.ExitStack() as cleanup:
+        cloudburst = Cloudburst(Installation(), cleanup, "--anna-isolation", replicas=2)
+        cloudburst.start("--deadline", str(PATIENCE_S))
+        dags, replica = [cloudburst.dag("a"), cloudburst.dag("a")], cloudburst.replicas[1]
+        cloudburst.put_object(prefix, 0)
+        steps = [["get", prefix], *gate(tmp_path), ["count", prefix], ["return next", prefix]]
+        for number in range(8):
+            cloudburst.submit_directly(dags[number % 2].call({"a": steps}))
+        until(lambda: runs(tmp_path / "arrived") == 2, PATIENCE_S)
+        if fate == "dies":
+            replica.kill()
+        else:
+            replica.process.send_signal(signal.SIGSTOP)
+        (tmp_path / "open").touch()
+        # A further run shows that a commit has ended without the replica, in one way or another.
+        until(lambda: runs(tmp_path / "arrived") > 2, PATIENCE_S)
+        if fate == "dies":
+            replica.start()
+        else:
+            replica.process.send_signal(signal.SIGCONT)
+        assert {cloudburst.response() for _ in range(8)} == set(range(1, 9))
+        for dag in dags:
+            assert cloudburst.run_directly(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 8}
 
 
 def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path) -> None:
