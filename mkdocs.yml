@@ -58,6 +58,10 @@ nav:
       - Python API: docs/python-api.md
       - Formats: docs/formats.md
       - Changelog: CHANGELOG.md
+      - Moved pages:
+          - Garbage collection: docs/garbage.md
+          - gRPC: docs/grpc.md
+          - The socket call: docs/calls.md
   - Contribute:
       - Architecture: ARCHITECTURE.md
       - The algorithm: ALGORITHM.md

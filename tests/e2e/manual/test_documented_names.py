@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
+import pytest
 from aft_cloudburst import _link
 
 from daemon import run
@@ -27,6 +28,37 @@ PROGRAMS = (".ci/*", "scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py",
 FOREIGN_OPTIONS = {"--features", "--path-as-is"}
 #: Ports that the pages choose for their examples, and the ports of other programs.
 OTHER_PORTS = {4318, 7150, 8100, 26379, 32768, 60999}
+#: The sources whose errors, help texts and comments send their readers to a page.
+NAMING_PAGES = {
+    "rust": ("src/**/*.rs", "crates/**/*.rs", "proto/**/*.proto"),
+    "python": ("python/aft*/**/*.py",),
+    "typescript": ("clients/typescript/src/**/*.ts",),
+    "scripts": ("scripts/**/*", "cluster/scripts/*"),
+    "manifests": ("cluster/**/*.yaml",),
+}
+#: What the errors, help texts, alerts and docstrings of a release point to. Users still run those
+#: releases, so this list only grows. A page or a section that moves leaves its heading, with a link.
+RELEASED_ADDRESSES = [
+    "docs/api.md",
+    "docs/calls.md",
+    "docs/cloudburst.md",
+    "docs/configuration.md",
+    "docs/errors.md",
+    "docs/formats.md",
+    "docs/garbage.md",
+    "docs/grpc.md",
+    "docs/http.md",
+    "docs/install.md#other-systems",
+    "docs/operations.md#garbage",
+    "docs/operations.md#the-queue",
+    "docs/rust.md",
+    "docs/sql.md#tests",
+    "docs/stores.md",
+    "docs/stores/postgres.md",
+    "docs/stores/redis.md",
+    "docs/stores/s3.md",
+    "docs/typescript.md",
+]
 
 
 @functools.cache
@@ -149,10 +181,27 @@ def anchors_of(page: str) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_each_page_that_a_message_names_exists() -> None:
-    code = sources("src/**/*.rs", "crates/**/src/**/*.rs", "cluster/prometheus/alerts.yaml")
-    messages = re.sub(r"^ *//.*", "", code, flags=re.MULTILINE)
-    named = set(re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", messages))
-    assert ("docs/operations.md", "garbage") in named
-    assert [page for page, _ in named if page not in PAGES] == []
-    assert [(page, anchor) for page, anchor in named if anchor and anchor not in anchors_of(page)] == []
+def broken(addresses: Iterable[str]) -> list[str]:
+    """The addresses whose page or heading does not exist."""
+
+    def exists(address: str) -> bool:
+        page, _, anchor = address.partition("#")
+        return page in PAGES and (not anchor or anchor in anchors_of(page))
+
+    return sorted(address for address in addresses if not exists(address))
+
+
+@pytest.mark.parametrize("part", NAMING_PAGES)
+def test_each_page_that_a_message_names_exists(part: str) -> None:
+    named = set(re.findall(r"docs/[\w/-]+\.md(?:#[\w-]+)?", sources(*NAMING_PAGES[part])))
+    assert named
+    assert broken(named) == []
+
+
+def test_each_page_that_a_release_has_named_still_exists() -> None:
+    assert broken(RELEASED_ADDRESSES) == []
+
+
+def test_a_missing_page_or_heading_is_found() -> None:
+    missing = ["docs/none.md", "docs/operations.md#none"]
+    assert broken(["docs/operations.md", "docs/operations.md#garbage", *missing]) == missing
