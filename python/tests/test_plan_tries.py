@@ -170,11 +170,10 @@ def test_branches_that_disagree_run_in_a_row_in_the_third_try():
     assert reads_after("newest", aft.Conflict(""), 9) == "newest", "a row cures no conflict"
 
 
-@pytest.mark.parametrize("mistake", [lambda number: f"invoice/{number}", lambda number: number == 1])
-def test_a_branch_in_place_of_its_value_gets_a_warning(mistake, caplog):
+def test_a_branch_that_is_compared_with_a_number_gets_a_warning(caplog):
     def plan():
         number = dag.call(add, "invoice", 1)
-        mistake(number)
+        assert number != 1
         return number
 
     aft.dag.run(plan, client=FakeAft().client())

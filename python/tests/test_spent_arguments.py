@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import collections
+import contextlib
 import csv
 import dataclasses
 import functools
@@ -295,6 +296,8 @@ def test_a_spent_iterator_in_a_closure_raises_and_commits_nothing(fake, make):
     rows = make()
     with pytest.raises(aft.InvalidRequest, match="has used up a variable"):
         fake.client().run(lambda txn: txn.put("rows", b"%d" % len(list(rows))), id="file")
+    if isinstance(rows, sqlite3.Cursor):
+        rows.connection.close()
     assert fake.values == {}
 
 
@@ -312,5 +315,6 @@ def test_logs_counters_and_reused_cursors_in_a_closure_are_left_alone(fake):
         log.write(f"{next(numbers)}")
         txn.put("rows", b"%d" % len(list(cursor.execute("VALUES (1), (2)"))))
 
-    fake.client().run(work)
+    with contextlib.closing(cursor.connection):
+        fake.client().run(work)
     assert (log.getvalue(), fake.values) == ("01", {"rows": b"2"})

@@ -1,12 +1,8 @@
-"""A dead letter has the id of the job that has failed. Work under that id is a replay of the job.
-
-All groups of a topic share the id of a message, too.
-"""
+"""A dead letter has the id of the job that has failed. Work under that id is a replay of the job."""
 
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 
 from aft import _telemetry
 from aft._wire import v1_pb2 as v1
@@ -21,9 +17,6 @@ REMEMBERED_MAX = 1000
 _delivered: dict[str, None] = {}
 """The ids of the last dead letters in this process. A handler may use another client than its loop."""
 
-_fresh: OrderedDict[str, None] = OrderedDict()
-"""The ids of the last messages that their group has got for the first time."""
-
 
 def own_key(queued: v1.QueuedMessage) -> str | None:
     """Give the idempotency key of a message, unless that is its id."""
@@ -37,12 +30,6 @@ def own_key(queued: v1.QueuedMessage) -> str | None:
 def note_delivery(queued: v1.QueuedMessage) -> None:
     """Remember the id of a dead letter until its redrive, after which a replay is right again."""
     _delivered.pop(queued.id, None)
-    _fresh.pop(queued.id, None)
-    # The receipt of a moved message names its first id in this field.
-    if queued.deliveries <= 1 and not queued.history and "~i" not in queued.receipt:
-        _fresh[queued.id] = None
-        if len(_fresh) > REMEMBERED_MAX:
-            _fresh.popitem(last=False)
     if own_key(queued) is not None:
         _delivered[queued.id] = None
         for oldest in list(_delivered)[:-REMEMBERED_MAX]:
@@ -50,16 +37,10 @@ def note_delivery(queued: v1.QueuedMessage) -> None:
 
 
 def note_replay(transaction_id: str) -> None:
-    """Warn if the id is that of a dead letter or of a new message, or is made from one."""
+    """Warn if the id is that of a dead letter, or is made from one."""
     if any(letter in transaction_id for letter in _delivered.copy()):
         _telemetry.logger().warning(
             "the work under the id %s is a replay, and does not run. A dead letter shares that id with "
             "its failed job: use message.idempotency_key",
-            quoted(transaction_id),
-        )
-    elif any(message_id in transaction_id for message_id in list(_fresh)):
-        _telemetry.logger().warning(
-            "the work under the id %s is a replay at the first delivery of its message, and does not "
-            "run. If another group has used that id, give each group its own scope",
             quoted(transaction_id),
         )

@@ -38,14 +38,6 @@ def may_have_one_store(transport: Any, other: Any) -> bool:
     return transport.address == other.address or _children_agree("scheme", transport, other)
 
 
-def _are_known_apart(transport: Any, other: Any) -> bool:
-    """Whether two sidecars surely have different stores. One daemon can have several addresses."""
-    if transport.is_in_memory or other.is_in_memory:
-        return True
-    are_children = all(hasattr(sidecar, "child") for sidecar in (transport, other))
-    return are_children and not may_have_one_store(transport, other)
-
-
 def _children_agree(subject: str, *transports: object) -> bool:
     """Only a child of `aft.start` tells anything of its store."""
     told = {getattr(getattr(transport, "child", None), subject, None) for transport in transports}
@@ -68,7 +60,6 @@ def driver_for(given: DriverT, transport: Any) -> DriverT:
     sides = () if stand_in is None else (stand_in.own, stand_in.chosen)
     drivers = {side.transport.address: side for side in sides}
     if stand_in is None or transport.address not in drivers:
-        _warn_of_twin(transport)
         return given
     addresses = (block.address for block in reversed(nesting.open_blocks()) if block.concerns_caller())
     innermost = next((address for address in addresses if address in drivers), transport.address)
@@ -83,23 +74,6 @@ def driver_for(given: DriverT, transport: Any) -> DriverT:
         stand_in.function_name,
     )
     return given
-
-
-def _warn_of_twin(transport: Any) -> None:
-    """Two calls of `aft.start` may look like one client, and their calls do not join."""
-    for block in reversed(nesting.open_blocks()):
-        if block.address == transport.address:
-            return
-        # A platform chooses the sidecar of a plan's function, so its author may not know of it.
-        is_of_plan = block.attempt.function is not None and block.attempt.function.call > 0
-        is_suspect = is_of_plan or not _are_known_apart(transport, block.attempt._sidecar)
-        if is_suspect and block.concerns_caller():
-            warn_once(
-                "a call on the sidecar %s misses the transaction around it, and commits by itself or "
-                "with an outer one: share one client for each store, or say nested='separate'",
-                str(transport.address),
-            )
-            return
 
 
 @functools.lru_cache(maxsize=1000)

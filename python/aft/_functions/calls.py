@@ -6,15 +6,10 @@ import functools
 import inspect
 import types
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from aft import _telemetry
 from aft._protocol.flow import shielded
 from aft.errors import WrongType, quoted
-
-if TYPE_CHECKING:
-    pass
-
 
 OPERATION = "_aft_operation"
 """By this attribute a function tells `run` its name. A subclass's ``run`` may lack ``name``."""
@@ -116,21 +111,6 @@ def _finished(value: Any) -> Any:
         f"the function returned {type(value).__name__!r}, whose work would be done after the "
         "transaction, so it was aborted: do the work in the function, and return what came of it"
     )
-
-
-def warn_of_unfinished(value: Any) -> None:
-    """Warn if the value of a job stands for work. A job may start work in the background on purpose."""
-    if any(map(_is_unfinished, value if type(value) in (list, tuple, set) else [value])):
-        _telemetry.logger().warning(
-            "a job has returned %r. The worker does not wait for that work, and sees none of its errors",
-            type(value).__name__,
-        )
-
-
-def _is_unfinished(value: Any) -> bool:
-    if hasattr(type(value), "add_done_callback") and hasattr(value, "exception"):
-        return not value.done() or value.cancelled() or value.exception() is not None
-    return _is_pending(value)
 
 
 def _is_pending(value: Any) -> bool:

@@ -6,18 +6,18 @@ A second run would find them empty, and commit that under the id of the whole wo
 from __future__ import annotations
 
 import codecs
+import collections
 import contextlib
 import functools
 import inspect
 import io
 import itertools
 import operator
-from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Any, TypeVar
+import types
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Any, TypeVar, cast
 
-from aft._functions.contents import PLAIN, Contents, parts_of, warn_of_change
-from aft._functions.reach import reachable, reachable_by_class
-from aft._functions.variables import may_hold_uploads, variables_of
+from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
 T = TypeVar("T")
@@ -25,6 +25,9 @@ T = TypeVar("T")
 DEPTH_MAX = 8
 """How deep the search goes into the containers and records among the arguments."""
 
+_VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
+_COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
+_PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 _SEQUENCE_ITERATORS: tuple[type, ...] = (type(iter([])), type(iter(())))
 _RANGE_ITERATOR = type(iter(range(0)))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
@@ -39,15 +42,12 @@ def renewing(
     """
     seen: dict[int, Any] = {}
     sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
-    variables = variables_of(function)
     arguments = len(sources)
-    for value in variables:
-        source = None if may_hold_uploads(type(value)) else _source_of(value)
+    for value in variables_of(function):
+        source = _source_of(value)
         if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
             continue
         sources.append(source)
-    if seen or variables:
-        call = _watching_input(call, list(seen.values()), variables, sources)
     if not sources:
         return call
     marks: list[_Mark] = []
@@ -62,52 +62,6 @@ def renewing(
     return renewed
 
 
-def has_source(values: Collection[Any]) -> bool:
-    """Whether a run can use up a part of these arguments."""
-    return any(map(_is_input, reachable(values)))
-
-
-def _has_used_stream(values: Collection[Any], rewound: list[Any]) -> bool:
-    found = filter(_is_input, reachable_by_class(values, rewound))
-    return any(not issubclass(type(source), io.IOBase) or _position_of(source) != 0 for source in found)
-
-
-def _is_input(value: Any) -> bool:
-    kind = type(value)
-    if not issubclass(kind, io.IOBase):
-        return hasattr(kind, "__next__") and not issubclass(kind, _ENDLESS)
-    # A wrapper without its stream raises.
-    with contextlib.suppress(AttributeError, ValueError):
-        return bool(value.closed or value.readable())
-    return False
-
-
-def _watching_input(
-    call: Callable[[Any], T], arguments: list[Any], variables: list[Any], rewound: list[Any]
-) -> Callable[[Any], T]:
-    """Warn of the changes that no rewind undoes. Other threads may share a stream in an object."""
-    if contents := Contents(arguments):
-        call = _watching(call, contents.has_changed, "an argument")
-    if contents := Contents(value for value in variables if not may_hold_uploads(type(value))):
-        call = _watching(call, contents.has_lost_items, "a variable")
-    holders = [*arguments, *(value for value in variables if may_hold_uploads(type(value)))]
-    return _watching(call, lambda: _has_used_stream(holders, rewound), "perhaps a stream in an object")
-
-
-def _watching(
-    call: Callable[[Any], T], has_changed: Callable[[], bool], role: str
-) -> Callable[[Any], T]:
-    runs = itertools.count()
-
-    @functools.wraps(call)
-    def watched(txn: Any) -> T:
-        if next(runs) and has_changed():
-            warn_of_change(role)
-        return call(txn)
-
-    return watched
-
-
 def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[Any], T]:
     """Do what `renewing` does for a function that gets no arguments, but may be a partial."""
     if isinstance(function, functools.partial):
@@ -117,18 +71,38 @@ def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[An
 
 def _sources_in(values: Collection[Any], depth: int, seen: dict[int, Any]) -> Iterator[Any]:
     # Each call of the function pays for the search, and most containers hold only plain values.
-    if PLAIN.issuperset(map(type, values)):
+    if _PLAIN.issuperset(map(type, values)):
         return
     # A copy, because another thread may change a shared container.
     for value in tuple(values):
-        if type(value) in PLAIN or id(value) in seen:
+        if type(value) in _PLAIN or id(value) in seen:
             continue
         # The value stays alive, so that no later one gets its id.
         seen[id(value)] = value
         if (source := _source_of(value)) is not None:
             yield source
         elif depth:
-            yield from _sources_in(parts_of(value), depth - 1, seen)
+            yield from _sources_in(_parts_of(value), depth - 1, seen)
+
+
+def _parts_of(value: Any) -> Collection[Any]:
+    """Give the items of a container, or the fields of a record. Other objects keep their own state."""
+    kind = type(value)
+    if issubclass(kind, dict):
+        return dict.values(value)
+    if issubclass(kind, _COLLECTIONS):
+        return cast("Collection[Any]", value)
+    if issubclass(kind, types.SimpleNamespace) or hasattr(kind, "model_fields"):
+        return tuple(getattr(value, "__dict__", {}).values())
+    if hasattr(kind, "__dataclass_fields__"):
+        return [getattr(value, name, None) for name in kind.__dataclass_fields__]
+    if hasattr(kind, "__attrs_attrs__"):
+        return [getattr(value, field.name, None) for field in kind.__attrs_attrs__]
+    if issubclass(kind, (Mapping, Sequence)):
+        # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
+        attributes = tuple(getattr(value, "__dict__", {}).values())
+        return [one for one in attributes if type(one) in (dict, list)]
+    return ()
 
 
 def _source_of(value: Any) -> Any:

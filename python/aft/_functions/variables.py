@@ -20,7 +20,6 @@ SAMPLED_ITEMS = 8
 """The search looks at all items of a collection only if one of the first ones leads to a stream."""
 
 _ITERATOR_MODULES = ("builtins", "itertools", "csv", "_csv", "collections", "_collections")
-_REMOVING_METHODS = frozenset(("pop", "popleft", "popitem", "heappop", "remove", "discard", "clear"))
 
 
 class _Role(enum.Enum):
@@ -36,7 +35,7 @@ class _Role(enum.Enum):
 
 
 def variables_of(function: object) -> list[Any]:
-    """List the streams, iterators and collections that a function names, and may use up."""
+    """List the objects that may be streams or iterators, among the variables that a function names."""
     search = _Search()
     if type(function) is types.FunctionType:
         search.function(function, (), DEPTH_MAX)
@@ -44,13 +43,12 @@ def variables_of(function: object) -> list[Any]:
         search.values((function,), frozenset(), DEPTH_MAX + 1)
     elif callable(function):
         search.function(type(function).__call__, (function,), DEPTH_MAX)
-    return [*search.found.values(), *search.collections]
+    return list(search.found.values())
 
 
 class _Search:
     def __init__(self) -> None:
         self.found: dict[int, Any] = {}
-        self.collections: list[Any] = []
 
     def function(self, function: Any, arguments: tuple[Any, ...], depth: int) -> None:
         # The wrappers of this package have searched what they wrap.
@@ -75,8 +73,6 @@ class _Search:
                 continue
             if role is _Role.SOURCE or _may_iterate(value, role, names):
                 self.found[id(value)] = value
-            elif role is _Role.OBJECT and may_hold_uploads(type(value)):
-                self.collections.append(value)
             # An object with `read` may be no stream itself, but hold one.
             if depth:
                 self._inside(value, role, names, depth - 1)
@@ -87,9 +83,6 @@ class _Search:
             is_namespace = issubclass(type(value), (types.ModuleType, type))
             self.values(_attributes(value, names), names, 0 if is_namespace else depth)
         elif role is _Role.COLLECTION:
-            # A single item is usually a flag that tells the first run from the others.
-            if not names.isdisjoint(_REMOVING_METHODS) and len(value) > 1:
-                self.collections.append(value)
             self._items(value.values() if type(value) is dict else value, names, depth)
         elif isinstance(value, functools.partial):
             self.values((value.func, *value.args, *value.keywords.values()), names, depth)
@@ -106,12 +99,6 @@ class _Search:
         self.values(tuple(itertools.islice(items, SAMPLED_ITEMS)), names, depth)
         if len(self.found) > count and len(items) > SAMPLED_ITEMS:
             self.values(tuple(items), names, depth)
-
-
-def may_hold_uploads(kind: type) -> bool:
-    """Whether this is a form of Django or WTForms, or a mapping whose items the search does not see."""
-    is_form = hasattr(kind, "is_multipart") or hasattr(kind, "populate_obj")
-    return is_form or (kind is not dict and hasattr(kind, "keys") and hasattr(kind, "items"))
 
 
 def _may_iterate(value: object, role: _Role, names: frozenset[str]) -> bool:

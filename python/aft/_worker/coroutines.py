@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 
 from aft import _django
-from aft._functions.calls import warn_of_unfinished
 from aft._worker import django_threads
 from aft._worker.executor_calls import ExecutorCalls
 
@@ -162,7 +161,6 @@ class Job:
         # `return work()` lacks an `await`, and nothing else would ever run that work.
         while isinstance(result, Coroutine):
             result = await result
-        warn_of_unfinished(result)
         if self._left_s() != 0:
             self._success.set_result(None)
 

@@ -23,7 +23,6 @@ from aft._flows import retries
 from aft._flows.consumers import Loop
 from aft._flows.messages import Message, declare
 from aft._flows.waiting import LAST_WORD_S, Line, check_is_open
-from aft._functions.calls import warn_of_unfinished
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
@@ -276,10 +275,7 @@ class Crew:
         try:
             _django.close_dead_connections()
             result = slot.route.handler(message)
-            if result is None:
-                return None
-            if not inspect.isawaitable(result):
-                warn_of_unfinished(result)
+            if result is None or not inspect.isawaitable(result):
                 return None
             if slot.job is not None:
                 slot.job.ends_s += CANCELLATION_S

@@ -21,16 +21,15 @@ from aft import _telemetry
 from aft._flows import dag_tries
 from aft._flows.confirmation import is_decision
 from aft._flows.retries import needs_row
-from aft._flows.session import telling
+from aft._flows.session import Session, telling
 from aft._functions import calls
-from aft._functions.reach import reachable
-from aft._functions.streams import has_source, renewing
+from aft._functions.streams import renewing
 from aft.client import Client
 from aft.dag import _on_nodes
-from aft.dag._own_commits import OwnCommits
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._rows import Row
+from aft.dag._side_commits import SideCommits
 from aft.dag._tasks import (
     TOKEN_CHARS,
     AnyFunction,
@@ -91,21 +90,15 @@ class Branch(Generic[T]):
     def __reduce__(self) -> NoReturn:
         raise WrongType("a branch is replaced by its value only in a plain list, tuple or dict")
 
-    def __str__(self) -> str:
-        self._warn_of_use("in a text")
-        return repr(self)
-
     def __eq__(self, other: object) -> bool:
         if isinstance(other, (int, float, str, bytes)):
-            self._warn_of_use("in a comparison")
+            _telemetry.logger().warning(
+                "%r is used in a comparison, and is not its value: use its result()", self
+            )
         return self is other
 
     def __hash__(self) -> int:
         return id(self)
-
-    def _warn_of_use(self, place: str) -> None:
-        # An error would break a plan that only prints its branches.
-        _telemetry.logger().warning("%r is used %s, and is not its value: use its result()", self, place)
 
     def __repr__(self) -> str:
         return f"<Branch {self._call.number} of {name_of(self._call.function)}>"
@@ -187,7 +180,6 @@ class Schedule:
         timeout_s: float,
         reruns: Reruns,
         reads: Reads,
-        plan_name: str,
     ) -> None:
         self._client = client
         self._is_sealed = is_sealed(token)
@@ -204,7 +196,8 @@ class Schedule:
         self._awaited = 0
         #: The plan's value with its branches, in a list. Empty until all calls have ended.
         self._returned: list[Any] = []
-        self.own_commits = OwnCommits(client, plan_name)
+        #: What the plan and its ended calls have committed by themselves.
+        self._commits = SideCommits(client)
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -223,7 +216,7 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            with telling(self.own_commits.note):
+            with telling(self._note_commit):
                 returned = calls.call_function(plan)
             value = self._join(returned)
             self._check_all_joined()
@@ -234,6 +227,11 @@ class Schedule:
             is_in_function.reset(outer[1])
             for future, _ in self._running.values():
                 future.cancel()
+
+    def _note_commit(self, commit: bytes | None, session: Session) -> None:
+        # A function in the plan's thread reports its commits in its reply.
+        if not is_in_function.get():
+            self._commits.note(commit, session)
 
     def repeat_last_call(self, error: BaseException | None) -> Uncommitted[Any] | None:
         """Cure a failed commit by another run of the last call. ``None`` if the plan must run again."""
@@ -331,8 +329,6 @@ class Schedule:
         if any(parent.token is None for parent in reversed(waiting.parents)):
             return
         args, kwargs = _with_values(waiting.arguments)
-        if waiting.runs or self._reruns.tries > 1 or self._is_row:
-            self._warn_of_shared_stream(waiting, (args, kwargs))
         tokens, number = self._few_tokens_of(waiting.parents), waiting.number
         has_no_siblings_yet = self._without_siblings >> number & 1
         if has_no_siblings_yet and not waiting.children and not waiting.runs:
@@ -340,7 +336,6 @@ class Schedule:
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
         reads: Reads = "alone" if is_alone and not self._is_row else self._reads
-        after = self.own_commits.for_call()
         task = Task(
             waiting.function,
             args,
@@ -350,23 +345,13 @@ class Schedule:
             self._timeout_s,
             waiting.chain,
             reads,
-            after,
-            self.own_commits.needs_fresh_reads,
+            self._commits.token(),
+            self._commits.needs_fresh_reads,
         )
         waiting.runs += 1
         future = self._platform.start(task)
         self._running[waiting] = future, time.monotonic() + self._timeout_s
         future.add_done_callback(lambda _: self._ended.put((waiting, future)))
-
-    def _warn_of_shared_stream(self, again: _Call, arguments: tuple[Any, ...]) -> None:
-        """No rewind is safe while an earlier run may still read, and a function may seek by itself."""
-        is_on_executor = isinstance(self._platform, OnExecutor)
-        may_share = is_on_executor or (again.runs and isinstance(self._platform, Local))
-        if may_share and has_source(arguments):
-            _telemetry.logger().warning(
-                "%s runs again with a stream that an earlier run may have used: give it bytes or a list",
-                name_of(again.function),
-            )
 
     def _few_tokens_of(self, calls: list[_Call]) -> tuple[Token, ...]:
         # In a row, the latest call contains all earlier ones.
@@ -399,7 +384,7 @@ class Schedule:
         del self._running[ended]
         try:
             # The side commits of a function that has failed stay, too.
-            self.own_commits.note_reply(future.result())
+            self._commits.add(future.result()._after, future.result()._fresh)
             reply = _without_error(future.result())
         except Exception as error:
             self._run_again(ended, error)
@@ -508,9 +493,6 @@ def _tokens_of(calls: Iterable[_Call]) -> tuple[Token, ...]:
 
 
 def _with_values(given: Any) -> Any:
-    # The values of branches can be large, and need no search.
-    if Branch in map(type, reachable(_replaced(given, lambda _: None))):
-        _telemetry.logger().warning("a branch in an object is not its value: use its result()")
     return _replaced(given, lambda branch: branch._call.value)
 
 
@@ -579,7 +561,6 @@ def run(
     run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
         lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
     )
-    plan_name = getattr(plan, "__qualname__", type(plan).__name__)
     first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
     reads: Reads = "moment"
@@ -604,13 +585,11 @@ def run(
 
     def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002
         nonlocal schedule
-        if schedule is not None:
-            schedule.own_commits.note_rerun()
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass
         token = in_trace(txn.token, _telemetry.traceparent())
-        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns, reads, plan_name)
+        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns, reads)
         try:
             return run_plan(schedule)
         except BaseException as error:

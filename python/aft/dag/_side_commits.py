@@ -26,21 +26,22 @@ class SideCommits:
         """Take a commit or a check of any client."""
         if commit is None or session_of_commit(commit) is None:
             self.needs_fresh_reads = True
-        elif self.is_of_store(session):
+        elif self._is_of_store(session):
             self._session.add_quietly(commit, False)
 
     def add(self, after: Token | None, needs_fresh_reads: bool) -> None:
-        """Take what a function has noted, maybe in another process."""
+        """Take what a function has noted, maybe in another process. The client sees it, too."""
         self.needs_fresh_reads = self.needs_fresh_reads or needs_fresh_reads
         for commit in after.commits if after else ():
             self._session.add_quietly(commit, False)
+            self._client._settings.session.add_quietly(commit, False)
 
     def token(self) -> Token | None:
         """Give the session token of the commits, if there are any."""
         commits = self._session.commits()
         return Token(commits=commits) if commits else None
 
-    def is_of_store(self, session: Session) -> bool:
+    def _is_of_store(self, session: Session) -> bool:
         """Whether the client of a session is known to have the same store."""
         if session is self._client._settings.session:
             return True

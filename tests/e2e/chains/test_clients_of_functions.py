@@ -85,13 +85,6 @@ def test_a_function_of_another_store_gets_a_warning(tmp_path, on, caplog, is_fak
     assert "therefore commit by themselves" in caplog.text
 
 
-@pytest.mark.parametrize("nested", ["join", "separate"])
-def test_a_call_that_misses_a_transaction_of_its_store_gets_a_warning(url, caplog, nested):
-    with aft.start(url) as shop, aft.start(url) as twin:
-        shop.run(lambda _: twin.run(lambda txn: txn.put("paid", b"30"), nested=nested))
-    assert ("commits by itself" in caplog.text) == (nested == "join")
-
-
 @pytest.mark.parametrize("inner", ["of the function", "of the plan"])
 @pytest.mark.parametrize("helper", ["of the function", "of the plan"])
 def test_a_helper_joins_the_innermost_transaction_of_both_clients(url, inner, helper):
@@ -115,7 +108,7 @@ def test_a_helper_joins_the_innermost_transaction_of_both_clients(url, inner, he
 
 
 @pytest.mark.parametrize("difference", ["flags", "spelling"])
-def test_clients_that_may_have_one_store_keep_their_level_and_warn(url, caplog, difference):
+def test_clients_that_may_have_one_store_keep_their_level(url, caplog, difference):
     wallet = aft.new_id()
     flags = ["--cache-bytes-max", "8MiB"] if difference == "flags" else []
     second = url if flags else url.replace("127.0.0.1", "localhost")
@@ -132,8 +125,6 @@ def test_clients_that_may_have_one_store_keep_their_level_and_warn(url, caplog, 
         with aft.use(safe):
             dag.run(lambda: dag.call(pay), client=plain)
         assert (plain.get(wallet), caplog.messages) == (b"120", [])
-        safe.run(lambda _: plain.map(wallet).update({"/note": b""}))
-    assert "commits by itself" in caplog.text
 
 
 @pytest.mark.parametrize("is_asked", [False, True])
@@ -176,15 +167,6 @@ def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, ca
     assert "commit by themselves" in caplog.text
 
 
-def test_any_other_sidecar_inside_of_a_function_gets_a_warning(tmp_path, caplog):
-    stand_ins.warn_once.cache_clear()
-    of_plan = FakeAft().client()
-    with aft.start(tmp_path) as other, aft.use(of_plan):
-        place = dag.function(lambda txn: other.run(lambda own: own.put("paid", b"30")).replayed)
-        dag.run(lambda: dag.call(place), client=of_plan)
-    assert "commits by itself" in caplog.text
-
-
 def test_a_default_level_that_does_not_hold_gets_a_warning(tmp_path, caplog):
     stand_ins.warn_once.cache_clear()
     with aft.start(tmp_path / "a", isolation="serializable") as safe, aft.start(tmp_path / "b") as plain:
@@ -217,11 +199,3 @@ def test_a_map_keeps_the_level_of_its_client(tmp_path, way):
         else:
             plain.run(pay, isolation="read-atomic")
         assert plain.get("wallet") == b"120"
-
-
-def test_a_second_address_of_a_daemon_gets_a_warning(start, caplog):
-    stand_ins.warn_once.cache_clear()
-    daemon = start("--storage", "memory", "--http", "127.0.0.1:0")
-    with aft.Client(daemon.ipc) as shop, aft.Client(daemon.url("http")) as remote:
-        shop.run(lambda _: remote.map("").update(paid=b"30"))
-    assert "commits by itself" in caplog.text

@@ -6,7 +6,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import aft
 import pytest
 from aft import dag
-from aft._flows import stand_ins
 from aft.testing import FakeAft
 
 
@@ -121,34 +120,6 @@ def test_a_handler_refuses_an_event_with_a_wrong_session(after):
         dag.run(lambda: dag.call(read, "lamp"), client=client, on=invoker)
 
 
-@pytest.mark.parametrize("between", ["put", "get"])
-def test_a_commit_between_calls_gets_a_warning(caplog, between):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-
-    def plan():
-        dag.call(read, "batch").result()
-        client.run(lambda txn: txn.put("batch", b"2") if between == "put" else txn.get("batch"))
-        return dag.call(read, "batch")
-
-    client.put("batch", b"1")
-    dag.run(plan, client=client)
-    assert ("by itself after a call" in caplog.text) == (between == "put")
-
-
-def test_a_plan_that_conflicts_with_itself_gets_a_warning(caplog):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-
-    def plan():
-        dag.call(read, "visits").result()
-        client.increment("visits")
-
-    with pytest.raises(aft.Conflict):
-        dag.run(plan, client=client, isolation="serializable", retries=1)
-    assert "by itself after a call" in caplog.text
-
-
 def test_a_call_sees_a_commit_that_a_second_client_has_found(nodes, of_plan, on):
     key = aft.new_id()
 
@@ -164,31 +135,6 @@ def test_a_call_sees_a_commit_that_a_second_client_has_found(nodes, of_plan, on)
     of_plan.put(key, b"old")
     with aft.Client(nodes[0].daemon.ipc) as second:
         assert dag.run(plan, second, client=of_plan, on=on).value == b"new"
-
-
-def test_a_commit_on_another_sidecar_gets_a_warning(nodes, of_plan, caplog):
-    stand_ins.warn_once.cache_clear()
-
-    def plan():
-        nodes[1].client.put("price", b"30")
-        return dag.call(read, "price")
-
-    dag.run(plan, client=of_plan)
-    assert "has committed on another sidecar" in caplog.text
-
-
-@pytest.mark.parametrize("writes", [False, True])
-def test_writes_of_a_transaction_around_the_plan_get_a_warning(caplog, writes):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-
-    def plan():
-        if writes:
-            client.map("")["price"] = b"30"
-        return dag.call(read, "price")
-
-    client.run(lambda _: dag.run(plan, client=client).value)
-    assert ("transaction around the plan" in caplog.text) == writes
 
 
 @pytest.mark.parametrize("check", ["put_if_absent", "setdefault", "lock"])
@@ -211,16 +157,6 @@ def test_a_call_sees_what_a_check_of_its_plan_has_relied_on(of_plan, on, check):
     assert dag.run(plan, client=of_plan, on=on).value == b"new"
 
 
-def test_writes_of_earlier_steps_around_the_plan_get_a_warning(caplog):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-    with client.step(id="order", name="price") as txn:
-        txn.put("price", b"30")
-    with client.step(txn.token, name="bill"):
-        dag.run(lambda: dag.call(read, "price"), client=client)
-    assert "transaction around the plan" in caplog.text
-
-
 def test_a_function_sees_what_its_client_commits_beside_it(daemon):
     with aft.Client(daemon.ipc) as client:
 
@@ -231,40 +167,6 @@ def test_a_function_sees_what_its_client_commits_beside_it(daemon):
 
         client.put("price", b"10")
         assert dag.run(lambda: dag.call(bill), client=client).value == b"30"
-
-
-@pytest.mark.parametrize("claim", ["increment", "id"])
-def test_a_plan_that_runs_again_after_its_own_commit_gets_a_warning(caplog, claim):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-    count = dag.function(lambda txn: txn.put("count", b"%d" % (int(txn.get("count") or 0) + 1)))
-
-    def is_first():
-        if claim == "id":
-            return not client.run(lambda _: None, id="claim").replayed
-        return client.increment("claim") == 1
-
-    def plan():
-        return is_first() and [dag.call(count), dag.call(count)]
-
-    dag.run(plan, client=client)
-    assert "runs again, and finds what it has committed" in caplog.text
-
-
-@pytest.mark.parametrize("check", ["lock", "claim"])
-def test_a_lock_or_a_lost_claim_of_a_plan_gets_a_warning(caplog, check):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-
-    def plan():
-        if check == "claim":
-            return client.put_if_absent("claim", b"") and dag.call(read, "price")
-        with client.lock("price"):
-            return dag.call(read, "price").result()
-
-    client.put("claim", b"")
-    dag.run(plan, client=client)
-    assert "plan has taken a lock, or has lost a put_if_absent" in caplog.text
 
 
 @pytest.mark.parametrize("platform", ["Local", "pickle", "JSON"])
@@ -323,16 +225,3 @@ def test_a_plan_sees_the_side_commit_of_a_function_that_raises(of_plan, of_worke
         with pytest.raises((ValueError, dag.FunctionFailed), match="declined"):
             dag.run(plan, client=of_plan, on=on[platform])
     assert seen == [b"new"]
-
-
-def test_a_plan_that_runs_again_after_the_claim_of_a_function_gets_a_warning(caplog):
-    stand_ins.warn_once.cache_clear()
-    client = FakeAft().client()
-
-    @dag.function
-    def count(txn, name):
-        if client.put_if_absent(name, b""):
-            txn.put("count", b"%d" % (int(txn.get("count") or 0) + 1))
-
-    dag.run(lambda: [dag.call(count, "left"), dag.call(count, "right")], client=client)
-    assert "finds what it has committed beside its txn" in caplog.text
