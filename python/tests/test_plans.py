@@ -17,7 +17,7 @@ import pytest
 
 import aft
 from aft import dag
-from aft.dag import _plans
+from aft.dag import _schedule
 from aft.testing import FakeAft, Fault
 from tests.world import World
 
@@ -261,7 +261,7 @@ def test_mistakes_are_explained(fake: FakeAft, monkeypatch: pytest.MonkeyPatch) 
         return kept
 
     dag.run(keep, client=fake.client())
-    monkeypatch.setattr(_plans, "CALLS_MAX", 3)
+    monkeypatch.setattr(_schedule, "CALLS_MAX", 3)
     mistakes: list[tuple[Callable[[], object], str]] = [
         (lambda: dag.call(aft.Transaction.abort), "add @client.function"),
         (lambda: dag.function(generator), "generator function"),

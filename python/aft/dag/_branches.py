@@ -1,0 +1,94 @@
+"""The calls of a plan, and the branches that stand for their values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+
+from aft import _telemetry
+from aft.dag._tasks import (
+    AnyFunction,
+    name_of,
+)
+from aft.errors import WrongType
+from aft.tokens import Token
+
+if TYPE_CHECKING:
+    from aft.dag._schedule import Schedule
+
+T = TypeVar("T")
+
+
+@dataclass(eq=False)
+class Call:
+    """A call of a function. The call with the number 0 is the start of the transaction."""
+
+    number: int
+    function: AnyFunction
+    arguments: tuple[tuple[Any, ...], Mapping[str, Any]] = field(default_factory=lambda: ((), {}))
+    #: The calls whose branches this call continues. None of them is an ancestor of another one.
+    parents: list[Call] = field(default_factory=list)
+    #: The calls that wait for this call.
+    children: list[Call] = field(default_factory=list)
+    #: Bit n is set if the plan has put the call with the number n before this call. A row adds no bits.
+    ancestors: int = 0
+    #: The number of the first call in this call's chain. 0 if no later call may continue the chain.
+    chain: int = 0
+    #: How often the function was started.
+    runs: int = 0
+    #: The digest of the arguments before the first run, if this call may be the only last one.
+    digest: bytes | None = None
+    #: Whether the plan has got the value, and so may have acted on it.
+    is_gathered: bool = False
+    value: Any = None
+    #: The token of the branch; ``None`` until the function has ended.
+    token: Token | None = None
+
+
+class Branch(Generic[T]):
+    """The future value of a call, together with the reads and writes of its function."""
+
+    def __init__(self, schedule: Schedule, called: Call) -> None:
+        self._schedule = schedule
+        self._call = called
+
+    def result(self) -> T:
+        """Wait for the value, and join the branch: later calls see its writes."""
+        value: T = self._schedule.current().gather(self)
+        return value
+
+    def __bool__(self) -> NoReturn:
+        raise WrongType("a branch is not its value: use its result()")
+
+    def __reduce__(self) -> NoReturn:
+        raise WrongType("a branch is replaced by its value only in a plain list, tuple or dict")
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, (int, float, str, bytes)):
+            _telemetry.logger().warning(
+                "%r is used in a comparison, and is not its value: use its result()", self
+            )
+        return self is other
+
+    def __hash__(self) -> int:
+        return id(self)
+
+    def __repr__(self) -> str:
+        return f"<Branch {self._call.number} of {name_of(self._call.function)}>"
+
+
+def with_values(given: Any) -> Any:
+    """Copy lists, tuples and dicts, with the value of each branch in its place."""
+    return replaced(given, lambda branch: branch._call.value)
+
+
+def replaced(given: Any, replace: Callable[[Branch[Any]], Any]) -> Any:
+    """Copy lists, tuples and dicts, with each branch replaced."""
+    if isinstance(given, Branch):
+        return replace(given)
+    if type(given) in (list, tuple):
+        return type(given)(replaced(one, replace) for one in given)
+    if type(given) is dict:
+        return {key: replaced(one, replace) for key, one in given.items()}
+    return given
