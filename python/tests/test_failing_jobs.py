@@ -9,8 +9,8 @@ import types
 import pytest
 
 import aft
-from aft._worker import gate
-from aft._worker.gate import Gate
+from aft._worker import job_lock
+from aft._worker.job_lock import JobLock
 from aft.testing import FakeAft
 from tests.responder import until
 from tests.test_worker import PATIENCE_S, emit, running, status, takes_any
@@ -152,76 +152,76 @@ def test_a_handler_of_the_letters_of_two_groups_gets_a_warning(world: World, cap
 
 
 def test_a_job_that_runs_alone_holds_up_the_other_workers_of_its_process():
-    first, second = Gate(lambda: False), Gate(lambda: False)
-    assert first.enter_alone("suspect")
+    first, second = JobLock(lambda: False), JobLock(lambda: False)
+    assert first.acquire_exclusive("suspect")
     try:
-        assert not second.enter("innocent")
+        assert not second.try_acquire_shared("innocent")
     finally:
-        first.leave("suspect")
-        second.leave("innocent")
-    assert second.enter("innocent")
-    second.leave("innocent")
+        first.release("suspect")
+        second.release("innocent")
+    assert second.try_acquire_shared("innocent")
+    second.release("innocent")
 
 
 def test_ordinary_jobs_get_a_turn_between_two_jobs_that_run_alone(monkeypatch):
     clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr(gate, "time", clock)
-    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
-    payments, mails = Gate(lambda: False), Gate(lambda: False)
-    assert payments.enter_alone("first")
+    monkeypatch.setattr(job_lock, "time", clock)
+    monkeypatch.setattr(job_lock, "_jobs", job_lock.PerProcess(job_lock._Jobs))
+    payments, mails = JobLock(lambda: False), JobLock(lambda: False)
+    assert payments.acquire_exclusive("first")
     # A stopped worker's job takes its place in the line, and does not wait.
-    Gate(lambda: True).enter_alone("second")
-    assert not mails.enter("mail")
+    JobLock(lambda: True).acquire_exclusive("second")
+    assert not mails.try_acquire_shared("mail")
     clock.now_s = 8
-    payments.leave("first")
-    assert not payments._try_alone("second")
-    assert mails.enter("mail")
+    payments.release("first")
+    assert not payments._try_acquire_exclusive("second")
+    assert mails.try_acquire_shared("mail")
     clock.now_s = 16
-    assert not mails.enter("next mail")
-    assert not payments._try_alone("second")
-    mails.leave("mail")
-    assert payments._try_alone("second")
+    assert not mails.try_acquire_shared("next mail")
+    assert not payments._try_acquire_exclusive("second")
+    mails.release("mail")
+    assert payments._try_acquire_exclusive("second")
 
 
 def test_a_job_that_runs_alone_for_long_holds_up_no_other_such_job(monkeypatch):
     clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr(gate, "time", clock)
-    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
-    orders = Gate(lambda: False)
-    Gate(lambda: True).enter_alone("part")
+    monkeypatch.setattr(job_lock, "time", clock)
+    monkeypatch.setattr(job_lock, "_jobs", job_lock.PerProcess(job_lock._Jobs))
+    orders = JobLock(lambda: False)
+    JobLock(lambda: True).acquire_exclusive("part")
     clock.now_s = 10
-    assert orders.enter_alone("order")
-    clock.now_s = 9 + gate.PATIENCE_S
-    assert not orders._try_alone("part")
-    clock.now_s = 10 + gate.PATIENCE_S
-    assert orders._try_alone("part")
+    assert orders.acquire_exclusive("order")
+    clock.now_s = 9 + job_lock.WAIT_MAX_S
+    assert not orders._try_acquire_exclusive("part")
+    clock.now_s = 10 + job_lock.WAIT_MAX_S
+    assert orders._try_acquire_exclusive("part")
 
 
 def test_ordinary_jobs_get_a_turn_after_the_time_of_a_job_that_runs_alone(monkeypatch):
     clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr(gate, "time", clock)
-    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
-    exports, mails = Gate(lambda: False), Gate(lambda: False)
-    assert exports.enter_alone("first")
-    Gate(lambda: True).enter_alone("second")
-    assert not mails.enter("mail")
-    clock.now_s = gate.PATIENCE_S
-    assert not exports._try_alone("second")
-    assert mails.enter("mail")
-    mails.leave("mail")
-    clock.now_s = 2 * gate.PATIENCE_S
-    assert exports._try_alone("second")
+    monkeypatch.setattr(job_lock, "time", clock)
+    monkeypatch.setattr(job_lock, "_jobs", job_lock.PerProcess(job_lock._Jobs))
+    exports, mails = JobLock(lambda: False), JobLock(lambda: False)
+    assert exports.acquire_exclusive("first")
+    JobLock(lambda: True).acquire_exclusive("second")
+    assert not mails.try_acquire_shared("mail")
+    clock.now_s = job_lock.WAIT_MAX_S
+    assert not exports._try_acquire_exclusive("second")
+    assert mails.try_acquire_shared("mail")
+    mails.release("mail")
+    clock.now_s = 2 * job_lock.WAIT_MAX_S
+    assert exports._try_acquire_exclusive("second")
 
 
 def test_a_job_that_has_missed_a_short_turn_gets_the_next_one(monkeypatch):
     clock = types.SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr(gate, "time", clock)
-    monkeypatch.setattr(gate, "_jobs", gate.PerProcess(gate._Jobs))
-    exports, sleeps = Gate(lambda: False), []
+    monkeypatch.setattr(job_lock, "time", clock)
+    monkeypatch.setattr(job_lock, "_jobs", job_lock.PerProcess(job_lock._Jobs))
+    exports, sleeps = JobLock(lambda: False), []
     clock.sleep = sleeps.append
-    assert exports.enter_alone("first")
-    Gate(lambda: True).enter_alone("second")
-    Gate(lambda: bool(sleeps)).wait_until_open()
+    assert exports.acquire_exclusive("first")
+    JobLock(lambda: True).acquire_exclusive("second")
+    JobLock(lambda: bool(sleeps)).wait_until_open()
     clock.now_s = 10
-    exports.leave("first")
-    assert not exports._try_alone("second")
+    exports.release("first")
+    assert not exports._try_acquire_exclusive("second")

@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 
 from aft import _telemetry, results
 from aft._flows import hand_over, outcomes, retries
+from aft._flows.autonomous_commits import StepCommits
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
 from aft._flows.session import Session
 from aft._flows.settings import Settings
-from aft._flows.side_commits import SideCommits
 from aft._flows.steps import Step
 from aft._flows.turns import Turns, nested_calls
 from aft._functions.typed import Returns
@@ -109,7 +109,7 @@ class Attempt(Operations):
     has_callbacks_due = False
     dag: DagTry | None = None
     """The try of a `run_dag` in this process, if the block is one of its functions."""
-    patience_s = 0.0
+    turn_timeout_s = 0.0
     """How long nested calls wait for their turn, if that is longer than usual."""
 
     def __init__(
@@ -137,18 +137,18 @@ class Attempt(Operations):
         """Say which function of a chain the attempt runs, before its first request."""
         self.function = step
         if step is not None:
-            self._beside = SideCommits(self.settings.session, step, is_first=not self.earlier)
+            self._autonomous = StepCommits(self.settings.session, step, is_first=not self.earlier)
 
-    def note_beside(self, session: Session, commit: bytes | None, checked_key: str) -> None:
+    def note_autonomous(self, session: Session, commit: bytes | None, checked_key: str) -> None:
         """Let a step see what a call in its context has committed or checked apart."""
-        if self.function is None or self._beside is None or not self.is_running:
+        if self.function is None or self._autonomous is None or not self.is_running:
             return
-        # Fresh reads can keep branches from agreeing. Only a plan cures that, by running in a row.
+        # Fresh reads can keep branches from agreeing. Only a plan cures that, by running serially.
         needs_fresh_reads = self.function.call > 0
         if session is self.settings.session:
             if commit:
-                self._beside.note_commit(commit)
-            elif checked_key and not self._beside.note_check(checked_key):
+                self._autonomous.note_commit(commit)
+            elif checked_key and not self._autonomous.note_check(checked_key):
                 needs_fresh_reads = True
         if needs_fresh_reads and "fresh" in self._sidecar.features:
             self.read_fresh_from_now()
@@ -271,7 +271,7 @@ class Attempt(Operations):
         self._doubtful_calls[this] = None
         nested_calls.set((*outer_calls, this))
         try:
-            yield from turns.wait(this, self.patience_s)
+            yield from turns.wait(this, self.turn_timeout_s)
             writes_before = self._writes
             if commits := commits_of(after):
                 yield from self._send([Request(after=commits).SerializeToString()])

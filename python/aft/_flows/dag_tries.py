@@ -31,8 +31,8 @@ class DagTry:
     """Whether a step has ended the attempt, so that no reads are left to confirm."""
     last_error: BaseException | None = None
     """Why the try before this one has failed."""
-    may_take_row: bool = False
-    """Whether the next try could run the functions in a row. Only a plan can do that."""
+    may_run_serially: bool = False
+    """Whether the next try could run the functions serially. Only a plan can do that."""
     fingerprint: bytes = b""
     """The digest of the fingerprint that the caller of `run_dag` has given."""
     replays: dict[str, bool] = field(default_factory=dict)

@@ -98,11 +98,11 @@ def run_dag(
             is_unknown = is_unknown or any(
                 isinstance(one, OutcomeUnknown) for one in single_errors(error)
             )
-            # A row corrects the order of a plan's functions, so it needs neither a retry nor a pause.
-            takes_row = dag.may_take_row and retries.needs_row(error)
-            counted += not (takes_row or all(map(is_restart, single_errors(error))))
+            # A serial run corrects the order of the functions, so it needs neither a retry nor a pause.
+            reruns_serially = dag.may_run_serially and retries.needs_serial_run(error)
+            counted += not (reruns_serially or all(map(is_restart, single_errors(error))))
             took_s = settings.clock() - began
-            wait_s = 0.0 if takes_row else pause_s(settings, policy, counted, until, took_s, error)
+            wait_s = 0.0 if reruns_serially else pause_s(settings, policy, counted, until, took_s, error)
             if wait_s is None:
                 replay = yield from _give_up_dag(settings, options, once, error, is_unknown)
                 return dataclasses.replace(replay, attempts=failures)

@@ -1,4 +1,4 @@
-"""The keys that one function has used, for a plan that runs its functions in a row."""
+"""The keys that one function has used, for a plan that runs its functions serially."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from typing import Any
 from aft._flows.messages import Message
 from aft._transport.background import present_worker
 
-PATIENCE_MAX_S = 60.0
+WAIT_MAX_S = 60.0
 """The longest time beyond ``job_timeout`` for which a stalled pool keeps a job that has not begun."""
 
 PROBE_PAUSE_MAX_S = 60.0
@@ -84,7 +84,7 @@ class Jobs:
         self._held_max = held_max
         self._timeout_s = timeout_s
         # With one thread, the last job waits for all others.
-        self._patience_s = timeout_s + min((held_max - 1) * timeout_s, PATIENCE_MAX_S)
+        self._wait_max_s = timeout_s + min((held_max - 1) * timeout_s, WAIT_MAX_S)
         self._jobs: dict[str, _Job] = {}
         #: Whether the program's jobs show their beginnings by reading their payloads.
         self._sees_reads = False
@@ -95,7 +95,7 @@ class Jobs:
     @property
     def longest_s(self) -> float:
         """The longest time for which the pool holds a message, as long as its own threads run."""
-        return (self._held_max + 1) * self._patience_s
+        return (self._held_max + 1) * self._wait_max_s
 
     def add(self, message: Message) -> Message:
         """Note a delivery. Gives the message for the program."""
@@ -168,7 +168,7 @@ class Jobs:
         return [receipt for receipt in held if receipt not in jobs or jobs[receipt].has_begun]
 
     def _ends_s(self, job: _Job) -> float:
-        return job.since_s + (self._timeout_s if job.has_begun else self._patience_s)
+        return job.since_s + (self._timeout_s if job.has_begun else self._wait_max_s)
 
     def late(self, held: list[str]) -> tuple[list[str], list[str]]:
         """Choose the jobs that have timed out, and those that have waited too long for a thread."""

@@ -190,7 +190,7 @@ def is_retryable(error: BaseException, begun: bool) -> bool:
     return all(isinstance(one, kinds) and not is_fault_of_program(one) for one in single_errors(error))
 
 
-def needs_row(error: BaseException | None) -> bool:
+def needs_serial_run(error: BaseException | None) -> bool:
     """Whether a plan's result would be wrong, unless its functions run one after the other."""
     return isinstance(error, Conflict) and error.reason == "needs_row"
 

@@ -45,7 +45,7 @@ from aft.results import Result
 from aft.tokens import Token, commits_of, session_of_commit
 
 TURN_TRIES_MAX = 10
-"""Without the sidecar's advice, this number of conflicts gets no pause: the losers take turns."""
+"""Without the sidecar's advice, this many conflicts get no pause: the retries run one at a time."""
 
 Unfinished: TypeAlias = tuple[Flow[Any], float | None]
 """The rest of a try, and when its function has begun. Without a time, the flow ends the beginning."""
@@ -145,7 +145,7 @@ class Run:
         #: The error of the function's last run, if the sidecar has not confirmed it.
         self._unconfirmed: BaseException | None = None
         #: Whether nested calls have overlapped, and no order fitted. They then wait for their turns.
-        self._is_patient = False
+        self._awaits_turns = False
         #: The last attempt that has begun, and its error.
         self._last: tuple[Attempt, BaseException] | None = None
         #: Whether the function of the present try has begun, and when it or else the try has.
@@ -197,8 +197,8 @@ class Run:
         attempt.traceparent, attempt.is_fresh = _telemetry.traceparent(), self._is_fresh
         if self._failures:
             attempt.note_tries(self._failures)
-        if self._is_patient:
-            attempt.patience_s = self._until - self._settings.clock()
+        if self._awaits_turns:
+            attempt.turn_timeout_s = self._until - self._settings.clock()
         if self._options.id is not None:
             attempt.after = (*(self._options.brought() or ()), *attempt.after)
         self._has_run, self._began = False, self._settings.clock()
@@ -256,7 +256,7 @@ class Run:
             ):
                 return (yield from self._replay(one, attempt.replay, self._failures + has_run))
         self._failures += 1
-        self._is_patient = self._is_patient or attempt.interleaving is not None
+        self._awaits_turns = self._awaits_turns or attempt.interleaving is not None
         attempt.give_up()
         if attempt.name:
             self._last = None if is_aborted else (attempt, error)

@@ -18,10 +18,10 @@ from typing import Any
 
 from aft import _telemetry
 from aft._flows import dead_letters, outcomes, retries
+from aft._flows.autonomous_commits import StepCommits
 from aft._flows.key_uses import KeyUses
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
-from aft._flows.side_commits import SideCommits
 from aft._flows.steps import Step
 from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
@@ -122,7 +122,7 @@ class Sender:
     _has_waited = False
     _has_missing = False
     """Whether `_read` may have missing keys. They may appear, so they stay only until the next reply."""
-    _beside: SideCommits | None = None
+    _autonomous: StepCommits | None = None
     """What the client has done beside this attempt. ``None`` in a plain transaction."""
     _writes = 0
     """Number of writes that have begun."""
@@ -231,7 +231,7 @@ class Sender:
             not self.name
             or key in self.written
             or key in self._read
-            or (self._beside is not None and self._beside.concern_reads)
+            or (self._autonomous is not None and self._autonomous.concern_reads)
             or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
@@ -258,7 +258,7 @@ class Sender:
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
-            or (self._beside is not None and self._beside.concern_reads)
+            or (self._autonomous is not None and self._autonomous.concern_reads)
         ):
             return None
         step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
@@ -446,11 +446,11 @@ class Sender:
                 self._sending.release()
 
     def _side_commits(self, seals: bool) -> bytes:
-        beside = self._beside
-        if beside is None or not (seals or beside.concern_reads):
+        autonomous = self._autonomous
+        if autonomous is None or not (seals or autonomous.concern_reads):
             return b""
         # A beginning names the whole session anyway.
-        return beside.field() if self.name and "steps" in self._sidecar.features else b""
+        return autonomous.field() if self.name and "steps" in self._sidecar.features else b""
 
     def _await_reply(
         self, request: Encoded, writes: int, wait_s: float, first: Answer | None = None

@@ -111,7 +111,7 @@ class Session:
         for listener in _listeners.get():
             listener(commit, self)
         for block in context.blocks.get():
-            block.attempt.note_beside(self, commit, checked_key)
+            block.attempt.note_autonomous(self, commit, checked_key)
 
     def add_quietly(self, commit: bytes, is_local: bool) -> None:
         """Note a commit, and tell no listener: it is a copy from another session."""

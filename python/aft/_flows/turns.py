@@ -69,11 +69,11 @@ class Turns:
         call.siblings.queue.append(call)
         return call
 
-    def wait(self, call: NestedCall, patience_s: float) -> Flow[None]:
-        """Wait for the earlier calls. ``patience_s`` extends the usual limits."""
-        siblings, until = call.siblings, time.monotonic() + max(WAIT_MAX_S, patience_s)
+    def wait(self, call: NestedCall, turn_timeout_s: float) -> Flow[None]:
+        """Wait for the earlier calls. ``turn_timeout_s`` extends the usual limits."""
+        siblings, until = call.siblings, time.monotonic() + max(WAIT_MAX_S, turn_timeout_s)
         while place := siblings.queue.index(call):
-            if time.monotonic() >= min(until, siblings.queue[0].began_s + max(TURN_S, patience_s)):
+            if time.monotonic() >= min(until, siblings.queue[0].began_s + max(TURN_S, turn_timeout_s)):
                 break
             yield Poll(min(place * PAUSE_S, PAUSE_MAX_S))
         call.began_s = time.monotonic()

@@ -28,7 +28,7 @@ from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
 from aft._worker import coroutines, letters
 from aft._worker.consumers import DrainingConsumer, WorkerConsumer
-from aft._worker.gate import Gate
+from aft._worker.job_lock import JobLock
 from aft._worker.schedules import Schedule, Scheduler
 from aft.client import Client
 from aft.codecs import BYTES
@@ -108,7 +108,7 @@ class Crew:
         self._users_loop = users_loop
         self._users_thread = threading.current_thread()
         self._slots = [_Slot(route) for route in routes for _ in range(route.threads)]
-        self._gate = Gate(lambda: self._waits.is_closed)
+        self._job_lock = JobLock(lambda: self._waits.is_closed)
         #: Wakes the caller's thread. A signal handler may use this kind of queue.
         self._wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._errors: list[BaseException] = []
@@ -192,7 +192,7 @@ class Crew:
                     # The fake's clock has stood still while the job ran.
                     transport.sleep(max(job.ends_by_client_s - self._settings.clock(), 0) + 0.002)
                 job.is_overdue = True
-                self._gate.leave(slot)
+                self._job_lock.release(slot)
 
     def _stop_if_loop_has_ended(self) -> bool:
         """Without its loop, the worker would fail or hold each message that it takes."""
@@ -235,7 +235,7 @@ class Crew:
                     self._check_first_job(own, message.topic)
                     if not self._try_job(slot, own, consumer, message):
                         own.drive(consumer.give_back())
-                        self._gate.wait_until_open()
+                        self._job_lock.wait_until_open()
             finally:
                 own.drive(consumer.leave())
 
@@ -247,14 +247,14 @@ class Crew:
             own.drive(letters.warn_if_shared(self._settings, topic, groups))
 
     def _try_job(self, slot: _Slot, own: Driver, consumer: WorkerConsumer, message: Message) -> bool:
-        """Run a job, if the gate lets it begin."""
+        """Run a job, if the lock of the jobs lets it begin."""
         if self._stop_if_loop_has_ended():
             return False
         try:
             if consumer.must_run_alone:
-                if not (self._gate.enter_alone(slot) and own.drive(consumer.begin_alone())):
+                if not (self._job_lock.acquire_exclusive(slot) and own.drive(consumer.begin_alone())):
                     return False
-            elif not self._gate.enter(slot):
+            elif not self._job_lock.try_acquire_shared(slot):
                 return False
             if (error := self._failure_of(slot, message)) is not None:
                 _log_failure(slot.route, message, error)
@@ -264,7 +264,7 @@ class Crew:
                 own.drive(consumer.report())
             return True
         finally:
-            self._gate.leave(slot)
+            self._job_lock.release(slot)
 
     def _failure_of(self, slot: _Slot, message: Message) -> BaseException | None:
         """Run a job. Gives its exception."""

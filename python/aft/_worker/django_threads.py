@@ -23,9 +23,9 @@ async def run(job: Callable[[], Awaitable[object]], left_s: float | None) -> Non
     """Run a job after a check of its connections. ``left_s`` is the time until its time-out."""
     check = asyncio.ensure_future(_in_query_thread(_django.close_dead_connections))
     try:
-        patience_s = _patience_s(left_s)
-        await asyncio.wait([check], timeout=patience_s)
-        if patience_s and not check.done() and _spare_threads.acquire(blocking=False):
+        wait_max_s = _wait_max_s(left_s)
+        await asyncio.wait([check], timeout=wait_max_s)
+        if wait_max_s and not check.done() and _spare_threads.acquire(blocking=False):
             await _run_with_spare_thread(job)
         else:
             # The job's queries line up behind the check.
@@ -34,7 +34,7 @@ async def run(job: Callable[[], Awaitable[object]], left_s: float | None) -> Non
         check.cancel()
 
 
-def _patience_s(left_s: float | None) -> float:
+def _wait_max_s(left_s: float | None) -> float:
     # SQLite would fail a second writer.
     if _django.uses_sqlite():
         return 0

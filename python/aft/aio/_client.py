@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, counters, messages, nesting, stand_ins
+from aft._flows import autocommit, client_override, counters, messages, nesting
 from aft._flows.consumers import Loop
 from aft._flows.locks import LockStatus, lock_status
 from aft._flows.messages import GroupStatus, Message, Peeker
@@ -157,7 +157,7 @@ class AsyncClient(AsyncRunner[V]):
 
     def _enclosing_or_self(self) -> AsyncTransaction[V] | AsyncClient[V]:
         """Give the transaction that runs in this context, or else this client."""
-        driver = stand_ins.driver_for(self._driver, self._driver.transport)
+        driver = client_override.driver_for(self._driver, self._driver.transport)
         attempt = nesting.enclosing(driver.transport.address)
         if attempt is None:
             return self

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, dags, nesting, runs, stand_ins, steps
+from aft._flows import autocommit, client_override, dags, nesting, runs, steps
 from aft._flows.attempt import Attempt
 from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
 from aft._flows.last_function import Finish
@@ -451,7 +451,7 @@ class AsyncRunner(Generic[V]):
     ) -> Result[T]:
         driver, settings = self._driver, self._settings
         if nesting.open_blocks() and not runs.is_separate(settings, options):
-            driver = stand_ins.driver_for(driver, driver.transport)
+            driver = client_override.driver_for(driver, driver.transport)
         options.has_tasks = driver.has_tasks
         last = runs.usual_attempt(settings, driver.transport, options)
 

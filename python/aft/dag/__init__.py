@@ -19,7 +19,8 @@ The modules `aft.dag.ray`, `aft.dag.dask`, `aft.dag.celery` and `aft.dag.http` r
 machines. ``python -m aft.dag.worker`` is a small server for functions.
 """
 
-from aft.dag._plans import Branch, call, gather, run
+from aft.dag._branches import Branch
+from aft.dag._plans import call, gather, run
 from aft.dag._platforms import Handler, Invoker, Local, Platform, Processes
 from aft.dag._tasks import FunctionFailed, FunctionLost, Reply, Task, UnjoinedBranch, function
 

@@ -31,7 +31,7 @@ class Call:
     parents: list[Call] = field(default_factory=list)
     #: The calls that wait for this call.
     children: list[Call] = field(default_factory=list)
-    #: Bit n is set if the plan has put the call with the number n before this call. A row adds no bits.
+    #: Bit n is set if the plan has put call n before this call. A serial run adds no bits.
     ancestors: int = 0
     #: The number of the first call in this call's chain. 0 if no later call may continue the chain.
     chain: int = 0

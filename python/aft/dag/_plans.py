@@ -9,7 +9,7 @@ from typing import Any, Concatenate, TypeVar
 
 from aft import _telemetry
 from aft._flows import dag_tries
-from aft._flows.retries import needs_row
+from aft._flows.retries import needs_serial_run
 from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client
@@ -98,7 +98,7 @@ def run(
     The plan uses `call` and `gather`. In its value, branches are replaced by their values. If a worker
     or its sidecar is lost, only that function runs again. After a conflict, the whole plan runs again
     under the same id, or only its last function if that is the cause. Both count against ``retries``.
-    If parallel functions would lose an update, the plan runs again with its functions in a row, which
+    If parallel functions would lose an update, the plan runs again serially, which
     needs no retry. After an exception of a function or of the plan, nothing takes effect. It is raised
     if its reasons stand, as in `aft.Client.run`. A branch that the plan has not used raises
     `UnjoinedBranch`.
@@ -121,22 +121,22 @@ def run(
     reruns = Reruns(chosen, retries, deadline)
     reads: Reads = "moment"
     schedule: Schedule | None = None
-    has_needed_row = False
+    has_needed_serial_run = False
 
     def try_once(id: str) -> Uncommitted[Any]:  # noqa: A002
-        nonlocal reads, has_needed_row
+        nonlocal reads, has_needed_serial_run
         dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, Level.READ_ATOMIC)
         failure = dag.last_error
-        reruns.tries += not needs_row(failure)
-        # A try that needs a row uses no retry up. So only one such try may end without taking the row.
-        if schedule is not None and not (has_needed_row and needs_row(failure)):
-            has_needed_row = has_needed_row or needs_row(failure)
+        reruns.tries += not needs_serial_run(failure)
+        # Such a failure uses no retry up, so only one of them may be cured in another way.
+        if schedule is not None and not (has_needed_serial_run and needs_serial_run(failure)):
+            has_needed_serial_run = has_needed_serial_run or needs_serial_run(failure)
             dag.note_beginning(schedule.attempt)
-            dag.may_take_row = reads != "row"
+            dag.may_run_serially = reads != "row"
             if (cured := schedule.repeat_last_call(failure)) is not None:
                 return cured
         reads = reads_after(reads, failure, reruns.tries - 1)
-        dag.may_take_row = reads != "row"
+        dag.may_run_serially = reads != "row"
         return run_all_calls(id)
 
     def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002

@@ -20,11 +20,11 @@ from aft._flows.confirmation import is_decision
 from aft._flows.session import Session, telling
 from aft._functions import calls
 from aft.client import Client
+from aft.dag._autonomous_commits import AutonomousCommits
 from aft.dag._branches import Branch, Call, replaced, with_values
 from aft.dag._platforms import Platform
 from aft.dag._reruns import Reruns
-from aft.dag._rows import Row
-from aft.dag._side_commits import SideCommits
+from aft.dag._serial_runs import SerialRun
 from aft.dag._tasks import (
     TOKEN_CHARS,
     AnyFunction,
@@ -77,8 +77,8 @@ class Schedule:
         self._client = client
         self._is_sealed = is_sealed(token)
         self._reads: Reads = reads
-        self._is_row = reads == "row"
-        self._row = Row()
+        self._is_serial = reads == "row"
+        self._serial_run = SerialRun()
         self._has_unchecked_call = False
         self._repetitions = 0
         #: The attempt id, which is the same in all functions.
@@ -90,7 +90,7 @@ class Schedule:
         #: The plan's value with its branches, in a list. Empty until all calls have ended.
         self._returned: list[Any] = []
         #: What the plan and its ended calls have committed by themselves.
-        self._commits = SideCommits(client)
+        self._commits = AutonomousCommits(client)
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
@@ -182,11 +182,11 @@ class Schedule:
         arguments = replaced((args, kwargs), lambda branch: branch)
         parents = _latest([*self._joined, *self._calls_in(arguments)])
         added = Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
-        if self._is_row:
+        if self._is_serial:
             added.parents = [self._calls[-1]]
         added.chain = _chain_after(added.parents) or added.number
         self._without_siblings &= added.ancestors
-        if self._is_row or added.ancestors.bit_count() == added.number:
+        if self._is_serial or added.ancestors.bit_count() == added.number:
             self._without_siblings |= 1 << added.number
         self._calls.append(added)
         for parent in added.parents:
@@ -239,7 +239,7 @@ class Schedule:
             waiting.digest = digest_of((args, kwargs))
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
-        reads: Reads = "alone" if is_alone and not self._is_row else self._reads
+        reads: Reads = "alone" if is_alone and not self._is_serial else self._reads
         task = Task(
             waiting.function,
             args,
@@ -258,8 +258,8 @@ class Schedule:
         future.add_done_callback(lambda _: self._ended.put((waiting, future)))
 
     def _few_tokens_of(self, calls: list[Call]) -> tuple[Token, ...]:
-        # In a row, the latest call contains all earlier ones.
-        given = _tokens_of([max(calls, key=operator.attrgetter("number"))] if self._is_row else calls)
+        # In a serial run, the latest call contains all earlier ones.
+        given = _tokens_of([max(calls, key=operator.attrgetter("number"))] if self._is_serial else calls)
         if len(given) > JOINED_MAX and given != self._merged[0] and self._is_sealed:
             self._merged = given, _merged(self._client, given)
         return self._merged[1] if given == self._merged[0] else given
@@ -293,20 +293,20 @@ class Schedule:
         except Exception as error:
             self._run_again(ended, error)
             return
-        self._check_row(ended, reply)
+        self._check_serial_run(ended, reply)
         ended.value, ended.token = reply.value, reply.token
         for child in ended.children:
             self._start_if_ready(child)
 
-    def _check_row(self, ended: Call, reply: Reply) -> None:
-        """Refuse an update that is lost although the calls run in a row."""
-        if self._is_row and reply._uses is None and not self._has_unchecked_call:
+    def _check_serial_run(self, ended: Call, reply: Reply) -> None:
+        """Refuse an update that is lost although the calls run serially."""
+        if self._is_serial and reply._uses is None and not self._has_unchecked_call:
             self._has_unchecked_call = True
             _telemetry.logger().warning(
                 "the calls of a plan overlap and may lose an update: %s has run on an older worker",
                 name_of(ended.function),
             )
-        lost = reply._uses and self._row.add(ended.number, ended.ancestors, reply._uses)
+        lost = reply._uses and self._serial_run.add(ended.number, ended.ancestors, reply._uses)
         if not lost:
             return
         key, writer = lost

@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 
 from aft import _telemetry
-from aft._flows import stand_ins
+from aft._flows import client_override
 from aft._flows.key_uses import KeyUses
 from aft._flows.session import Session, telling
 from aft._flows.settings import Settings
@@ -22,7 +22,7 @@ from aft._flows.steps import PlannedTokens, Step, label_of
 from aft._functions import calls, defaults
 from aft.client import Client
 from aft.dag import _on_nodes
-from aft.dag._side_commits import SideCommits
+from aft.dag._autonomous_commits import AutonomousCommits
 from aft.decorator import default_client
 from aft.errors import AftError, InvalidRequest, TransactionAborted, WrongType
 from aft.ids import id_of_attempt
@@ -116,24 +116,24 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
     own_sidecar, chosen_sidecar = own._driver.transport, chosen._driver.transport
     client = chosen
     # The options of a default client concern no function on another kind of store.
-    if named is not None or stand_ins.may_have_one_store(own_sidecar, chosen_sidecar):
+    if named is not None or client_override.may_have_one_store(own_sidecar, chosen_sidecar):
         client = chosen._with_driver(chosen._driver, _joint_settings(own, chosen, named is not None))
     elif own._settings.isolation > chosen._settings.isolation and not chosen_sidecar.is_in_memory:
-        stand_ins.warn_once(
+        client_override.warn_once(
             "%s runs without the isolation of the default client, which may have another store: "
             "give that level to the plan, or use @client.function",
             name_of(marked),
         )
     # The fake of a test replaces a store on purpose.
-    is_safe = chosen_sidecar.is_in_memory or stand_ins.have_one_store(own_sidecar, chosen_sidecar)
+    is_safe = chosen_sidecar.is_in_memory or client_override.have_one_store(own_sidecar, chosen_sidecar)
     if named is not None and not is_safe:
-        stand_ins.warn_once(
+        client_override.warn_once(
             "%s runs on the sidecar of its plan or platform, which is not known to have the store and "
             "the commits of the function's own client: give both one client",
             name_of(marked),
         )
-    stand_in = stand_ins.standing_in(name_of(marked), own._driver, chosen._driver)
-    with stand_in if own_sidecar.address != chosen_sidecar.address else contextlib.nullcontext():
+    override = client_override.overriding(name_of(marked), own._driver, chosen._driver)
+    with override if own_sidecar.address != chosen_sidecar.address else contextlib.nullcontext():
         yield client
 
 
@@ -141,7 +141,7 @@ def _joint_settings(own: Client[Any], chosen: Client[Any], keeps_codec: bool) ->
     of_own, of_chosen = own._settings, chosen._settings
     session = of_chosen.session
     # Another store would never get the commits of the own session.
-    is_one_store = stand_ins.have_one_store(own._driver.transport, chosen._driver.transport)
+    is_one_store = client_override.have_one_store(own._driver.transport, chosen._driver.transport)
     if is_one_store and of_own.session is not session and (commits := of_own.session.commits()):
         session = Session((*session.commits(), *commits))
     return replace(
@@ -259,7 +259,7 @@ class Task:
     """
 
     reads: Reads | None = None
-    """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run in a row."""
+    """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run serially."""
 
     after: Token | None = None
     """What the plan and its ended calls have committed by themselves. The function sees that."""
@@ -287,12 +287,12 @@ class Task:
         0.5.0, the task then costs one more commit, and only its first delivery runs.
         """
         first, outer = self.tokens[0], is_in_function.set(True)
-        beside = None
+        commits = None
         try:
             span = _telemetry.dag_span(self.name, first.traceparent)
             with span, _client_for(self.function, client) as own:
-                beside = SideCommits(own)
-                value, token, uses = self._step(_seeing(self.after, own), may_repeat, beside)
+                commits = AutonomousCommits(own)
+                value, token, uses = self._step(_seeing(self.after, own), may_repeat, commits)
         except Exception as error:
             reply = Reply.failed(error)
         else:
@@ -300,14 +300,14 @@ class Task:
         finally:
             is_in_function.reset(outer)
         # A plan of 0.6.0 could not unpickle the further fields.
-        if self.reads is None or beside is None:
+        if self.reads is None or commits is None:
             return reply
-        return replace(reply, _after=beside.token(), _fresh=beside.needs_fresh_reads)
+        return replace(reply, _after=commits.token(), _fresh=commits.needs_fresh_reads)
 
     def _step(
-        self, client: Client[Any], may_repeat: bool, beside: SideCommits
+        self, client: Client[Any], may_repeat: bool, commits: AutonomousCommits
     ) -> tuple[Any, Token, KeyUses | None]:
-        call = functools.partial(self._call, beside)
+        call = functools.partial(self._call, commits)
         if not is_sealed(self.tokens[0]):
             if may_repeat:
                 _on_nodes.record_delivery(self, client)
@@ -329,12 +329,12 @@ class Task:
             why = f"{self.name} has returned, but {error.message}: raise an exception to end a plan"
             raise InvalidRequest(why, error.id) from None
 
-    def _call(self, beside: SideCommits, txn: Transaction[Any]) -> Any:
+    def _call(self, commits: AutonomousCommits, txn: Transaction[Any]) -> Any:
         def refuse(*_: object, **__: object) -> NoReturn:
             raise InvalidRequest(f"{self.name} may not commit a part of its DAG: run commits", txn.id)
 
         txn.commit = refuse  # type: ignore[method-assign]
-        with telling(beside.note):
+        with telling(commits.note):
             return calls.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import pickle
 
-from aft._flows.retries import needs_row
+from aft._flows.retries import needs_serial_run
 from aft.dag._tasks import Reads
 from aft.errors import Conflict, TransactionAborted
 
@@ -17,11 +17,11 @@ DIGESTED_BYTES_MAX = 1 << 20
 
 
 def reads_after(reads: Reads, error: BaseException | None, failures: int) -> Reads:
-    """Give the reads of the next try. With ``"row"``, the functions run in a row."""
-    if reads == "row" or needs_row(error):
+    """Give the reads of the next try. With ``"row"``, the functions run serially."""
+    if reads == "row" or needs_serial_run(error):
         return "row"
     if isinstance(error, TransactionAborted) and error.reason in _DISAGREEMENTS:
-        # After the first such failure, the sidecars keep old versions. A row needs no agreement.
+        # After the first such failure, the sidecars keep old versions. Serial calls need not agree.
         return "moment" if failures == 1 else "row"
     # An update of a busy key always conflicts if it rests on the version from the plan's beginning.
     return "newest" if isinstance(error, Conflict) else reads

@@ -21,7 +21,7 @@ class _Verdict(enum.Enum):
     WARN = enum.auto()
     """Released programs rely on the commit."""
 
-    ROW = enum.auto()
+    SERIAL = enum.auto()
     """The plan runs again, with one function after the other."""
 
     REFUSE = enum.auto()
@@ -39,7 +39,7 @@ class _Overlap:
         return f"parallel functions overlap on the key {quoted(self.key)}: {runs}"
 
     def refusal(self) -> Refusal:
-        reason = "needs_row" if self.verdict is _Verdict.ROW else "parallel_writes"
+        reason = "needs_row" if self.verdict is _Verdict.SERIAL else "parallel_writes"
         refusal = Refusal("CONFLICT", reason, str(self), self.key, v1.STATE_ABORTED)
         return refusal.caused_by(max(self.later, self.earlier, key=lambda run: run.kind).function)
 
@@ -53,8 +53,8 @@ def check(runs: Sequence[Run], level: Level) -> list[v1.Warning]:
         if overlap.verdict is _Verdict.REFUSE:
             raise overlap.refusal()
         first.setdefault(overlap.verdict, overlap)
-    if _Verdict.ROW in first:
-        raise first[_Verdict.ROW].refusal()
+    if _Verdict.SERIAL in first:
+        raise first[_Verdict.SERIAL].refusal()
     return [
         v1.Warning(reason="parallel_writes", detail=f"{overlap}; {_CURE}", key=overlap.key)
         for overlap in first.values()
@@ -68,7 +68,7 @@ def duplicate_step(run: Run) -> Refusal:
 
 
 def _by_kind(kind: Kind, unnamed: _Verdict) -> _Verdict:
-    return {Kind.NAMED: _Verdict.REFUSE, Kind.PLANNED: _Verdict.ROW, Kind.UNNAMED: unnamed}[kind]
+    return {Kind.NAMED: _Verdict.REFUSE, Kind.PLANNED: _Verdict.SERIAL, Kind.UNNAMED: unnamed}[kind]
 
 
 class _Graph:

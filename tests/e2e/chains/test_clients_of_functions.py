@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import aft
 import pytest
 from aft import dag
-from aft._flows import stand_ins
+from aft._flows import client_override
 from aft.testing import FakeAft
 
 from postgres_server import Postgres
@@ -70,7 +70,7 @@ def test_a_function_keeps_the_level_of_its_client(tmp_path, on, is_default):
 
 @pytest.mark.parametrize("is_fake", [False, True])
 def test_a_function_of_another_store_gets_a_warning(tmp_path, on, caplog, is_fake):
-    stand_ins.warn_once.cache_clear()
+    client_override.warn_once.cache_clear()
     with aft.start(tmp_path / "audit") as audit, contextlib.ExitStack() as stack:
         shop = FakeAft().client() if is_fake else stack.enter_context(aft.start(tmp_path / "shop"))
 
@@ -147,7 +147,7 @@ def test_a_function_sees_the_commits_of_its_own_client(url, on, caplog, is_asked
 
 
 def test_a_variable_can_name_another_store(url, monkeypatch, caplog):
-    stand_ins.warn_once.cache_clear()
+    client_override.warn_once.cache_clear()
     with aft.start(url) as shop:
         monkeypatch.setenv("AFT_POSTGRES_SCHEMA", "audit")
         with aft.start(url) as audit:
@@ -159,7 +159,7 @@ def test_a_variable_can_name_another_store(url, monkeypatch, caplog):
 
 
 def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, caplog):
-    stand_ins.warn_once.cache_clear()
+    client_override.warn_once.cache_clear()
     with aft.start(tmp_path) as real, aft.use(real):
         charge = aft.transactional(lambda txn: txn.put("paid", b"30"))
         place = dag.function(lambda txn: charge())
@@ -168,7 +168,7 @@ def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, ca
 
 
 def test_a_default_level_that_does_not_hold_gets_a_warning(tmp_path, caplog):
-    stand_ins.warn_once.cache_clear()
+    client_override.warn_once.cache_clear()
     with aft.start(tmp_path / "a", isolation="serializable") as safe, aft.start(tmp_path / "b") as plain:
         nothing = dag.function(lambda txn: None)
         for client, is_warned in (FakeAft().client(), False), (plain, True):

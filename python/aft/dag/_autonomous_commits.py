@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from aft._flows import stand_ins
+from aft._flows import client_override
 from aft._flows.session import Session
 from aft.client import Client
 from aft.tokens import Token, session_of_commit
 
 
-class SideCommits:
+class AutonomousCommits:
     """The commits in one context, on the store of a client.
 
     Those of other threads stay out: a busy client would keep the branches from agreeing.
@@ -47,4 +47,4 @@ class SideCommits:
             return True
         transport = session.transport()
         own = self._client._driver.transport
-        return transport is not None and stand_ins.have_one_store(transport, own)
+        return transport is not None and client_override.have_one_store(transport, own)

@@ -18,14 +18,14 @@ from aft._flows import nesting
 DriverT = TypeVar("DriverT")
 
 
-class _StandIn(NamedTuple):
+class _Override(NamedTuple):
     function_name: str
     #: The drivers of the function's own client, and of the client on which the function runs.
     own: Any
     chosen: Any
 
 
-_current: ContextVar[_StandIn | None] = ContextVar("aft_stand_in", default=None)
+_current: ContextVar[_Override | None] = ContextVar("aft_client_override", default=None)
 
 
 def have_one_store(transport: Any, other: Any) -> bool:
@@ -45,9 +45,9 @@ def _children_agree(subject: str, *transports: object) -> bool:
 
 
 @contextlib.contextmanager
-def standing_in(function_name: str, own: object, chosen: object) -> Iterator[None]:
+def overriding(function_name: str, own: object, chosen: object) -> Iterator[None]:
     """Run a function on the driver ``chosen``, in place of its ``own`` one."""
-    outer = _current.set(_StandIn(function_name, own, chosen))
+    outer = _current.set(_Override(function_name, own, chosen))
     try:
         yield
     finally:
@@ -56,22 +56,22 @@ def standing_in(function_name: str, own: object, chosen: object) -> Iterator[Non
 
 def driver_for(given: DriverT, transport: Any) -> DriverT:
     """Give the driver for a call that may join a transaction. ``given`` is that of the call's client."""
-    stand_in = _current.get()
-    sides = () if stand_in is None else (stand_in.own, stand_in.chosen)
+    override = _current.get()
+    sides = () if override is None else (override.own, override.chosen)
     drivers = {side.transport.address: side for side in sides}
-    if stand_in is None or transport.address not in drivers:
+    if override is None or transport.address not in drivers:
         return given
     addresses = (block.address for block in reversed(nesting.open_blocks()) if block.concerns_caller())
     innermost = next((address for address in addresses if address in drivers), transport.address)
     if innermost == transport.address:
         return given
     driver: DriverT = drivers[innermost]
-    if type(driver) is type(given) and have_one_store(stand_in.own.transport, stand_in.chosen.transport):
+    if type(driver) is type(given) and have_one_store(override.own.transport, override.chosen.transport):
         return driver
     warn_once(
         "%s runs on another sidecar than its own client, whose maps and decorated functions therefore "
         "commit by themselves: give the plan and the function one client, or use txn",
-        stand_in.function_name,
+        override.function_name,
     )
     return given
 

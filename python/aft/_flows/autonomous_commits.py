@@ -10,7 +10,7 @@ CHECKED_KEYS_MAX = 1024
 """The most checked keys that a sidecar takes."""
 
 
-class SideCommits:
+class StepCommits:
     """Gives the field ``side_commits`` of a step's requests."""
 
     def __init__(self, session: Session, step: Step, is_first: bool) -> None:

@@ -1,8 +1,8 @@
-"""Finds the lost updates that a run in a row does not cure.
+"""Finds the lost updates that a serial run does not cure.
 
-One call may read a key and pass the value to a later call, which writes the key. If the row puts the
-write of a parallel call between them, that write is lost. The sidecar sees a row as a plain chain, so
-only the plan knows which calls are parallel.
+One call may read a key and pass the value to a later call, which writes the key. If that run puts the
+write of a parallel call between them, that write is lost. The sidecar sees such a run as a plain chain,
+so only the plan knows which calls are parallel.
 
 A set of calls is a number in which bit n stands for the call n.
 """
@@ -14,7 +14,7 @@ from collections import defaultdict
 from aft._flows.key_uses import KeyUses, is_in_range
 
 
-class Row:
+class SerialRun:
     """The uses of keys by the calls that have ended. Calls end in the order of their numbers."""
 
     def __init__(self) -> None:
