@@ -15,7 +15,7 @@ import itertools
 import operator
 import types
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
@@ -43,23 +43,42 @@ def renewing(
     seen: dict[int, Any] = {}
     sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
     arguments = len(sources)
-    for value in variables_of(function):
-        source = _source_of(value)
-        if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
-            continue
-        sources.append(source)
+    if variables := variables_of(function):
+        sources += _sources_among(variables, seen)
     if not sources:
         return call
-    marks: list[_Mark] = []
+    marks: list[Mark] = []
 
     @functools.wraps(call)
     def renewed(txn: Any) -> T:
         for number, mark in enumerate(marks):
-            mark.restore("an argument" if number < arguments else "a variable")
-        marks[:] = marks or map(_Mark, sources)
+            if not mark.rewind():
+                raise _used_up(sources[number], "an argument" if number < arguments else "a variable")
+        marks[:] = marks or map(mark_of, sources)
         return call(txn)
 
     return renewed
+
+
+def _used_up(source: object, role: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"the function has to run again, and its first run has used up {role} of the type "
+        f"{type(source).__name__!r}. Give a list, bytes, or a file that can seek"
+    )
+
+
+def sources_of(arguments: Collection[Any], function: object) -> list[Any]:
+    """List the streams and iterators that `renewing` would rewind."""
+    seen: dict[int, Any] = {}
+    return [*_sources_in(arguments, DEPTH_MAX, seen), *_sources_among(variables_of(function), seen)]
+
+
+def _sources_among(variables: list[Any], seen: dict[int, Any]) -> Iterator[Any]:
+    for value in variables:
+        source = _source_of(value)
+        if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
+            continue
+        yield source
 
 
 def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[Any], T]:
@@ -154,25 +173,29 @@ def _is_script(source: Any) -> bool:
     return all(callable(item) or isinstance(item, BaseException) for item in items)
 
 
-class _Mark:
-    """Where a stream or an iterator stood before the first run."""
+class Mark(Protocol):
+    """Where a source stood before the first run."""
 
+    def rewind(self) -> bool:
+        """Bring the source back there. Returns whether the next run finds it as the first one did."""
+
+
+def mark_of(source: Any) -> Mark:
+    """Note where a source stands."""
+    return _Position(source)
+
+
+class _Position:
     def __init__(self, source: Any) -> None:
         self._source = source
         self._position = _position_of(source)
 
-    def restore(self, role: str) -> None:
-        """Rewind the source, or raise unless it is untouched. ``role`` is for the error."""
-        source, position = self._source, self._position
-        if position is not None:
-            with contextlib.suppress(AttributeError, OSError, ValueError):
-                source.seek(position)
-            if _position_of(source) == position:
-                return
-        raise InvalidRequest(
-            f"the function has to run again, and its first run has used up {role} of the type "
-            f"{type(source).__name__!r}. Give a list, bytes, or a file that can seek"
-        )
+    def rewind(self) -> bool:
+        if self._position is None:
+            return False
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            self._source.seek(self._position)
+        return _position_of(self._source) == self._position
 
 
 def _position_of(source: Any) -> int | None:

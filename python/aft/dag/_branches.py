@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from aft import _telemetry
+from aft._functions.streams import Mark
+from aft.dag._contents import Contents
 from aft.dag._tasks import (
     AnyFunction,
     name_of,
@@ -37,10 +39,12 @@ class Call:
     chain: int = 0
     #: How often the function was started.
     runs: int = 0
-    #: The digest of the arguments before the first run, if this call may be the only last one.
-    digest: bytes | None = None
-    #: Whether the plan has got the value, and so may have acted on it.
-    is_gathered: bool = False
+    #: The arguments before the first run, if this call may be the only last one.
+    given: Contents | None = None
+    #: Where the streams of the call stood before its first run. ``None`` until then.
+    marks: list[Mark] | None = None
+    #: The value as the plan has got it, if it has. The plan may have acted on it.
+    seen: Contents | None = None
     value: Any = None
     #: The token of the branch; ``None`` until the function has ended.
     token: Token | None = None
@@ -85,7 +89,8 @@ def with_values(given: Any) -> Any:
 
 def replaced(given: Any, replace: Callable[[Branch[Any]], Any]) -> Any:
     """Copy lists, tuples and dicts, with each branch replaced."""
-    if isinstance(given, Branch):
+    # `isinstance` would load a lazy proxy.
+    if type(given) is Branch:
         return replace(given)
     if type(given) in (list, tuple):
         return type(given)(replaced(one, replace) for one in given)

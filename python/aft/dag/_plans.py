@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Executor
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Concatenate, TypeVar
 
@@ -98,10 +99,10 @@ def run(
     The plan uses `call` and `gather`. In its value, branches are replaced by their values. If a worker
     or its sidecar is lost, only that function runs again. After a conflict, the whole plan runs again
     under the same id, or only its last function if that is the cause. Both count against ``retries``.
-    If parallel functions would lose an update, the plan runs again serially, which
-    needs no retry. After an exception of a function or of the plan, nothing takes effect. It is raised
-    if its reasons stand, as in `aft.Client.run`. A branch that the plan has not used raises
-    `UnjoinedBranch`.
+    If parallel functions would lose an update, the calls run again serially, which needs no retry. The
+    plan itself is then called again only if a value that it has seen comes out differently. After an
+    exception of a function or of the plan, nothing takes effect. It is raised if its reasons stand, as
+    in `aft.Client.run`. A branch that the plan has not used raises `UnjoinedBranch`.
 
     ``on`` runs the functions: a platform, or an executor of `concurrent.futures`. By default they run in
     this thread. ``client`` begins and commits the transaction; by default the default client does.
@@ -127,35 +128,40 @@ def run(
         nonlocal reads, has_needed_serial_run
         dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, Level.READ_ATOMIC)
         failure = dag.last_error
+        if schedule is not None and schedule.is_serial:
+            reads = "row"
         reruns.tries += not needs_serial_run(failure)
         # Such a failure uses no retry up, so only one of them may be cured in another way.
         if schedule is not None and not (has_needed_serial_run and needs_serial_run(failure)):
             has_needed_serial_run = has_needed_serial_run or needs_serial_run(failure)
-            dag.note_beginning(schedule.attempt)
+            dag.note_beginning(schedule.first.attempt)
             dag.may_run_serially = reads != "row"
             if (cured := schedule.repeat_last_call(failure)) is not None:
                 return cured
         reads = reads_after(reads, failure, reruns.tries - 1)
         dag.may_run_serially = reads != "row"
-        return run_all_calls(id)
+        replayed = schedule.replay() if schedule is not None and needs_serial_run(failure) else None
+        return replayed or call_plan(id)
 
-    def run_all_calls(id: str) -> Uncommitted[Any]:  # noqa: A002
-        nonlocal schedule
+    def begin(id: str) -> tuple[Token, str]:  # noqa: A002
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass
-        token = in_trace(txn.token, _telemetry.traceparent())
-        schedule = Schedule(chosen, token, txn.id, platform, timeout, reruns, reads)
+        return in_trace(txn.token, _telemetry.traceparent()), txn.id
+
+    def call_plan(id: str) -> Uncommitted[Any]:  # noqa: A002
+        nonlocal schedule
+        schedule = Schedule(chosen, lambda: begin(id), platform, timeout, reruns, reads)
         try:
             return run_plan(schedule)
         except BaseException as error:
             if reasons := schedule.reasons_of(error):
                 _confirm(chosen, reasons, error)
-            if not is_sealed(token):
-                _on_nodes.abort(chosen, token, error)
+            if not is_sealed(schedule.first):
+                _on_nodes.abort(chosen, schedule.first, error)
             raise
 
-    return chosen.run_dag(
+    result = chosen.run_dag(
         try_once,
         id=id,
         retries=reruns.policy_of_plan(),
@@ -164,6 +170,7 @@ def run(
         fingerprint=fingerprint,
         **calls.given(scope=scope, name=name, remember=remember, returns=returns),
     )
+    return replace(result, attempts=result.attempts + reruns.replays) if reruns.replays else result
 
 
 def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platform:

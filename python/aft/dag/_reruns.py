@@ -47,6 +47,8 @@ class Reruns:
         self.count = 0
         #: The number of tries at the plan that have begun.
         self.tries = 0
+        #: The number of serial replays during which the plan has waited. `run_dag` sees none of them.
+        self.replays = 0
 
     def policy_of_plan(self) -> RetryPolicy:
         """Give the policy for `run_dag`. A subclass of the user keeps its own rules."""

@@ -2,12 +2,17 @@
 
 A schedule starts each call when its inputs are there, and tracks which branches are joined. All of this
 runs in the thread of the plan, so there are no locks.
+
+If parallel calls would lose an update, the schedule replays them serially in a new attempt. The plan is
+not called again for that, since it may have used its input up. This is right as long as each value that
+the plan has seen comes out the same.
 """
 
 from __future__ import annotations
 
 import contextvars
 import functools
+import itertools
 import operator
 import time
 from collections.abc import Callable, Iterable
@@ -17,11 +22,14 @@ from typing import Any
 
 from aft import _telemetry
 from aft._flows.confirmation import is_decision
+from aft._flows.retries import needs_serial_run
 from aft._flows.session import Session, telling
 from aft._functions import calls
 from aft.client import Client
 from aft.dag._autonomous_commits import AutonomousCommits
 from aft.dag._branches import Branch, Call, replaced, with_values
+from aft.dag._contents import Contents
+from aft.dag._inputs import SharedInput
 from aft.dag._platforms import Platform
 from aft.dag._reruns import Reruns
 from aft.dag._serial_runs import SerialRun
@@ -38,7 +46,6 @@ from aft.dag._tasks import (
     is_in_function,
     name_of,
 )
-from aft.dag._tries import digest_of
 from aft.errors import Conflict, InvalidRequest, quoted
 from aft.results import Uncommitted
 from aft.tokens import Token, is_sealed
@@ -61,28 +68,35 @@ MERGED_BYTES_MAX = 1 << 20
 _current: contextvars.ContextVar[Schedule] = contextvars.ContextVar("aft.dag.schedule")
 
 
+class _ReplayDiffers(Exception):
+    """A replayed call cannot get its first input, or has given another value than the plan has seen."""
+
+
 class Schedule:
     """The calls of one try at a plan."""
 
     def __init__(
         self,
         client: Client[Any],
-        token: Token,
-        id: str,  # noqa: A002
+        begin: Callable[[], tuple[Token, str]],
         on: Platform,
         timeout_s: float,
         reruns: Reruns,
         reads: Reads,
     ) -> None:
         self._client = client
+        #: Begins an attempt, and gives its token and the transaction id.
+        self._begin = begin
+        token, self._id = begin()
         self._is_sealed = is_sealed(token)
         self._reads: Reads = reads
-        self._is_serial = reads == "row"
+        self._input = SharedInput()
+        self._is_replaying = False
         self._serial_run = SerialRun()
         self._has_unchecked_call = False
         self._repetitions = 0
-        #: The attempt id, which is the same in all functions.
-        self.attempt = token.attempt
+        #: The token of the first step. Its attempt id is the same in all functions.
+        self.first = token
         #: The bits of the calls that come before or after each other call so far.
         self._without_siblings = 0
         #: The bits of the calls that come before each call that the plan can still make.
@@ -94,7 +108,6 @@ class Schedule:
         self._reruns = reruns
         #: The last tokens that were merged, and the result. Parallel calls often have the same parents.
         self._merged: tuple[tuple[Token, ...], tuple[Token, ...]] = ((), ())
-        self._id = id
         self._platform = on
         self._timeout_s = timeout_s
         self._calls = [Call(0, lambda: None, token=token)]
@@ -104,6 +117,11 @@ class Schedule:
         self._running: dict[Call, tuple[Future[Reply], float]] = {}
         self._ended: SimpleQueue[tuple[Call, Future[Reply]]] = SimpleQueue()
         self._failure: BaseException | None = None
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether the calls run one at a time, in the order in which the plan has made them."""
+        return self._reads == "row"
 
     @staticmethod
     def current() -> Schedule:
@@ -129,8 +147,11 @@ class Schedule:
         finally:
             _current.reset(outer[0])
             is_in_function.reset(outer[1])
-            for future, _ in self._running.values():
-                future.cancel()
+            self._cancel_running()
+
+    def _cancel_running(self) -> None:
+        for future, _ in self._running.values():
+            future.cancel()
 
     def _note_commit(self, commit: bytes | None, session: Session) -> None:
         # A function in the plan's thread reports its commits in its reply.
@@ -143,14 +164,15 @@ class Schedule:
         if not self._may_repeat(last, error):
             return None
         self._repetitions += 1
+        # If the call fails, nothing is left to repeat or to replay.
         returned = self._returned.pop()
         last.token = None
         last.runs = 0
         self._advance(lambda: self._start_if_ready(last))
         self._advance(lambda: self._wait_for([last]))
-        if last.is_gathered and last.value is not None:
-            return None
         self._returned = [returned]
+        if last.seen is not None and last.value is not None:
+            return None
         return Uncommitted(with_values(returned), _tokens_of([last]))
 
     def _may_repeat(self, last: Call, error: BaseException | None) -> bool:
@@ -158,13 +180,61 @@ class Schedule:
         if not (self._returned and is_culprit) or self._repetitions >= REPETITIONS_MAX:
             return False
         # The plan may have acted on a value that another run would not give.
-        if last.is_gathered and last.value is not None:
+        if last.seen is not None and last.value is not None:
             return False
         # The plan's own value may rest on what the first run has left in an object or a file.
-        if last.is_gathered and self._returned[0] is not None:
+        if last.seen is not None and self._returned[0] is not None:
             return False
         # In this process, the first run may have changed an argument, or used an iterator up.
-        return last.digest is not None and last.digest == digest_of(with_values(last.arguments))
+        given = last.given
+        return given is not None and given.is_complete and given.matches(with_values(last.arguments))
+
+    def replay(self) -> Uncommitted[Any] | None:
+        """Run the calls of a plan that has returned again, serially. ``None`` if the plan must run."""
+        if not self._returned:
+            return None
+        returned = self._returned.pop()
+        try:
+            if not self._replay_calls():
+                return None
+        finally:
+            self._cancel_running()
+        self._returned = [returned]
+        return Uncommitted(with_values(returned), self._few_tokens_of(self._joined))
+
+    def _replay_calls(self) -> bool:
+        """Run all calls so far serially in a new attempt. Returns whether the plan can go on."""
+        can_compare = all(one.seen is None or one.seen.is_complete for one in self._calls)
+        if self.is_serial or not can_compare or not self._input.is_unchanged():
+            return False
+        self._begin_serially()
+        self._is_replaying = True
+        try:
+            for one in self._calls[1:2]:
+                self._start_if_ready(one)
+            self._wait_for(self._calls[-1:])
+        except _ReplayDiffers:
+            return False
+        finally:
+            self._is_replaying = False
+        return True
+
+    def _begin_serially(self) -> None:
+        """Forget the runs so far, and put each call behind the one before it."""
+        self._cancel_running()
+        self._running = {}
+        # Late replies of the earlier attempt go to the old queue.
+        self._ended = SimpleQueue()
+        self._reads = "row"
+        self._without_siblings = (1 << len(self._calls)) - 1
+        for earlier, later in itertools.pairwise(self._calls):
+            earlier.children = [later]
+            later.parents = [earlier]
+            later.chain = 1
+            later.runs = 0
+            later.token = None
+        self.first, self._id = self._begin()
+        self._calls[0].token = self.first
 
     def reasons_of(self, error: BaseException) -> tuple[Token, ...]:
         """Give the guarded branches on which an error of the plan itself rests."""
@@ -182,11 +252,11 @@ class Schedule:
         arguments = replaced((args, kwargs), lambda branch: branch)
         parents = _latest([*self._joined, *self._calls_in(arguments)])
         added = Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
-        if self._is_serial:
+        if self.is_serial:
             added.parents = [self._calls[-1]]
         added.chain = _chain_after(added.parents) or added.number
         self._without_siblings &= added.ancestors
-        if self._is_serial or added.ancestors.bit_count() == added.number:
+        if self.is_serial or added.ancestors.bit_count() == added.number:
             self._without_siblings |= 1 << added.number
         self._calls.append(added)
         for parent in added.parents:
@@ -196,9 +266,10 @@ class Schedule:
 
     def gather(self, given: Any) -> Any:
         """Give the plan the values of branches."""
+        values = self._join(given)
         for gathered in self._calls_in(given):
-            gathered.is_gathered = True
-        return self._join(given)
+            gathered.seen = gathered.seen or Contents(gathered.value)
+        return values
 
     def _join(self, given: Any) -> Any:
         """Wait for the branches in a value, and replace them by their values."""
@@ -213,12 +284,26 @@ class Schedule:
         if self._failure is not None:
             raise self._failure
         try:
-            action()
-            while not self._ended.empty():
-                self._receive()
+            self._act_or_replay(action)
         except BaseException as error:
             self._failure = error
             raise
+
+    def _act_or_replay(self, action: Callable[[], None]) -> None:
+        try:
+            action()
+            while not self._ended.empty():
+                self._receive()
+            return
+        except Conflict as conflict:
+            if not needs_serial_run(conflict):
+                raise
+            overlap = conflict
+        # A call that joins branches finds their overlap while the plan still runs. The replay ends all
+        # calls so far, so it completes the action, too.
+        if not self._replay_calls():
+            raise overlap
+        self._reruns.replays += 1
 
     def _calls_in(self, given: Any) -> list[Call]:
         found: list[Branch[Any]] = []
@@ -232,14 +317,15 @@ class Schedule:
         # The last parent usually ends last, so a wide join is checked in few steps.
         if any(parent.token is None for parent in reversed(waiting.parents)):
             return
+        self._prepare_input(waiting)
         args, kwargs = with_values(waiting.arguments)
         tokens, number = self._few_tokens_of(waiting.parents), waiting.number
         has_no_siblings_yet = self._without_siblings >> number & 1
         if has_no_siblings_yet and not waiting.children and not waiting.runs:
-            waiting.digest = digest_of((args, kwargs))
+            waiting.given = Contents((args, kwargs))
         # Until the plan waits for a call, its next line may start a sibling.
         is_alone = has_no_siblings_yet and self._awaited >> number & 1
-        reads: Reads = "alone" if is_alone and not self._is_serial else self._reads
+        reads: Reads = "alone" if is_alone and not self.is_serial else self._reads
         task = Task(
             waiting.function,
             args,
@@ -255,11 +341,20 @@ class Schedule:
         waiting.runs += 1
         future = self._platform.start(task)
         self._running[waiting] = future, time.monotonic() + self._timeout_s
-        future.add_done_callback(lambda _: self._ended.put((waiting, future)))
+        ended = self._ended
+        future.add_done_callback(lambda _: ended.put((waiting, future)))
+
+    def _prepare_input(self, starting: Call) -> None:
+        """Note where the streams of a call stand, or rewind them for its replay."""
+        if self._is_replaying and not starting.runs:
+            if not all(mark.rewind() for mark in starting.marks or ()):
+                raise _ReplayDiffers
+        elif starting.marks is None and not self.is_serial:
+            starting.marks = self._input.note(starting)
 
     def _few_tokens_of(self, calls: list[Call]) -> tuple[Token, ...]:
         # In a serial run, the latest call contains all earlier ones.
-        given = _tokens_of([max(calls, key=operator.attrgetter("number"))] if self._is_serial else calls)
+        given = _tokens_of([max(calls, key=operator.attrgetter("number"))] if self.is_serial else calls)
         if len(given) > JOINED_MAX and given != self._merged[0] and self._is_sealed:
             self._merged = given, _merged(self._client, given)
         return self._merged[1] if given == self._merged[0] else given
@@ -294,13 +389,16 @@ class Schedule:
             self._run_again(ended, error)
             return
         self._check_serial_run(ended, reply)
+        # The later calls may rest on this value, so they must not start if it has changed.
+        if self._is_replaying and ended.seen is not None and not ended.seen.matches(reply.value):
+            raise _ReplayDiffers
         ended.value, ended.token = reply.value, reply.token
         for child in ended.children:
             self._start_if_ready(child)
 
     def _check_serial_run(self, ended: Call, reply: Reply) -> None:
         """Refuse an update that is lost although the calls run serially."""
-        if self._is_serial and reply._uses is None and not self._has_unchecked_call:
+        if self.is_serial and reply._uses is None and not self._has_unchecked_call:
             self._has_unchecked_call = True
             _telemetry.logger().warning(
                 "the calls of a plan overlap and may lose an update: %s has run on an older worker",
