@@ -1,4 +1,4 @@
-"""What the queue does for programs that use Django. It never imports Django for the others."""
+"""What the client does for programs that use Django. It never imports Django for the others."""
 
 from __future__ import annotations
 
@@ -64,3 +64,24 @@ def refuse_real_database(transport: object) -> None:
             )
             error.hint = "call aft.start in the test, with the test's database: see Tests in docs/sql.md"
             raise error
+
+
+def is_request(value: object) -> bool:
+    """Whether an object is the request of a view."""
+    module = sys.modules.get("django.http.request")
+    return module is not None and issubclass(type(value), module.HttpRequest)
+
+
+def kept_streams(request: Any) -> list[Any] | None:
+    """List the streams in which a request keeps its body and its uploads. ``None`` if the body is lost.
+
+    This reads stored attributes, because the public properties would parse the body.
+    """
+    stored = vars(request)
+    files = dict.values(stored.get("_files", {}))
+    uploads = [upload.file for listed in files for upload in listed if hasattr(upload, "file")]
+    if "_body" in stored:
+        return [*uploads, stored["_stream"]] if "_stream" in stored else uploads
+    is_multipart = (stored.get("method"), stored.get("content_type")) == ("POST", "multipart/form-data")
+    is_parsed = is_multipart and "_post" in stored
+    return uploads if is_parsed or not stored.get("_read_started") else None

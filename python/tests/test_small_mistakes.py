@@ -165,3 +165,7 @@ def test_a_plan_may_print_its_branches_and_note_its_progress(client, caplog):
 
     dag.run(plan, client=client)
     assert (client.get("total"), caplog.text) == (b"1", "")
+
+
+def test_a_transaction_may_return_a_record_with_each_attribute(client):
+    assert client.run(lambda txn: Answer(status="sent")).value.status == "sent"

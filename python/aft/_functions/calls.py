@@ -103,7 +103,7 @@ def _finished(value: Any) -> Any:
     if inspect.iscoroutine(value):
         value.close()
     elif not _is_pending(value):
-        if hasattr(value, "add_done_callback"):
+        if _is_future(value):
             # A future that has ended. If its work has failed, this raises the error.
             value.result()
         return value
@@ -123,4 +123,9 @@ def _is_pending(value: Any) -> bool:
     if module in {"builtins", "itertools"} and hasattr(value, "__next__"):
         return True
     is_context_manager = module == "contextlib" and hasattr(value, "gen")
-    return is_context_manager or (hasattr(value, "add_done_callback") and not value.done())
+    return is_context_manager or (_is_future(value) and not value.done())
+
+
+def _is_future(value: object) -> bool:
+    # Only the type tells: a record may answer for each attribute.
+    return hasattr(type(value), "add_done_callback")

@@ -17,6 +17,7 @@ import types
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
+from aft import _django
 from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
@@ -182,7 +183,7 @@ class Mark(Protocol):
 
 def mark_of(source: Any) -> Mark:
     """Note where a source stands."""
-    return _Position(source)
+    return _Request(source) if _django.is_request(source) else _Position(source)
 
 
 class _Position:
@@ -191,11 +192,31 @@ class _Position:
         self._position = _position_of(source)
 
     def rewind(self) -> bool:
-        if self._position is None:
-            return False
-        with contextlib.suppress(AttributeError, OSError, ValueError):
-            self._source.seek(self._position)
-        return _position_of(self._source) == self._position
+        return _seek(self._source, self._position)
+
+
+class _Request:
+    """A request of Django is a stream without a position. But it keeps a body that it has parsed."""
+
+    def __init__(self, request: Any) -> None:
+        self._request = request
+        self._positions = {id(one): _position_of(one) for one in _django.kept_streams(request) or ()}
+
+    def rewind(self) -> bool:
+        streams = _django.kept_streams(self._request)
+        # A stream that has no position here was made during the first run.
+        return streams is not None and all(
+            _seek(one, self._positions.get(id(one), 0)) for one in streams
+        )
+
+
+def _seek(source: Any, position: int | None) -> bool:
+    """Move a source to a position. Returns whether it stands there."""
+    if position is None:
+        return False
+    with contextlib.suppress(AttributeError, OSError, ValueError):
+        source.seek(position)
+    return _position_of(source) == position
 
 
 def _position_of(source: Any) -> int | None:
