@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+import functools
+from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
+    from aft.results import Result
     from aft.tokens import Token
 
 __all__ = [
@@ -275,6 +277,9 @@ class AlreadyCommitted(AftError):
     code = "ALREADY_COMMITTED"
     hint = "do not run the transaction again: read its results from the store"
 
+    _stored: bytes | None = None
+    """The encoded result of the commit, if the sidecar has sent it."""
+
     def __init__(
         self,
         message: str,
@@ -285,6 +290,20 @@ class AlreadyCommitted(AftError):
         self.args = (message, id, token)
         self.token = token
         """The session token of the commit, to read its writes on any node; ``None`` if not known."""
+
+    @functools.cached_property
+    def result(self) -> Result[Any] | None:
+        """The result of the run that has committed; ``None`` if the sidecar has not sent it.
+
+        A step that begins after the commit gets it. Its ``has_value`` is ``False`` for a pickle and for
+        a typed result, because only a call that names the serializer or the type loads those.
+        """
+        # The module of results imports this one.
+        from aft.results import result_of_replay
+
+        return (
+            None if self._stored is None else result_of_replay(self.id or "", self._stored, self.token)
+        )
 
 
 class UsedAfterCommit(AlreadyCommitted, InvalidRequest):

@@ -115,6 +115,15 @@ def result_of_run(id: str, value: T, attempts: int, token: Token | None) -> Resu
     return result
 
 
+def result_of_replay(id: str, encoded: bytes, token: Token | None) -> Result[Any]:  # noqa: A002
+    """Make the result for a caller that has named no serializer, from an encoded ``StoredResult``."""
+    try:
+        has_value, value = loaded(v1.StoredResult.FromString(encoded), "auto", id)
+    except (InvalidRequest, AlreadyCommitted):
+        has_value, value = False, None
+    return Result(id, value, True, 0, token, has_value=has_value)
+
+
 def checked_serializer(serializer: Serializer | None) -> Serializer | None:
     """Return the option ``serializer``, or raise if it has no meaning."""
     if serializer is not None and serializer not in _NAMES:

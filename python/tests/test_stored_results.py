@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -12,7 +13,7 @@ import aft
 from aft import dag
 from aft.results import RESULT_BYTES_MAX
 from aft.testing import FakeAft, Fault
-from tests.world import World
+from tests.world import ON_ONE_WAY, World
 
 T = TypeVar("T")
 
@@ -241,3 +242,19 @@ def test_what_run_dag_cannot_commit_is_named() -> None:
 
     with pytest.raises(aft.InvalidRequest, match="can guard only what it commits itself"):
         client.run_dag(alone, id="event", isolation="serializable")  # type: ignore[call-overload]
+
+
+@ON_ONE_WAY
+@pytest.mark.parametrize(("serializer", "value"), [("auto", ("bill", 17)), ("pickle", None)])
+def test_a_step_after_the_commit_gets_the_result_in_its_error(world, serializer, value):
+    client = world.client
+    with client.step(id="order", name="reserve") as first:
+        first.put("item", b"lamp")
+    client.finish(first.token, lambda txn: ("bill", 17), serializer=serializer)
+    for step in (client.step(id="order", name="reserve"), client.step(first.token, name="charge")):
+        with pytest.raises(aft.AlreadyCommitted) as raised, step:
+            pass
+        result = pickle.loads(pickle.dumps(raised.value)).result
+        assert (result.id, result.value, result.replayed) == ("order", value, True)
+        assert result.has_value == (value is not None)
+    assert aft.AlreadyCommitted("told by a program").result is None

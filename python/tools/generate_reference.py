@@ -161,7 +161,7 @@ def of_class(module: str, kind: ast.ClassDef) -> Iterator[str]:
             is_plain = name_of(node) != name or "enum.auto" in ast.unparse(node)
             shown = name if is_plain else ast.unparse(node)
             fields.append(f"- `{shown}`" + (f": {_one_line(doc)}" if doc else ""))
-        elif "property" in map(ast.unparse, node.decorator_list) and node.returns:
+        elif any(ast.unparse(one).endswith("property") for one in node.decorator_list) and node.returns:
             fields.append(f"- `{name}: {ast.unparse(node.returns)}`: {_one_line(doc)}")
         elif doc and name == "__init__":
             yield from (signature(module, kind.name, node), doc)

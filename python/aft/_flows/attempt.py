@@ -434,7 +434,8 @@ class Attempt(Operations):
             why = "another attempt at the transaction has taken effect, and this one has not"
             if self.first:
                 why = "the transaction has committed already, so this run of the function has no effect"
-            raise AlreadyCommitted(why, self.id, session_of_commit(reply.token))
+            done = AlreadyCommitted(why, self.id, session_of_commit(reply.token))
+            raise outcomes.with_result(done, reply)
 
     def _once_in_use(self) -> v1.Once:
         once = self.once or v1.Once()

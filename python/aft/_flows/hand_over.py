@@ -103,7 +103,7 @@ def check_resumed(settings: Settings, sidecar: Sidecar, reply: Reply, id: str, s
         why = "the transaction has committed already; its id has taken effect, so do not run it again"
         used = UsedAfterCommit(why, id, outcomes.note_commit(settings, reply))
         used.reason = "already_committed"
-        raise used
+        raise outcomes.with_result(used, reply)
     if step.is_named and "steps" not in sidecar.features:
         raise Unsupported(f"the sidecar is now too old for a named step [client {VERSION}]", id)
     if "tokens" not in sidecar.features and reply.error.code in ("", "ABORTED", "UNSUPPORTED"):

@@ -67,7 +67,14 @@ def _look_up(id: str, scope: str = "") -> Request:  # noqa: A002
 def already_committed(settings: Settings, reply: Reply, id: str | None) -> AlreadyCommitted:  # noqa: A002
     """Make the error for a reply which says that an id has taken effect."""
     why = "the transaction has taken effect before"
-    return AlreadyCommitted(why, reply.id or id, note_commit(settings, reply))
+    return with_result(AlreadyCommitted(why, reply.id or id, note_commit(settings, reply)), reply)
+
+
+def with_result(done: AlreadyCommitted, reply: Reply) -> AlreadyCommitted:
+    """Give an error the result in its reply. Only a replay without a failure has one."""
+    if reply.replayed and not reply.HasField("error"):
+        done._stored = reply.result.SerializeToString()
+    return done
 
 
 def note_commit(settings: Settings, reply: Reply) -> Token | None:
