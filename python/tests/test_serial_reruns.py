@@ -183,3 +183,13 @@ def test_contents_tell_types_apart_and_end_at_a_cycle():
     assert Contents(cycle).matches(cycle)
     assert not Contents([1]).matches([True])
     assert not Contents([1]).matches((1,))
+
+
+@ON_ONE_WAY
+def test_branches_that_write_equal_values_are_told_the_remedy(world):
+    def plan():
+        return [dag.call(book, 1), dag.call(book, 1)]
+
+    with pytest.raises(aft.Conflict, match="in one function, even if all would write the same value"):
+        dag.run(plan, client=world.client, isolation="update-atomic")
+    assert world.client.get("total") is None

@@ -110,7 +110,10 @@ def error_of(
     error.reason, error.key = failure.reason, failure.key or None
     error.is_restart = failure.code == "SIDECAR_UNAVAILABLE"
     if failure.reason == "parallel_writes":
-        cure = "let one function change the key, or use txn.add and do not read the key"
+        cure = (
+            "write the key in one function, even if all would write the same value, "
+            "or use txn.add and do not read the key"
+        )
         error.hint = f"nothing took effect: {cure if failure.key else 'correct the functions'}"
     elif failure.reason in _HINTS:
         error.hint = _HINTS[failure.reason]

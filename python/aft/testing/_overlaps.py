@@ -14,7 +14,7 @@ from aft.policy import Level
 from aft.testing._checks import Refusal
 from aft.testing._runs import Kind, Run
 
-_CURE = "let one function change the key, or change it only with `add`"
+_CURE = "write the key in one function, even if all would write the same value, or only `add` to it"
 
 
 class _Verdict(enum.Enum):

@@ -21,8 +21,8 @@ const DUPLICATE_STEP: &str = "duplicate_step";
 /// The reasons of conflicts that the same functions would meet again.
 pub(crate) const FAULTS_OF_PROGRAM: [&str; 3] = [PARALLEL_WRITES, NEEDS_ROW, DUPLICATE_STEP];
 
-const CURE: &str =
-    "let these functions run one after the other, or change a number with `add` and do not read it";
+const CURE: &str = "write the key in one function, even if all would write the same value, or let these functions run one after the other, \
+    or change a number with `add` and do not read it";
 
 /// What a run has done to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
