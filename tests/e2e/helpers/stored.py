@@ -130,6 +130,19 @@ def check_chains_and_jobs(client: aft.Client) -> None:
     assert (group.is_paused, group.limit) == (True, 3 if group.shared else None)
 
 
+def check_named_steps(client: aft.Client) -> None:
+    """Check the contents that `release_programs/fill_0_7_0.py` writes."""
+    found = dict(client.items("steps/"))
+    assert found.pop("steps/staged") == random.Random(7).randbytes(2000)
+    # The branches have added to one key if the writing store had isolation levels.
+    assert found in ({"steps/revenue": b"30"}, {"steps/charge": b"15", "steps/pack": b"15"})
+    replay = client.run(lambda _: pytest.fail("ran again"), id="fixture-steps")
+    assert (replay.replayed, replay.value) == (True, "shipped")
+    # An attempt that begins after the abort commits.
+    client.run(lambda txn: txn.put("steps again", b"1"), id="fixture-aborted-steps")
+    assert client.get("steps again") == b"1"
+
+
 def pack(directory: Path, target: Path) -> None:
     """Keep a directory as a fixture, without the names of its owners."""
 

@@ -131,6 +131,9 @@ def test_the_store_opens_whole_and_takes_writes(file, stores, launch):
         if "0.6.0" in up_to(file.parent.name):
             with aft.Client(daemon.ipc) as client:
                 stored.check_chains_and_jobs(client)
+        if "0.7.0" in up_to(file.parent.name):
+            with aft.Client(daemon.ipc) as client:
+                stored.check_named_steps(client)
         assert daemon.terminate() == 0
 
 
