@@ -13,7 +13,7 @@ import pytest
 from daemon import Daemon, run, until
 from wire import Calling, Raw
 
-NAMES = ("start", "get", "put", "continue", "commit", "abort", "call")
+NAMES = ("start", "get", "put", "continue", "commit", "abort", "transact", "call")
 root_only = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
 

@@ -39,7 +39,7 @@ use aft_storage::{LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError}
 use aft_store_open::{self as stores, StorageKind, StoreError};
 use aft_tools::transfer::handout;
 use aft_transport::{OutboxLimits, Sockets, TooFewDescriptors, TransportError, check_descriptors};
-use aft_unix_zeromq::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
+use aft_unix_zeromq::{DirectoryError, Frontend, RequestLimits, SocketDirectory, ZEROMQ_SOCKETS};
 
 /// How often the start checks whether the node knows another clock.
 const LOOKS_EACH: Duration = Duration::from_millis(10);
@@ -250,8 +250,8 @@ pub(super) fn serve(
     let bind = if is_ephemeral { Frontend::bind_call } else { Frontend::bind };
     let frontend = bind(directory, &mut sockets, config.node_address(), limits)?;
     let peers = if let Some(channels) = channels.clone() {
-        let bound = RequestKind::WITH_SOCKET.len();
-        let mut peers = PeerSockets::bind(&mut sockets, bound, channels, config.cluster.manager())?;
+        let mut peers =
+            PeerSockets::bind(&mut sockets, ZEROMQ_SOCKETS, channels, config.cluster.manager())?;
         peers.set_client_ports(gateway::client_ports(gateway.as_ref()));
         Some(peers)
     } else {

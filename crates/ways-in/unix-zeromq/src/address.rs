@@ -6,7 +6,7 @@
 
 use std::os::unix::fs::FileTypeExt;
 
-use super::{RequestKind, SocketDirectory, UNIX_SOCKET_NAME};
+use super::{RequestKind, SocketDirectory, TRANSACT_SOCKET_NAME, UNIX_SOCKET_NAME};
 
 /// Why a reply address is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +63,9 @@ pub(super) fn check(address: &str, directory: &SocketDirectory) -> Result<String
     if !is_plain_name {
         return Err(AddressError::Outside(shown(address)));
     }
-    if name == UNIX_SOCKET_NAME || RequestKind::named(name.as_bytes()).is_some() {
+    if [UNIX_SOCKET_NAME, TRANSACT_SOCKET_NAME].contains(&name)
+        || RequestKind::named(name.as_bytes()).is_some()
+    {
         return Err(AddressError::Own(shown(address)));
     }
     if inside.is_some() {

@@ -1,6 +1,7 @@
 //! The sockets for functions on the same machine, all in one directory:
 //!
 //! - Six ZeroMQ PULL sockets, one per kind of request. Each request names the socket that gets its reply.
+//! - `transact`, a further such socket for the batched request.
 //! - `call`, a plain Unix socket for all kinds of requests. Each reply goes to the connection that carried the request.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -10,6 +11,7 @@ mod directory;
 mod request;
 mod token;
 mod transact;
+mod transact_frame;
 mod tuples;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -35,10 +37,15 @@ pub use request::BadRequest;
 pub use request::parse as parse_request;
 use request::{Decoded, PendingReply, ReplyContext, ReplyRoute};
 pub use token::parse as parse_token;
-pub use transact::reply_to_transact;
+pub use transact::{TransactRoute, reply_to_transact};
 
 /// The name of the plain Unix socket for all kinds of requests.
 pub const UNIX_SOCKET_NAME: &str = "call";
+/// The name of the ZeroMQ socket for the batched request. It is no longer than `continue`, so each directory that has room
+/// for the original's sockets has room for it.
+pub const TRANSACT_SOCKET_NAME: &str = "transact";
+/// The number of ZeroMQ sockets for clients: those of [`RequestKind::WITH_SOCKET`], and then `transact`.
+pub const ZEROMQ_SOCKETS: usize = RequestKind::WITH_SOCKET.len() + 1;
 
 /// The kinds of requests, in the order in which their sockets are bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -167,7 +174,7 @@ pub enum Incoming {
         /// When the request arrived.
         at: Duration,
         /// Where the response goes.
-        handle: RequestHandle,
+        route: TransactRoute,
         /// The request.
         request: TransactRequest,
     },
@@ -230,8 +237,9 @@ impl Frontend {
         let hard_limit = limits.message_bytes_max.saturating_mul(4);
         // `call` is bound first, so that a client which finds any other socket also finds `call`.
         let frontend = Self::bind_call(directory, sockets, address, limits)?;
-        for kind in RequestKind::WITH_SOCKET.map(RequestKind::name) {
-            sockets.bind_file(&frontend.directory.path_of(kind), hard_limit)?;
+        let names = RequestKind::WITH_SOCKET.map(RequestKind::name);
+        for name in names.into_iter().chain([TRANSACT_SOCKET_NAME]) {
+            sockets.bind_file(&frontend.directory.path_of(name), hard_limit)?;
         }
         Ok(frontend)
     }
@@ -273,14 +281,23 @@ impl Frontend {
         }
     }
 
-    /// Takes one message that was pulled from the ZeroMQ socket of this kind, if there is one.
+    /// Takes one message that was pulled from one of the [`ZEROMQ_SOCKETS`], if there is one.
     pub fn receive(
         &mut self,
         sockets: &mut Sockets,
-        kind: RequestKind,
+        socket: usize,
         elapsed: Duration,
     ) -> Option<Incoming> {
-        let (at, message) = sockets.next_pulled(kind as usize)?;
+        let (at, message) = sockets.next_pulled(socket)?;
+        let Some(&kind) = RequestKind::WITH_SOCKET.get(socket) else {
+            return Some(transact_frame::receive(
+                sockets,
+                &self.directory,
+                at,
+                &message,
+                &self.limits,
+            ));
+        };
         if self.is_late(kind, at, elapsed) {
             return Some(Incoming::Late(kind));
         }
@@ -306,7 +323,8 @@ impl Frontend {
             UnixEvent::Bad(why) => return bad(BadRequest::Frame(why)),
         };
         if kind == TRANSACT_KIND {
-            return Some(transact::receive(sockets, handle, at, request, &self.limits));
+            let route = TransactRoute::of_connection(handle);
+            return Some(transact::receive(sockets, route, at, request, &self.limits));
         }
         let Some(kind) = RequestKind::of_code(kind) else {
             // No kind of reply fits, so the client would wait for ever. A closed connection tells the client.

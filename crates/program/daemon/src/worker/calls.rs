@@ -1,4 +1,4 @@
-//! Drives the door: hands it the requests of the socket `call` and of the gateway, and carries out its orders.
+//! Drives the door: hands it the requests of the local sockets and of the gateway, and carries out its orders.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use aft_core::Map;
 use aft_door::{CallId, Caller, Output};
 use aft_node::{ClientReply, Event, Now, Refusal, RequestId};
 use aft_ops::clock::random_seed;
-use aft_transport::{ReplyTo, RequestHandle};
-use aft_unix_zeromq::{RequestKind, client_number, reply_to_transact};
+use aft_transport::ReplyTo;
+use aft_unix_zeromq::{RequestKind, TransactRoute, client_number, reply_to_transact};
 
 /// Sets the numbers of network connections apart from those of the socket `call`.
 const NETWORK_BIT: u64 = 1 << 63;
@@ -37,7 +37,7 @@ pub(super) struct NetworkCall {
 }
 
 enum Route {
-    Socket(RequestHandle),
+    Socket(TransactRoute),
     Network(oneshot::Sender<TransactResponse>),
 }
 
@@ -119,20 +119,23 @@ impl Worker {
         &mut self,
         now: Now,
         at: Duration,
-        handle: RequestHandle,
+        route: TransactRoute,
         request: TransactRequest,
     ) {
-        let connection = client_number(&ReplyTo::Connection(handle));
+        let connection = client_number(&route.reply_to);
         let renews = |step: &Step| matches!(step, Step::Consume(it) if it.renews_while_running);
         let wants_process =
             request.steps.first().and_then(|one| one.step.as_ref()).is_some_and(renews);
-        let process = wants_process.then(|| self.sockets.process_of(handle)).flatten();
+        let process = match route.reply_to {
+            ReplyTo::Connection(handle) if wants_process => self.sockets.process_of(handle),
+            _ => None,
+        };
         let caller = Caller { connection, process, ..Caller::default() };
         // Only Cloudburst's executors send these, and they keep copies.
         if request.view.is_some() || request.seal.is_some_and(|seal| seal.insists) {
             self.change_note.begin(self.node.versions_learned());
         }
-        self.take(now, at, caller, request, Route::Socket(handle));
+        self.take(now, at, caller, request, Route::Socket(route));
     }
 
     fn take(
@@ -226,8 +229,8 @@ impl Worker {
             tracing::debug!(event = "request.refused", code, reason, "{:?}", failure.detail);
         }
         match route {
-            Route::Socket(handle) => {
-                let copied = reply_to_transact(&mut self.sockets, handle, response);
+            Route::Socket(route) => {
+                let copied = reply_to_transact(&mut self.sockets, route, response);
                 self.work.add(work::of_bytes(copied));
             }
             // The client may have gone.

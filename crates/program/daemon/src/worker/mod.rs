@@ -35,7 +35,7 @@ use aft_ops::store_health::MonitoredStore;
 use aft_ops::traces::Tracer;
 use aft_storage::hints::Reach;
 use aft_transport::{Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
-use aft_unix_zeromq::{Frontend, Incoming, RequestKind, SocketFiles};
+use aft_unix_zeromq::{Frontend, Incoming, SocketFiles, ZEROMQ_SOCKETS};
 use calls::Calls;
 pub(crate) use handle::{Command, Handle};
 
@@ -237,10 +237,10 @@ impl Worker {
         self.sockets.tick(now);
         self.pull(readable, at);
         for socket in readable {
-            match RequestKind::WITH_SOCKET.get(*socket) {
-                Some(kind) => self.serve_socket(*kind),
-                None if *socket == UNIX_SOCKET_INDEX => self.serve_calls(),
-                None => self.serve_peers(*socket),
+            match *socket {
+                socket @ ..ZEROMQ_SOCKETS => self.serve_socket(socket),
+                UNIX_SOCKET_INDEX => self.serve_calls(),
+                socket => self.serve_peers(socket),
             }
         }
         self.tick();
@@ -264,8 +264,7 @@ impl Worker {
     /// Takes waiting requests from the sockets and notes their arrival time. A request may then wait for its turn.
     fn pull(&mut self, readable: &[usize], at: Duration) {
         self.sockets.set_process_stalled_since(self.stall.map(|(began, _)| began));
-        let is_request = |socket: &usize| RequestKind::WITH_SOCKET.get(*socket).is_some();
-        for socket in readable.iter().filter(|socket| is_request(socket)) {
+        for socket in readable.iter().filter(|socket| **socket < ZEROMQ_SOCKETS) {
             self.sockets.pull(*socket, at);
         }
     }
@@ -281,13 +280,13 @@ impl Worker {
         self.work.has_share() && self.clock.elapsed() < self.share_until
     }
 
-    fn serve_socket(&mut self, kind: RequestKind) {
+    fn serve_socket(&mut self, socket: usize) {
         self.begin_share();
         while self.has_share() {
             let now = self.clock.now();
             let (frontend, sockets) = (&mut self.frontend, &mut self.sockets);
             let received =
-                panics::catch("request", || frontend.receive(sockets, kind, now.elapsed));
+                panics::catch("request", || frontend.receive(sockets, socket, now.elapsed));
             match received.flatten() {
                 Some(incoming) => self.serve(now, incoming),
                 None => break,
@@ -327,7 +326,7 @@ impl Worker {
                 self.work.add(work::of_bytes(bytes));
                 self.handle_asked_at(now, at, branch, event);
             }
-            Incoming::Transact { at, handle, request } => self.take_local(now, at, handle, request),
+            Incoming::Transact { at, route, request } => self.take_local(now, at, route, request),
             Incoming::Late(kind) => {
                 self.work.add(work::MESSAGE);
                 self.observer.counters.late(kind);
@@ -578,7 +577,7 @@ mod tests {
     use aft_node::NodeConfig;
     use aft_storage::memory::MemoryStore;
     use aft_transport::{OutboxLimits, UnixClient};
-    use aft_unix_zeromq::{RequestLimits, SocketDirectory, UNIX_SOCKET_NAME};
+    use aft_unix_zeromq::{RequestKind, RequestLimits, SocketDirectory, UNIX_SOCKET_NAME};
     use aft_wire::anna::{KeyRequest, KeyTuple};
 
     /// Panics when the node chooses a version, like a fault of the node.
