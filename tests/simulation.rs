@@ -3,6 +3,7 @@
 //! `AFT_SIM_SEEDS` sets the number of seeds, but not for the canaries. To examine a failed seed, run
 //! `aft sim --seed S --trace` with the options that the test's name says.
 
+mod anna_isolation;
 mod cache;
 mod canaries;
 mod coverage;
@@ -12,6 +13,7 @@ mod ephemeral;
 mod features;
 mod forgetting;
 mod promises;
+mod regressions;
 
 use aft_sim::{Counts, Options, Report, StoreKind};
 

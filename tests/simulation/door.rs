@@ -78,8 +78,8 @@ const CLUSTER: &[(&str, u64)] = &[
 
 #[test]
 fn the_door_breaks_no_promise_on_any_store() {
-    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
-    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+    use StoreKind::{Anna, AnnaIsolation, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, AnnaIsolation, Postgres, S3, DynamoDb, Redis, RedisCluster] {
         let nodes = if store == Embedded { 1 } else { 2 };
         let mut missing =
             vec!["door: commit: under a handed-out id", "door: messages: a group receives"];

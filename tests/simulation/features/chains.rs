@@ -41,8 +41,8 @@ fn chains_fork_join_and_repeat_functions_under_faults() {
 
 #[test]
 fn chains_commit_on_each_store() {
-    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
-    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+    use StoreKind::{Anna, AnnaIsolation, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, AnnaIsolation, Postgres, S3, DynamoDb, Redis, RedisCluster] {
         assert_happens(&on(store, Feature::Chains), &["chains: chain: commits after a join"]);
     }
 }

@@ -39,8 +39,8 @@ fn consumers_share_renew_fail_and_take_over_under_faults() {
 
 #[test]
 fn each_store_delivers_all_messages() {
-    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
-    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+    use StoreKind::{Anna, AnnaIsolation, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, AnnaIsolation, Postgres, S3, DynamoDb, Redis, RedisCluster] {
         let kinds = ["queue: consumer: gets an ordered message", "queue: group: is drained"];
         assert_happens(&on(store, Feature::Queue), &kinds);
     }

@@ -22,8 +22,8 @@ fn watchers_follow_keys_and_prefixes_under_faults() {
 
 #[test]
 fn watches_keep_their_promises_on_each_store() {
-    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
-    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+    use StoreKind::{Anna, AnnaIsolation, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, AnnaIsolation, Postgres, S3, DynamoDb, Redis, RedisCluster] {
         let kinds = [
             "watch: watcher: has a new state of a prefix",
             "watch: watcher: wakes for the last commit",

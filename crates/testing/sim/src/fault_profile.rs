@@ -4,6 +4,9 @@ use fastrand::Rng;
 
 use super::{Feature, Flaw, Options, StoreKind};
 
+/// A mild run has this share of the usual faults.
+const MILD_SHARE: f64 = 0.02;
+
 /// The probability of each fault on each occasion where the fault can happen.
 #[derive(Debug, Default)]
 pub(super) struct FaultProfile {
@@ -228,6 +231,14 @@ impl FaultProfile {
             // What a wrong clock has written cannot be deleted for up to an hour.
             self.wrong_clock *= 0.3;
         }
+    }
+
+    /// Lets the store and the nodes fail only seldom. The network stays as it is.
+    pub(super) fn make_mild(&mut self) {
+        let further = self.further.iter_mut().map(|(_, share)| share);
+        let of_store = [&mut self.fail_before, &mut self.fail_after, &mut self.fail_then_do];
+        let others = [&mut self.refuse, &mut self.slow, &mut self.crash];
+        further.chain(of_store).chain(others).for_each(|share| *share *= MILD_SHARE);
     }
 
     /// Makes all clocks exact, for the whole run.

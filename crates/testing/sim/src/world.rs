@@ -29,7 +29,7 @@ use super::network::Network;
 use super::site::{Due, Site};
 use super::storage::{CommitWaiters, ReportMode};
 use super::work::Steps;
-use super::{Options, Report};
+use super::{Feature, Options, Report, StoreKind};
 use aft_core::{Commit, Consistency, IdSource, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_node::{Address, ClientReply, Event, OpId, RequestId, StoreRequest};
 use aft_storage::memory::MemoryStore;
@@ -185,6 +185,11 @@ impl<'a> World<'a> {
         }
         if let Some(service) = &service {
             faults.draw_further(&mut rng, service.further_faults());
+        }
+        // A chain needs hundreds of calls to Anna, so hardly any gets through under the usual rates of faults.
+        let is_on_anna = matches!(options.store, StoreKind::Anna | StoreKind::AnnaIsolation);
+        if is_on_anna && options.feature == Some(Feature::Chains) && rng.bool() {
+            faults.make_mild();
         }
         let store = match faults.has_plain_keys {
             true => MemoryStore::with_plain_keys(),
