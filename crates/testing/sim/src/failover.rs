@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Flaw;
 use super::backend::Restore;
-use super::history::{DurableCommit, Floor, LogicalTime, Observation, OperationKind};
+use super::history::{DurableCommit, Floor, LogicalTime, LostSpan, Observation, OperationKind};
 use super::quiesce::SPREADS_WITHIN;
 use super::world::{SimEvent, World};
 use aft_core::Outcome;
@@ -26,6 +26,10 @@ pub(super) struct FailoverSnapshot {
     landed: usize,
     /// Time of the previous failover.
     failed_over: LogicalTime,
+    /// When the store had this state, in the order of the clients' operations.
+    moment: LogicalTime,
+    /// The same on the virtual clock.
+    at: Duration,
 }
 
 impl World<'_> {
@@ -43,6 +47,8 @@ impl World<'_> {
             restore,
             landed: self.history.landed.len(),
             failed_over: self.history.failed_over,
+            moment: self.moment(),
+            at: self.elapsed,
         };
         let delay = Duration::from_millis(self.rng.u64(1..LOST_MS_MAX));
         self.schedule(delay, SimEvent::FailOver { before });
@@ -50,7 +56,7 @@ impl World<'_> {
 
     pub(super) fn fail_over(
         &mut self,
-        FailoverSnapshot { restore, landed, failed_over }: FailoverSnapshot,
+        FailoverSnapshot { restore, landed, failed_over, moment, at }: FailoverSnapshot,
     ) {
         // If another failover came first, its losses must not come back.
         if failed_over != self.history.failed_over {
@@ -71,6 +77,8 @@ impl World<'_> {
             self.history.has_lost_parts = true;
         }
         self.history.failed_over = self.moment();
+        let moments = moment..self.history.failed_over;
+        self.history.lost_spans.push(LostSpan { moments, began: at });
         for lost in lost {
             self.report.counts.note("store: loses a commit");
             self.history.lost_at.insert(lost.commit.version.clone(), self.history.failed_over);

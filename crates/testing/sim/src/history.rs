@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -200,6 +201,8 @@ pub struct History {
     pub has_lost_parts: bool,
     /// Time of the last failover. 0 if there was none.
     pub failed_over: LogicalTime,
+    /// The time span whose changes each failover has lost.
+    pub(crate) lost_spans: Vec<LostSpan>,
     /// The transaction ids of committed attempts without writes. Such a commit is the one outcome of its id, too.
     pub without_effect: BTreeMap<TransactionId, WithoutEffect>,
     /// The committed attempts without writes.
@@ -222,6 +225,15 @@ pub struct History {
     pub deleted: Vec<Deleted>,
     /// Whether every node could always announce in time which versions it needs.
     pub is_fair: bool,
+}
+
+/// The time span whose changes the store has lost in a failover.
+#[derive(Debug, Clone)]
+pub(crate) struct LostSpan {
+    /// The span in the order of the clients' operations. It ends with the failover.
+    pub(crate) moments: Range<LogicalTime>,
+    /// Its beginning on the virtual clock.
+    pub(crate) began: Duration,
 }
 
 /// The first commit of a transaction id by an attempt without writes.

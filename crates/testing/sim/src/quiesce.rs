@@ -341,10 +341,10 @@ impl World<'_> {
         if self.service.is_none() {
             return;
         }
-        // An id that a client was told of may have been lost and committed again. A node that finds a damaged log does not rely
-        // on it.
+        // A node that finds a damaged log does not rely on it. The failover of one master can take the log entry of a commit
+        // whose outcome is on another master.
         let log = self.log_of_next_start();
-        let Some(log) = log.filter(|_| self.history.failed_over == 0) else { return };
+        let Some(log) = log.filter(|_| !self.history.has_lost_parts) else { return };
         let mut newest: BTreeMap<Key, Version> = BTreeMap::new();
         for commit in log {
             for written in &commit.keys {
@@ -353,7 +353,11 @@ impl World<'_> {
                 *version = version.clone().max(commit.version.clone());
             }
         }
-        let told = self.history.told_committed();
+        let mut told = self.history.told_committed();
+        // An id that a client was told of may have been lost, and have committed again without an answer.
+        for lost in &self.history.lost {
+            told.remove(&lost.commit.version.writer.transaction_id());
+        }
         // Of a deleted key, the logs may list an older version or none. That is also so if a newer commit is in no log, because
         // no client was told of it.
         let has_ended = |key: &Key, version: &Version| {

@@ -88,7 +88,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         hides_time: world.ephemerals.hides_time,
         first_ephemeral: world.ephemerals.first,
         retry_window: world.retry_window(),
-        failed_over: world.doors.failovers.last().copied(),
+        has_lost_parts: world.history.has_lost_parts,
         failovers: world.doors.failovers.clone(),
         freezes: world.doors.freezes.clone(),
         had_wrong_clock: world.sites.iter().any(|site| site.clock.was_ever_wrong()),

@@ -25,7 +25,9 @@ impl Judge<'_> {
             if winners.len() > 1 {
                 self.broken(HOLDS, format!("the tries {winners:?} replaced version {expected:?}"));
             }
-            numbers.iter().for_each(|number| self.failed_check(*number, numbers));
+            if !self.may_lack_version(*expected) {
+                numbers.iter().for_each(|number| self.failed_check(*number, numbers));
+            }
         }
         let Some(last) = self.last_read(REGISTER) else { return };
         let version = last.value.is_some().then_some(last.timestamp_ns);
@@ -39,6 +41,14 @@ impl Judge<'_> {
         {
             self.broken("all or nothing", format!("try {number} wrote only the register"));
         }
+    }
+
+    /// Whether a failover may have lost this version of the register. A check of it then fails without a rival.
+    fn may_lack_version(&self, version: Option<u64>) -> bool {
+        let is_kept = |(number, _)| {
+            self.effects[number] == Effect::Taken && self.version_of(number) == version
+        };
+        version.is_some() && !self.circumstances.failovers.is_empty() && !self.tries().any(is_kept)
     }
 
     /// Checks that a try whose check has failed has no effect, and that a rival has replaced the version.

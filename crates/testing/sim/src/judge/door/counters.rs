@@ -36,6 +36,10 @@ impl<'a> Judge<'a> {
         self.numbers_read().any(|number| places(number).contains(&place))
     }
 
+    fn may_lose_try(&self, number: usize) -> bool {
+        self.is_excused(self.record.tries[number].work)
+    }
+
     pub(super) fn counter(&mut self) {
         let place_of = |(number, one): (usize, &Try)| match one.change {
             Change::Add { place, .. } => Some((place, number)),
@@ -59,7 +63,11 @@ impl<'a> Judge<'a> {
         }
         numbers.iter().for_each(|number| self.number(number, &adds));
         self.record.current_reads.iter().for_each(|read| self.current_read(read, &adds));
-        let mut history: Vec<Places> = numbers.into_iter().map(places).collect();
+        // An add that a failover has lost leaves the counter again.
+        let lost = adds.iter().filter(|(_, number)| self.may_lose_try(**number));
+        let lost: Places = lost.map(|(place, _)| *place).collect();
+        let mut history: Vec<Places> =
+            numbers.into_iter().map(|number| &places(number) - &lost).collect();
         history.sort_by_key(Places::len);
         if let Some([one, other]) = history.windows(2).find(|pair| !pair[0].is_subset(&pair[1])) {
             self.broken(SUM, format!("the counter had the places {one:?}, and also {other:?}"));
@@ -76,6 +84,7 @@ impl<'a> Judge<'a> {
         };
         let is_missed = |(place, number): &(&usize, &usize)| {
             !shown.contains(place)
+                && !self.may_lose_try(**number)
                 && self.record.tries[**number].exchanges.iter().any(is_earlier_commit)
         };
         if let Some((_, number)) = adds.iter().find(is_missed) {
@@ -87,7 +96,10 @@ impl<'a> Judge<'a> {
     /// Checks that a number holds only adds that have taken effect, and each of them once.
     fn number(&mut self, number: &[u8], adds: &BTreeMap<usize, usize>) {
         let text = String::from_utf8_lossy(number);
-        if number.iter().any(|digit| !matches!(digit, b'0' | b'1')) {
+        // If a failover loses the abort of an id whose successor commits, a retry can commit under that id again.
+        let is_once = |place: &usize| adds.get(place).is_none_or(|one| !self.may_lose_try(*one));
+        let mut digits = number.iter().rev().enumerate().filter(|(place, _)| is_once(place));
+        if digits.any(|(_, digit)| !matches!(digit, b'0' | b'1')) {
             self.broken("each id adds once", format!("the counter was {text}"));
         }
         let has_no_effect = |place: &usize| {

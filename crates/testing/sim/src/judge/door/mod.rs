@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use aft_api::v1::Entry;
+use aft_api::v1::{Entry, State};
 
 use super::Violation;
 use crate::Feature;
-use crate::door::record::{COUNTER, Change, REGISTER, Record, Try, own_key};
+use crate::door::record::{COUNTER, Change, Exchange, REGISTER, Record, Try, own_key};
 use crate::failover::LOST_MS_MAX;
 pub(crate) use coverage::count;
 
@@ -37,10 +37,10 @@ pub(crate) struct Circumstances {
     /// The sites from this number on have ephemeral nodes.
     pub(crate) first_ephemeral: usize,
     pub(crate) retry_window: Duration,
-    /// When the store lost confirmed commits for the last time.
-    pub(crate) failed_over: Option<Duration>,
-    /// The times of all such failovers.
+    /// The times at which the store lost confirmed commits.
     pub(crate) failovers: Vec<Duration>,
+    /// One of several masters has failed over. Isolation levels do not hold until the nodes notice that.
+    pub(crate) has_lost_parts: bool,
     /// The sites that were frozen, and when.
     pub(crate) freezes: Vec<(usize, Range<Duration>)>,
     /// A clock was wrong by more than nodes accept, or nearly so.
@@ -99,6 +99,12 @@ fn shown(record: &Record) -> impl Iterator<Item = &Entry> {
     entries.chain(in_attempts.flat_map(|one| one.entries())).filter(|entry| entry.value.is_some())
 }
 
+/// When a client first heard that an id has committed. Without such a reply, its outcome may be stored at any time.
+fn committed_by<'a>(exchanges: impl Iterator<Item = &'a Exchange>) -> Duration {
+    let told = exchanges.filter(|exchange| exchange.state() == State::Committed);
+    told.map(Exchange::ended).min().unwrap_or(Duration::MAX)
+}
+
 impl<'a> Judge<'a> {
     fn works(&mut self) {
         self.effects = self.tries().map(|(number, one)| self.effect_of(number, one)).collect();
@@ -108,11 +114,15 @@ impl<'a> Judge<'a> {
             }
         }
         self.messages_have_commits();
-        // All works share the counter, the register and the topics, so one lost or doubled commit voids these promises.
-        if !self.is_any_excused() {
-            self.all_was_read();
-            self.counter();
-            self.checks();
+        if self.are_shared_keys_excused() {
+            return;
+        }
+        self.all_was_read();
+        self.counter();
+        self.checks();
+        // The groups consume all the time, so each failover can lose a declaration or a position. The run of the queue judges
+        // single messages beside failovers.
+        if self.circumstances.failovers.is_empty() {
             self.messages();
         }
     }
@@ -120,7 +130,10 @@ impl<'a> Judge<'a> {
     /// Whether a failover may have lost a commit that took effect between these two times.
     fn may_be_lost(&self, from: Duration, until: Duration) -> bool {
         let reach = Duration::from_millis(LOST_MS_MAX);
-        self.circumstances.failovers.iter().any(|at| from <= *at && *at <= until + reach)
+        self.circumstances
+            .failovers
+            .iter()
+            .any(|at| from <= *at && *at <= until.saturating_add(reach))
     }
 
     fn broken(&mut self, promise: &'static str, what: String) {
@@ -133,12 +146,15 @@ impl<'a> Judge<'a> {
 
     /// Whether the store may have lost or forgotten an outcome of the work before its last try.
     fn is_excused(&self, work: usize) -> bool {
-        self.circumstances.failed_over.is_some_and(|at| self.record.works[work].began <= at)
+        let named = &self.record.works[work];
+        let tries = self.record.tries_of(work).flat_map(|(_, one)| &one.exchanges);
+        self.may_be_lost(named.began, committed_by(tries.chain(&named.questions)))
             || self.has_late_copy(work)
     }
 
-    fn is_any_excused(&self) -> bool {
-        self.circumstances.failed_over.is_some()
+    /// All works share the counter, the register and the topics, so one doubled or unguarded commit voids their promises.
+    fn are_shared_keys_excused(&self) -> bool {
+        self.circumstances.has_lost_parts
             || (0..self.record.works.len()).any(|work| self.has_late_copy(work))
     }
 
@@ -151,8 +167,7 @@ impl<'a> Judge<'a> {
             Change::Add { place, is_bare: true } => (COUNTER.to_owned(), self.shows_place(place)),
             _ => (own_key(number), self.versions.contains_key(own_key(number).as_str())),
         };
-        // A later add may rest on a commit that the store has lost.
-        let is_lost = self.is_excused(one.work) || key == COUNTER && self.is_any_excused();
+        let is_lost = self.is_excused(one.work) || key == COUNTER && self.are_shared_keys_excused();
         match is_shown {
             _ if !one.exchanges.iter().any(|exchange| exchange.commits()) && !is_shown => {
                 Effect::None

@@ -10,7 +10,7 @@ use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Entry, Isolation, State};
 
-use super::Judge;
+use super::{Judge, committed_by};
 use crate::Counts;
 use crate::door::chains::record::{ACCOUNT, Chain, Chains, Run, TWINS, mark_of, sum_of};
 use crate::door::record::{Exchange, Record, number_in};
@@ -95,7 +95,7 @@ impl Judge<'_> {
     fn refusal(&mut self, number: usize, exchange: &Exchange) {
         let all = &self.record.chains;
         let may_lack_secret =
-            self.circumstances.failed_over.is_some() || self.circumstances.is_damaged;
+            !self.circumstances.failovers.is_empty() || self.circumstances.is_damaged;
         let is_wrong = match exchange.reason() {
             "parallel_writes" => !rule::may_overlap(all, number),
             "duplicate_step" => !rule::has_duplicate(all, &all.committed_with(number)),
@@ -111,7 +111,9 @@ impl Judge<'_> {
     /// Whether the store may have lost or forgotten the outcome of a chain before this time.
     fn may_lack_outcome(&self, chain: &Chain, at: Duration) -> bool {
         let around = self.circumstances;
-        around.failed_over.is_some_and(|failed_over| chain.began <= failed_over)
+        let all = &self.record.chains;
+        let runs = all.runs.iter().filter(|run| all.chains[run.chain].once == chain.once);
+        self.may_be_lost(chain.began, committed_by(runs.flat_map(|run| &run.exchanges)))
             || around.had_wild_clock
             || at > chain.began + around.retry_window
     }
@@ -226,6 +228,14 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
             (has_failed("fractured"), "function: joins branches that disagree"),
         ];
         kinds.into_iter().filter(|(happened, _)| *happened).for_each(|(_, kind)| counts.note(kind));
+    }
+    // The judge skips what the last client could not read, so tests set floors on these counts.
+    let audits = all.chains.iter().filter_map(|chain| chain.audit.as_ref());
+    for _ in audits.filter(|(_, read)| read.success().is_some()) {
+        counts.note("audit: reads the effect of a chain");
+    }
+    if all.totals.as_ref().is_some_and(|read| read.success().is_some()) {
+        counts.note("audit: reads the totals of the sales");
     }
     for _ in all.lookups.iter().filter(|lookup| lookup.read.success().is_some()) {
         counts.note("function: looks for a job that has moved");

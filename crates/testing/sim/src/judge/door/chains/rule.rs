@@ -19,6 +19,8 @@ const AGREE: &str = "branches agree beside a busy writer";
 
 /// Within this time, no node restarts and loses sight of its own commit.
 const AT_ONCE: Duration = Duration::from_millis(100);
+/// A probe has made its first writes within this time.
+const PREPARES_WITHIN: Duration = Duration::from_secs(6);
 /// A slower report may find the versions of its moment collected.
 const QUICK_REPORT: Duration = Duration::from_secs(1);
 
@@ -33,7 +35,7 @@ impl Judge<'_> {
         }
         // These faults take acknowledged commits away.
         let around = self.circumstances;
-        if around.failed_over.is_none() && !around.is_damaged && !around.had_wild_clock {
+        if !around.is_damaged && !around.had_wild_clock {
             all.lookups.iter().for_each(|lookup| self.lookup(lookup));
             all.reports.iter().for_each(|report| self.report(report));
         }
@@ -101,7 +103,9 @@ impl Judge<'_> {
     fn lookup(&mut self, Lookup { moved, read }: &Lookup) {
         let has_session = read.request.resume.iter().any(|resume| !resume.session.is_empty());
         let knows_moves = has_session || read.ended() < moved.sent + AT_ONCE;
-        if !knows_moves || !is_complete(read) {
+        let may_lack_job =
+            self.may_be_lost(moved.sent.saturating_sub(PREPARES_WITHIN), read.ended());
+        if !knows_moves || !is_complete(read) || may_lack_job {
             return;
         }
         let found = read.entries().filter(|entry| entry.value.is_some());
@@ -129,7 +133,7 @@ impl Judge<'_> {
             State::Committed => is_complete(listed) && numbers[0] != numbers[1],
             _ => joined.reason() == "fractured" && *tries == REPORT_TRIES && has_moment,
         };
-        if is_wrong {
+        if is_wrong && !self.may_be_lost(began.saturating_sub(PREPARES_WITHIN), joined.ended()) {
             self.broken(AGREE, what);
         }
     }
