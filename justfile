@@ -5,8 +5,8 @@ test *options:
     scripts/test {{options}}
 
 # Before a release: all seeds, the long tests, the mutants, and the upgrade from the last release
-test-long:
-    scripts/test-long
+test-long *parts:
+    scripts/test-long {{parts}}
 
 # Run all linters and type checkers
 lint:

@@ -120,6 +120,17 @@ need_packages() {
     "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
+# need_conda_package FOLDER PACKAGE: installs a package of conda-forge into a folder of its own.
+need_conda_package() {
+    local installer
+    if ! installer=$(command -v micromamba || command -v mamba || command -v conda); then
+        echo "$2 comes from conda-forge: install micromamba, mamba or conda, or put its programs into $1/bin" >&2
+        exit 1
+    fi
+    say "Installing $2 into $1 (conda-forge)"
+    "$installer" create -y -q -p "$1" --override-channels -c conda-forge "$2"
+}
+
 # at_least WANTED FOUND: compares versions.
 at_least() { [ "$(printf '%s\n%s\n' "$1" "$2" | sort -V | sed -n 1p)" = "$1" ]; }
 

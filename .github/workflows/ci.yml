@@ -199,25 +199,30 @@ jobs:
       - run: cargo deny --workspace --all-features check advisories
 
   long:
-    name: Long checks
+    name: Long checks, ${{ matrix.part }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [sim-anna, sim-stores, cloudburst, chains, queue-and-stores, amazon, minio-dynoxide, clients, operations, releases, upgrade, mutants, costs]
     steps:
       - uses: actions/checkout@v7.0.1
         with:
           fetch-depth: 0
       - run: rustup toolchain install stable --profile default && rustup default stable
-      # The runner's conda installs MinIO.
-      - run: PATH=$PATH:$CONDA/bin scripts/test-long
+      # The runner's conda installs MinIO, and further versions of PostgreSQL.
+      - run: PATH=$PATH:$CONDA/bin scripts/test-long ${{ matrix.part }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: logs-of-long-checks
+          name: logs-of-${{ matrix.part }}
           path: target/logs
 
+  # A search, and no gate: it begins at a new seed each night, and no other job needs it.
   simulation:
-    name: Simulation
+    name: Fresh seeds
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     timeout-minutes: 120

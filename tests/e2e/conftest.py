@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
+import long_tests
 from anna import Reader, Server, storage
 from children import Stores
 from cluster import Cluster, on_this_machine
 from daemon import Daemon
 from door import Door
-from long_tests import is_long
 from loopback import confine
 from namespaces import Network, needs_namespaces
 from places import temporary_place
@@ -30,10 +30,14 @@ from tls import authority, certify
 from wire import Raw
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parts = [long_tests.CI, long_tests.LONG, *long_tests.PARTS]
+    parser.addoption("--part", choices=parts, help="run only this part of tests/long-tests.txt")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "own_network: runs in a network namespace with only loopback")
     config.addinivalue_line("markers", "timed: bounds elapsed time, so scripts/test runs it alone")
-    config.addinivalue_line("markers", "long: is in tests/long-tests.txt, so scripts/test-long runs it")
     # Otherwise these programs would ask the cloud's metadata service or a registry of packages.
     os.environ.update(
         AWS_EC2_METADATA_DISABLED="true", CARGO_NET_OFFLINE="true", npm_config_offline="true"
@@ -41,13 +45,22 @@ def pytest_configure(config: pytest.Config) -> None:
     raise_file_limit()
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if is_long(item.path, item.name):
-        item.add_marker("long")
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    wanted = config.getoption("part", None)
+    is_test_file = collection_path.match("test_*.py")
+    if wanted and is_test_file and not long_tests.may_have_tests(collection_path, wanted):
+        return True
+    return None
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if wanted := config.getoption("part", None):
+        items[:] = [
+            item
+            for item in items
+            if long_tests.selects(wanted, long_tests.part_of(item.path, item.name))
+        ]
     confine(items)
 
 

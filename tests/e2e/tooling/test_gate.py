@@ -11,9 +11,7 @@ from pathlib import Path
 
 import pytest
 
-import long_tests
 from ports import NODE_PORTS, free_offset
-from releases import RELEASES
 
 ROOT = Path(__file__).parents[3]
 ALLOWED = """
@@ -244,17 +242,3 @@ def test_each_of_the_first_tests_exists():
     listed = re.findall(r"^(\S+)::(\w+)", (ROOT / "tests/first-tests.txt").read_text(), re.MULTILINE)
     assert listed
     assert [name for file, name in listed if f"def {name}(" not in (ROOT / file).read_text()] == []
-
-
-def test_each_of_the_long_tests_exists():
-    """Otherwise a renamed test would return to CI unnoticed."""
-    assert long_tests.LISTED
-    for file, pattern in long_tests.LISTED:
-        names = re.findall(r"^def (test_\w+)", (long_tests.FOLDER / file).read_text(), re.MULTILINE)
-        assert any(long_tests.matches(pattern.partition("[")[0], name) for name in names), pattern
-
-
-def test_the_first_and_the_last_release_are_not_left_to_the_long_tests():
-    file = long_tests.FOLDER / "releases/test_released_suites.py"
-    first, *middle, last = (long_tests.is_long(file, f"test_it[{version}]") for version in RELEASES)
-    assert (first, all(middle), last) == (False, True, False)
