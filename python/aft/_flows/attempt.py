@@ -85,7 +85,7 @@ class Attempt(Operations):
     """How the commit stores the function's value."""
     stores_result = False
     """Whether a replay may ask for the function's value."""
-    _session: tuple[Token, ...] = ()
+    sessions: tuple[Token, ...] = ()
     """The sessions that the attempt reads."""
     _commit: Sendable | None = None
     """The commit, once it may have been sent."""
@@ -117,13 +117,13 @@ class Attempt(Operations):
     ) -> None:
         Sender.__init__(self, settings, sidecar, isolation)
         if after:
-            self._session, self.after = (Token.merge(after),), commits_of(after)
+            self.sessions, self.after = (Token.merge(after),), commits_of(after)
         #: Nested calls that run, with ``None``, and those that have failed after a write.
         self._doubtful_calls: dict[object, BaseException | None] = {}
 
     def lock(self, make: Callable[[], T]) -> T:
         """Give the lock by which the calls that write take turns. ``make`` makes one for the caller."""
-        self._check_running()
+        self.check_running()
         # Most attempts need none. Threads and tasks have different ones, and `setdefault` is atomic.
         locks = vars(self).setdefault("_locks", {})
         lock: T = locks.get(make) or locks.setdefault(make, make())
@@ -131,7 +131,7 @@ class Attempt(Operations):
 
     def raise_level(self, level: Level) -> None:
         """Let the attempt commit with at least this level."""
-        self._isolation = max(self._isolation, level)
+        self.isolation = max(self.isolation, level)
 
     def run_step(self, step: Step | None) -> None:
         """Say which function of a chain the attempt runs, before its first request."""
@@ -150,7 +150,7 @@ class Attempt(Operations):
                 self._autonomous.note_commit(commit)
             elif checked_key and not self._autonomous.note_check(checked_key):
                 needs_fresh_reads = True
-        if needs_fresh_reads and "fresh" in self._sidecar.features:
+        if needs_fresh_reads and "fresh" in self.sidecar.features:
             self.read_fresh_from_now()
 
     def note_call(self) -> object:
@@ -165,7 +165,7 @@ class Attempt(Operations):
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Keep a callback until the commit."""
-        self._check_running()
+        self.check_running()
         if self.hands_on:
             why = "a callback cannot travel to the function that commits: use emit, or on_commit there"
             raise InvalidRequest(why, self.id or None)
@@ -196,7 +196,7 @@ class Attempt(Operations):
             return self._token_to_hand_on()
         if self.phase is COMMITTED:
             own = session_of(self._commit_token)
-            return Token.merge((*self._session, own)) if self._session else own
+            return Token.merge((*self.sessions, own)) if self.sessions else own
         if self.phase is Phase.ABORTED and self.keeps_open:
             why = "this step has failed or was aborted, so there is nothing to hand on"
             raise InvalidRequest(why, self.id)
@@ -210,13 +210,13 @@ class Attempt(Operations):
         commits, trace = self._commits_to_hand_on(), self.traceparent
         if self._next is None:
             untold_id = self.id if id_of_attempt(self.name) is None else ""
-            return Token(self.name, self.node, commits, untold_id, self._isolation.isolation, trace)
+            return Token(self.name, self.node, commits, untold_id, self.isolation.isolation, trace)
         return (
             replace(self._next, commits=commits, traceparent=trace) if commits or trace else self._next
         )
 
     def _commits_to_hand_on(self) -> tuple[bytes, ...]:
-        return hand_over.session_in_token(self._session, self.token_chars_max) if self._session else ()
+        return hand_over.session_in_token(self.sessions, self.token_chars_max) if self.sessions else ()
 
     def join(self, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
         """Go on after earlier functions."""
@@ -224,19 +224,19 @@ class Attempt(Operations):
         self.run_step(step)
         self.id, self.first = first.id or id_of_attempt(first.attempt) or "", first.attempt
         self.traceparent = _telemetry.traceparent_after(first.traceparent)
-        self._isolation = strongest(self._isolation, tokens)
-        self._session = tuple(Token(commits=token.commits) for token in tokens if token.commits)
+        self.isolation = strongest(self.isolation, tokens)
+        self.sessions = tuple(Token(commits=token.commits) for token in tokens if token.commits)
         reply = yield from (self._resume(tokens, step) if is_sealed(first) else self._take_over(tokens))
         self.node = reply.node
         # An earlier function may have used another way in, whose token does not tell the level.
-        if reply.isolation > self._isolation:
-            self._isolation = Level(min(reply.isolation, max(Level)))
-        self._note_request()
+        if reply.isolation > self.isolation:
+            self.isolation = Level(min(reply.isolation, max(Level)))
+        self.note_request()
 
     def _resume(self, tokens: tuple[Token, ...], step: Step) -> Flow[Reply]:
-        request = hand_over.resume_request(self.settings, self._sidecar, tokens, step)
-        if self._isolation:
-            request.isolation = self._isolation.number
+        request = hand_over.resume_request(self.settings, self.sidecar, tokens, step)
+        if self.isolation:
+            request.isolation = self.isolation.number
         if self.traceparent:
             request.traceparent = self.traceparent
         try:
@@ -246,18 +246,18 @@ class Attempt(Operations):
             raise
         if reply.replayed and not reply.HasField("error"):
             self.replay = reply
-        hand_over.check_resumed(self.settings, self._sidecar, reply, self.id, step)
-        self._log_warnings(reply)
-        self._note_name(reply.attempt.partition("@")[0])
+        hand_over.check_resumed(self.settings, self.sidecar, reply, self.id, step)
+        self.log_warnings(reply)
+        self.note_name(reply.attempt.partition("@")[0])
         return reply
 
     def _take_over(self, tokens: tuple[Token, ...]) -> Flow[Reply]:
-        self._note_name(self.first)
+        self.note_name(self.first)
         # The system's random bytes differ in forked processes, too.
         self.branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
         # All functions share the attempt, so nothing could take the writes of a failed one back.
         self.keeps_open = False
-        return hand_over.take_from_nodes(self.settings, self._address(), tokens, self.id)
+        return hand_over.take_from_nodes(self.settings, self.address(), tokens, self.id)
 
     def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
         """Run a nested function as a part of this attempt, after the earlier ones beside it.
@@ -274,8 +274,8 @@ class Attempt(Operations):
             yield from turns.wait(this, self.turn_timeout_s)
             writes_before = self._writes
             if commits := commits_of(after):
-                yield from self._send([Request(after=commits).SerializeToString()])
-            self._session = (Token.merge((*self._session, *after)),)
+                yield from self.send([Request(after=commits).SerializeToString()])
+            self.sessions = (Token.merge((*self.sessions, *after)),)
             value = yield from call
         except BaseException as error:
             self._doubtful_calls[this] = error
@@ -307,18 +307,18 @@ class Attempt(Operations):
         result: v1.StoredResult | None = None,
     ) -> Flow[Reply]:
         """Commit, and repeat the commit until its outcome is known or the time is over."""
-        self._check_running()
+        self.check_running()
         if self._doubtful_writes or self._doubtful_calls:
-            self._check_writes()
+            self.check_writes()
         if not self.name and self._commit is None and (self.id or branches):
             # Somebody may have aborted the id that the function has learned.
             yield from self.begin()
         if branches:
             tokens_of_one_transaction((Token(self.first or self.name, self.node), *branches))
-            self._isolation = strongest(self._isolation, branches)
-            self._session += tuple(Token(commits=branch.commits) for branch in branches)
-        if not self._sending.acquire(False):
-            yield from self._wait_for_sender()
+            self.isolation = strongest(self.isolation, branches)
+            self.sessions += tuple(Token(commits=branch.commits) for branch in branches)
+        if not self.sending.acquire(False):
+            yield from self.wait_for_sender()
         request = self._sealed(branches, result)
         if until is None:
             until = self.settings.clock() + self.settings.commit_deadline_s
@@ -332,11 +332,11 @@ class Attempt(Operations):
         """Give the commit, if it needs no flow. `note_commit` must get the answer."""
         if (
             self.phase is not RUNNING
-            or self._pid != NOTED_PID[0]
+            or self.pid != NOTED_PID[0]
             or self._doubtful_writes
             or self._doubtful_calls
             or (self.id and not self.name)
-            or not self._sending.acquire(False)
+            or not self.sending.acquire(False)
         ):
             return None
         return serialized(self._sealed((), result))
@@ -348,21 +348,21 @@ class Attempt(Operations):
             request = self._commit = self._commit or self._commit_request(branches, result)
             return request
         finally:
-            self._sending.release()
+            self.sending.release()
 
     def note_commit(self, answer: Answer) -> bool:
         """Take the answer to a commit, if it is a plain success."""
         if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
             return False
-        self._note_committed(answer, answer.token, self._sidecar.is_local)
+        self._note_committed(answer, answer.token, self.sidecar.is_local)
         return True
 
     def _note_committed(self, reply: Reply, token: bytes, is_local: bool) -> None:
         if not self.name:
-            self._sidecar.keep_id(reply.next_id)
-            self._note_reply(reply)
+            self.sidecar.keep_id(reply.next_id)
+            self.note_reply(reply)
         if reply.warnings:
-            self._log_warnings(reply)
+            self.log_warnings(reply)
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
         if self._callbacks:
@@ -377,7 +377,7 @@ class Attempt(Operations):
         except GeneratorExit:
             raise
         except BaseException as refused:
-            yield from self._abort_quietly(refused)
+            yield from self.abort_quietly(refused)
             raise
 
     def _decide(self, sent: Sendable, first: Reply | AftError | None, until: float) -> Flow[Reply]:
@@ -391,7 +391,7 @@ class Attempt(Operations):
                         self._check_is_winner(reply)
                     break
                 except RetryableError as error:
-                    wait_s = self._pause_for_restart(error)
+                    wait_s = self.pause_for_restart(error)
                 yield wait_s
                 first, until = None, max(until, self.settings.clock() + self.settings.commit_deadline_s)
         except AftError as error:
@@ -414,30 +414,29 @@ class Attempt(Operations):
             self.tell_id()
             end += WANTS_ID
         elif self.stores_result and self.once is not None:
-            is_unchanged = self._once_field and self.once.id == self.id
+            is_unchanged = self.once_field and self.once.id == self.id
             end += (
-                self._once_field
-                if is_unchanged
-                else field(ONCE, self._once_in_use().SerializeToString())
+                self.once_field if is_unchanged else field(ONCE, self.once_in_use().SerializeToString())
             )
         writes = self._buffer_step(len(self._buffer)) if self._buffer else ()
-        return joined([self._address(), *writes, end])
+        return joined([self.address(), *writes, end])
 
     def _check_is_winner(self, reply: Reply) -> None:
         """Raise for a commit that has failed or is a replay, unless this attempt has taken effect."""
         if reply.state != v1.STATE_COMMITTED or reply.error.code == "ID_REUSED":
-            raise self._error_of(reply, self.id)
+            raise self.error_of(reply, self.id)
         # Only this client knows the id of a transaction in one request. Of attempt ids, the nonces
         # count: a sidecar with tokens stores each owner's ids under other names.
         if self.name and nonce_of(attempt_of_commit(reply.token)) != nonce_of(self.name):
-            self._failure_in(reply)
+            self.failure_in(reply)
             why = "another attempt at the transaction has taken effect, and this one has not"
             if self.first:
                 why = "the transaction has committed already, so this run of the function has no effect"
             done = AlreadyCommitted(why, self.id, session_of_commit(reply.token))
             raise outcomes.with_result(done, reply)
 
-    def _once_in_use(self) -> v1.Once:
+    def once_in_use(self) -> v1.Once:
+        """Name the work by the id in use, which may be a successor of the chosen one."""
         once = self.once or v1.Once()
         return v1.Once(
             id=self.id,
@@ -450,26 +449,26 @@ class Attempt(Operations):
     def _has_reasons(self) -> bool:
         """Whether the attempt is known to rely on its reads, or on an id that others may use."""
         has_chosen_id = self.once is not None and not self.once.is_generated
-        return has_chosen_id or self._isolation > Level.READ_ATOMIC
+        return has_chosen_id or self.isolation > Level.READ_ATOMIC
 
     def confirm(self, aborts: bool = True) -> Flow[bool]:
         """Ask whether a failure stands, and set `objection` if not. Returns whether it was asked."""
-        can_ask = self.is_running and self.name and "confirm" in self._sidecar.features
+        can_ask = self.is_running and self.name and "confirm" in self.sidecar.features
         # A later function of a DAG does not know who has chosen the id.
         if not (can_ask and self.is_of_this_process and (self._has_reasons or self.first)):
             return False
-        request = parsed(self._address())
+        request = parsed(self.address())
         request.confirm = True
         if self.first or (self.once is not None and not self.once.is_generated):
-            request.once.CopyFrom(self._once_in_use())
+            request.once.CopyFrom(self.once_in_use())
         if aborts:
-            request.MergeFrom(Request(abort=v1.Mark(), function=self._function_field()))
+            request.MergeFrom(Request(abort=v1.Mark(), function=self.function_field()))
             request.keep_open = self.keeps_open
             self.phase = Phase.ABORTED
         try:
             reply: Reply = yield request, self.settings.outcome_s
             if reply.HasField("error") or reply.replayed:
-                raise self._failure_in(reply)
+                raise self.failure_in(reply)
         except Unsupported:
             # The store lacks the level, so the attempt could never have relied on its reads.
             return False
@@ -496,7 +495,7 @@ class Attempt(Operations):
 
     def abort(self) -> Flow[None]:
         """Abort the attempt."""
-        self._check_running()
+        self.check_running()
         # To give up is a decision of the function, as an exception is. The abort of a chain must be
         # final, so it has a request of its own, whose failure the caller learns.
         is_asked = self.is_retried and (yield from self.confirm(aborts=not self.first))
@@ -509,7 +508,7 @@ class Attempt(Operations):
         self.phase = Phase.ENDING
         try:
             if self.name:
-                yield from outcomes.abort(self.settings, self.name, self.id, self._function_field())
+                yield from outcomes.abort(self.settings, self.name, self.id, self.function_field())
         except AftError as error:
             self.phase = Phase.COMMITTED if isinstance(error, AlreadyCommitted) else Phase.ABORTED
             raise
@@ -536,20 +535,20 @@ class Attempt(Operations):
         except GeneratorExit:
             raise
         except BaseException as error:
-            yield from self._abort_quietly(error)
+            yield from self.abort_quietly(error)
             raise
 
     def leave(self, error: BaseException | None) -> Flow[None]:
         """End a ``with`` block: commit, hand on, or abort if the block has raised ``error``."""
         if self.phase is not RUNNING:
             if self.phase is Phase.ENDING:
-                yield from self._abort_quietly(error)
+                yield from self.abort_quietly(error)
             return
         if error is not None:
             # `run_dag` runs the functions of a DAG again. Other blocks do not run again.
             is_in_dag = self.hands_on or self.first
             if not (is_in_dag and (yield from self.check_failure(error, aborts=True))):
-                yield from self._abort_quietly(error)
+                yield from self.abort_quietly(error)
             return
         try:
             if self.hands_on:
@@ -559,7 +558,7 @@ class Attempt(Operations):
         except GeneratorExit:
             raise
         except BaseException as refused:
-            yield from self._abort_quietly(refused)
+            yield from self.abort_quietly(refused)
             raise
 
     def tell_dag(self) -> None:
@@ -570,12 +569,12 @@ class Attempt(Operations):
         self.dag.note_end(self.first or self.name, self.earlier, token)
 
     def _hand_on(self) -> Flow[None]:
-        self._check_running()
-        self._check_writes()
+        self.check_running()
+        self.check_writes()
         # A write of another task would stay in the buffer.
         self.phase = ENDING
         try:
-            is_on_nodes = self.branch or "tokens" not in self._sidecar.features
+            is_on_nodes = self.branch or "tokens" not in self.sidecar.features
             yield from (self._leave_on_node() if is_on_nodes else self._seal())
         except BaseException:
             self.phase = Phase.ABORTED
@@ -586,13 +585,13 @@ class Attempt(Operations):
         end = hand_over.sealing(self.token_chars_max, self._commits_to_hand_on(), self.traceparent)
         # Large writes go to the store, so the answer may take as long as that to a commit.
         wait_s = self.settings.outcome_s - self.settings.deadline_s
-        reply = yield from self._send([b""], with_buffer=True, end=end, longer_s=wait_s, seals=True)
+        reply = yield from self.send([b""], with_buffer=True, end=end, longer_s=wait_s, seals=True)
         self._next = token_of_sidecar(reply.next_token) if reply.next_token else None
 
     def _leave_on_node(self) -> Flow[Reply]:
         # Without writes there is no request, unless the sidecar has to pass on more than the token.
         remembers = self.once is not None and (self.once.remember_ms or self.once.fingerprint)
-        return self._send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
+        return self.send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
 
     def run(self, call: Flow[object], until: float) -> Flow[object]:
         """Run the user's function and commit with its value, unless it has ended the attempt."""
@@ -644,7 +643,7 @@ class Attempt(Operations):
         except GeneratorExit:
             raise
         except BaseException as error:
-            yield from self._abort_quietly(error)
+            yield from self.abort_quietly(error)
             raise
         return self.token
 
@@ -672,7 +671,7 @@ class Attempt(Operations):
 
     def _store_late(self, value: object) -> Flow[None]:
         """Store the value of a function that has committed by itself. The commit holds in any case."""
-        request = Request(once=self._once_in_use(), late_result=self._result_of(value, is_late=True))
+        request = Request(once=self.once_in_use(), late_result=self._result_of(value, is_late=True))
         request.late_result.SetInParent()
         try:
             yield from retries.ask_patiently(self.settings, request)
@@ -689,7 +688,7 @@ class Attempt(Operations):
             is_repeatable = outcomes.is_repeatable(parsed(self._commit))
             raise OutcomeUnknown(why, self.id, self.name or None, is_repeatable) from failure
 
-    def _check_writes(self) -> None:
+    def check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""
         for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
             if isinstance(error, AlreadyCommitted) and error.id == self.id:

@@ -55,7 +55,7 @@ class Operations(Sender):
         self, keys: Sequence[str], codec: Codec[Any] = BYTES, fresh: bool = False
     ) -> Flow[dict[str, Any]]:
         """Read distinct keys. An older sidecar ignores ``fresh``."""
-        self._check_running()
+        self.check_running()
         if fresh and self._has_missing:
             self._forget_missing()
         self.note_nested(keys, Use.READ)
@@ -64,16 +64,14 @@ class Operations(Sender):
         if len(found) < len(keys):
             asked = [key for key in keys if key not in found] if found else keys
             step = get_step(asked[0]) if len(asked) == 1 else get_many_step(asked)
-            found |= self._values_in(
-                (yield from self._send([step], is_written, FRESH if fresh else b""))
-            )
+            found |= self.values_in((yield from self.send([step], is_written, FRESH if fresh else b"")))
             # The reply may show what another call has written meanwhile.
             self.note_nested(keys, Use.READ)
         return decoded_values({key: found[key] for key in keys}, codec)
 
     def require(self, feature: str) -> Flow[None]:
         """Raise ``Unsupported`` if the sidecar would ignore an option."""
-        return require(self.settings, self._sidecar, feature)
+        return require(self.settings, self.sidecar, feature)
 
     def ttl(self, key: str) -> Flow[float | None]:
         """Read the rest of a key's lifetime."""
@@ -84,16 +82,16 @@ class Operations(Sender):
 
     def step(self, step: v1.Step, fresh: bool = False) -> Flow[v1.StepResult]:
         """Take a step that reads, behind all earlier writes."""
-        self._check_running()
-        return (yield from self._send(_fields_of(step), True, FRESH if fresh else b"")).results[-1]
+        self.check_running()
+        return (yield from self.send(_fields_of(step), True, FRESH if fresh else b"")).results[-1]
 
     def put(self, writes: Mapping[str, Any], lifetime: Lifetime, codec: Codec[Any]) -> Flow[None]:
         """Write keys, all or none. Other transactions see the writes after the commit."""
-        self._check_running()
+        self.check_running()
         try:
             given, size = encoded_writes(codec, writes)
             if size >= CHECKED_BYTES_MIN:
-                yield from check_sizes(self._sidecar, given, size, self.settings.deadline_s)
+                yield from check_sizes(self.sidecar, given, size, self.settings.deadline_s)
             self._note_overlap(given)
             self.note_nested(given, Use.WRITE)
             # The caller may change its own buffers afterwards.
@@ -157,7 +155,7 @@ class Operations(Sender):
     def _change_of(self, key: str) -> contextlib.AbstractContextManager[None]:
         """Guard a key from its read to its write, against other transactions and other threads."""
         checked_key(key)
-        self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
+        self.isolation = max(self.isolation, Level.UPDATE_ATOMIC)
         return self.undisturbed(key)
 
     @contextlib.contextmanager
@@ -177,23 +175,23 @@ class Operations(Sender):
         The commit guards only keys that are written. The attempt may be bound to an older version by its
         earlier reads, so this looks at the store's version from outside.
         """
-        if key in self.written or "confirm" not in self._sidecar.features:
+        if key in self.written or "confirm" not in self.sidecar.features:
             return
         request = parsed(get_step(key) + FRESH)
         if would_write(value_in((yield from ask(request, self.settings.deadline_s, self.id)))):
             # The attempt may have read the write of an earlier function, which only the sidecar knows.
-            yield from self._send([Request(confirm=True).SerializeToString()])
+            yield from self.send([Request(confirm=True).SerializeToString()])
 
     def increment(self, key: str, by: int, lifetime: Lifetime) -> Flow[int]:
         """Add to a counter. Returns the sum."""
-        self._check_running()
+        self.check_running()
         step = add_step(checked_key(key), checked_amount(by), lifetime)
         with self._change_of(key):
             if self._buffer and key in self.written:
                 # In one request with the write, a value that is no number would end the attempt.
-                yield from self._send([], with_buffer=True)
+                yield from self.send([], with_buffer=True)
             # Additions give the same value in any order. Only a serializable call may rely on its sum.
-            self.note_nested((key,), Use.ADD, relies_on_sum=self._isolation is Level.SERIALIZABLE)
+            self.note_nested((key,), Use.ADD, relies_on_sum=self.isolation is Level.SERIALIZABLE)
             result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
             self.written[key] = False
         return int(result.total)
@@ -202,17 +200,17 @@ class Operations(Sender):
         self, key: str, by: int, at_least: int | None, at_most: int | None, lifetime: Lifetime
     ) -> Flow[None]:
         """Add to a counter at the commit."""
-        self._check_running()
+        self.check_running()
         addition = v1.Accumulate(key=checked_key(key), amount=decimal_of(by, "by"), **lifetime)
         addition.at_least = "" if at_least is None else decimal_of(at_least, "at_least")
         addition.at_most = "" if at_most is None else decimal_of(at_most, "at_most")
         if at_least is not None and at_most is not None and at_least > at_most:
             raise InvalidRequest(f"at_least is above at_most, so no value of {quoted(key)} fits")
-        yield from require(self.settings, self._sidecar, "additions", "txn.add")
+        yield from require(self.settings, self.sidecar, "additions", "txn.add")
         with self._change_of(key):
             if self._buffer and key in self.written:
                 # In one request with the write, a value that is no number would end the attempt.
-                yield from self._send([], with_buffer=True)
+                yield from self.send([], with_buffer=True)
             self.note_nested((key,), Use.ADD)
             step = _fields_of(v1.Step(accumulate=addition))
             yield from self._write(step, 1, len(key) * 4 + WRITE_BYTES)
@@ -220,7 +218,7 @@ class Operations(Sender):
 
     def change_queue(self, step: v1.Step) -> Flow[str]:
         """Emit, acknowledge or cancel a message with the commit. Returns the id of a new message."""
-        self._check_running()
+        self.check_running()
         emit = step.emit
         if not step.HasField("emit") or emit.key or emit.delay_ms or emit.at_ms:
             yield from self.require("queue")
@@ -237,8 +235,8 @@ class Operations(Sender):
                 or keys > BUFFER_KEYS_MAX
                 or not self._fits_beside_buffer(keys, size)
             ):
-                yield from self._send([], with_buffer=True)
-            reply = yield from self._send(step, with_buffer=True)
+                yield from self.send([], with_buffer=True)
+            reply = yield from self.send(step, with_buffer=True)
         except BaseException as error:
             self._note_failed_write(this, error, keys)
             raise

@@ -128,11 +128,11 @@ class Sender:
     """Number of writes that have begun."""
     _written_bytes = 0
     _buffered_bytes = 0
-    _send_at_s = float("inf")
+    send_at_s = float("inf")
     """From this time on, each get and put makes a request."""
-    _name_field = b""
+    name_field = b""
     """Names the attempt in a request."""
-    _once_field = b""
+    once_field = b""
     """`once`, as the beginning has sent it."""
     stays = False
     """Whether it is known that no other node continues the attempt."""
@@ -151,10 +151,10 @@ class Sender:
 
     def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
         self.settings = settings
-        self._sidecar = sidecar
+        self.sidecar = sidecar
         #: The isolation of the commit. Some operations need more than the caller chose at the start.
-        self._isolation = isolation
-        self._pid = NOTED_PID[0] or pid()
+        self.isolation = isolation
+        self.pid = NOTED_PID[0] or pid()
         self._entered_s = time.monotonic()
         #: Writes that the sidecar does not have, each with its time. New ones are only appended.
         self._buffer: list[tuple[str, bytes, Lifetime, float]] = []
@@ -163,7 +163,7 @@ class Sender:
         #: Values that came with the beginning, or were read since. `written` outdates them.
         self._read: dict[str, bytes | None] = {}
         #: Held by the request that carries the beginning or the buffer. Never waited for.
-        self._sending = threading.Lock()
+        self.sending = threading.Lock()
         #: Writes that the sidecar may hold in part, with their errors. ``None`` while a write is in
         #: progress.
         self._doubtful_writes: dict[object, BaseException | None] = {}
@@ -176,20 +176,20 @@ class Sender:
     @property
     def is_of_this_process(self) -> bool:
         """Whether this process may continue the attempt. A process forked from this one may not."""
-        return self._pid == pid()
+        return self.pid == pid()
 
     def tell_id(self) -> str:
         """Give the transaction id. If the attempt has not begun, it will begin under this id or fail."""
         if not self.id:
-            self.once = self.once or v1.Once(id=self._sidecar.take_id(), is_generated=True)
+            self.once = self.once or v1.Once(id=self.sidecar.take_id(), is_generated=True)
             self.id = self.once.id
         return self.id
 
     def can_begin_later(self) -> bool:
         """Whether the beginning may wait: the sidecar is known, and would accept the isolation."""
-        limits = self._sidecar.limits
-        is_known = not self.is_fresh or "fresh" in self._sidecar.features
-        return limits is not None and is_known and self._isolation <= limits.isolation
+        limits = self.sidecar.limits
+        is_known = not self.is_fresh or "fresh" in self.sidecar.features
+        return limits is not None and is_known and self.isolation <= limits.isolation
 
     def note_tries(self, tries: int) -> None:
         """Tell the sidecar how often the work has failed: its advice depends on that."""
@@ -200,25 +200,25 @@ class Sender:
         if not self._in_each_request.endswith(FRESH):
             self._in_each_request += FRESH
         if self.name:
-            self._note_name(self.name)
+            self.note_name(self.name)
         self._forget_missing()
 
     def begin(self, keys: Sequence[str] = (), wait_s: float = 0.0, fence: bytes = b"") -> Flow[None]:
         """Begin now, unless that has happened. Take the step ``fence``, and read ``keys`` ahead."""
         steps = [fence] if fence else []
-        reply = yield from self._send([*steps, get_many_step(keys)] if keys else steps, wait_s=wait_s)
+        reply = yield from self.send([*steps, get_many_step(keys)] if keys else steps, wait_s=wait_s)
         if keys:
             self._read, self._has_missing = values_of(reply.results[-1]), True
 
     def plain_beginning(self, wait_s: float) -> bytes:
         """Give the beginning of an attempt that no other thread knows, for `note_beginning`."""
-        return self._beginning(wait_s)
+        return self.beginning(wait_s)
 
     def note_beginning(self, request: bytes, answer: Answer, wait_s: float) -> Flow[Any] | None:
         """Take the answer to `plain_beginning`. Gives a flow if it is no plain success."""
         if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
-            return self._await_reply(request, 0, wait_s, answer)
-        self._note_reply(answer)
+            return self.await_reply(request, 0, wait_s, answer)
+        self.note_reply(answer)
         return None
 
     def _forget_missing(self) -> None:
@@ -234,11 +234,11 @@ class Sender:
             or (self._autonomous is not None and self._autonomous.concern_reads)
             or self.turns is not None
             or self.phase is not RUNNING
-            or self._pid != NOTED_PID[0]
+            or self.pid != NOTED_PID[0]
         ):
             return None
         is_bare = not (self.branch or self.traceparent)
-        return (self._name_field if is_bare else self._address()) + get_step(key)
+        return (self.name_field if is_bare else self.address()) + get_step(key)
 
     def note_read(self, key: str, value: bytes | None) -> None:
         """Keep the value of a key for repeated reads."""
@@ -256,21 +256,21 @@ class Sender:
             self._read
             or self.turns is not None
             or self.phase is not RUNNING
-            or self._pid != NOTED_PID[0]
+            or self.pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
             or (self._autonomous is not None and self._autonomous.concern_reads)
         ):
             return None
         step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
         if self.name:
-            return self._address() + step
-        if not self._sending.acquire(False):
+            return self.address() + step
+        if not self.sending.acquire(False):
             return None
-        if self._name_field:
+        if self.name_field:
             # Another thread has begun the attempt meanwhile.
-            self._sending.release()
+            self.sending.release()
             return None
-        return self._beginning(0.0) + step
+        return self.beginning(0.0) + step
 
     def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
         """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""
@@ -279,19 +279,20 @@ class Sender:
         if request[0] == BEGIN[0]:
             if self.id or self.phase is not RUNNING:
                 return None
-            self._note_reply(answer)
-            self._sending.release()
-        return self._values_in(answer)
+            self.note_reply(answer)
+            self.sending.release()
+        return self.values_in(answer)
 
     def values_after(self, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
         """Go on after an answer to `plain_request` that is no plain success."""
         try:
-            return self._values_in((yield from self._await_reply(request, 0, 0.0, answer)))
+            return self.values_in((yield from self.await_reply(request, 0, 0.0, answer)))
         finally:
             if request[0] == BEGIN[0]:
-                self._sending.release()
+                self.sending.release()
 
-    def _values_in(self, reply: Reply) -> dict[str, bytes | None]:
+    def values_in(self, reply: Reply) -> dict[str, bytes | None]:
+        """Give the values that a reply has read, and keep a single one for repeated reads."""
         found = values_of(reply.results[-1])
         if self._has_missing:
             self._forget_missing()
@@ -302,9 +303,9 @@ class Sender:
 
     def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
         """Give the values for which a read needs no request."""
-        limits = self._sidecar.limits
+        limits = self.sidecar.limits
         # A parallel function may write any key, and the sidecar must see the reads to notice that.
-        if self.branch or limits is None or limits.reads_newest or time.monotonic() >= self._send_at_s:
+        if self.branch or limits is None or limits.reads_newest or time.monotonic() >= self.send_at_s:
             return {}
         own = self.written.keys() & keys
         found = {key: self._read[key] for key in keys if key in self._read and key not in own}
@@ -321,8 +322,8 @@ class Sender:
         self, key: str, value: Any, lifetime: Lifetime, codec: Codec[Any], is_in_turn: bool = False
     ) -> bool:
         """Put a write into the buffer, if it can wait there. Otherwise the caller uses `put`."""
-        limits, written, now_s = self._sidecar.limits, self.written, time.monotonic()
-        if limits is None or codec is not BYTES or type(value) is not bytes or now_s >= self._send_at_s:
+        limits, written, now_s = self.sidecar.limits, self.written, time.monotonic()
+        if limits is None or codec is not BYTES or type(value) is not bytes or now_s >= self.send_at_s:
             return False
         if self._changing is not None and not is_in_turn:
             return False
@@ -336,8 +337,8 @@ class Sender:
             or (lifetime and "keep_ttl" in lifetime and key in written)
         ):
             return False
-        if self.phase is not RUNNING or self._pid != NOTED_PID[0]:
-            self._check_running()
+        if self.phase is not RUNNING or self.pid != NOTED_PID[0]:
+            self.check_running()
         if self.turns is not None:
             self.note_nested((key,), Use.WRITE)
         self._writes += 1
@@ -347,7 +348,7 @@ class Sender:
         self._buffer.append((key, value, lifetime, now_s))
         if self.phase is not RUNNING:
             # Another thread has sent the commit meanwhile, perhaps without this write.
-            self._check_running()
+            self.check_running()
         if self._changing is not None:
             self._note_overlap((key,))
         return True
@@ -414,10 +415,10 @@ class Sender:
 
     def _fits_beside_buffer(self, keys: int, size: int) -> bool:
         """Whether writes fit into one request with the buffer, which takes at most half of it."""
-        limits = self._sidecar.limits
+        limits = self.sidecar.limits
         return limits is None or (keys <= limits.keys_max // 2 and size <= limits.message_bytes_max // 4)
 
-    def _send(
+    def send(
         self,
         steps: list[bytes],
         with_buffer: bool = False,
@@ -431,28 +432,28 @@ class Sender:
         A beginning waits up to ``wait_s`` for a duplicate. The answer may take ``longer_s`` more.
         """
         is_exclusive = not self.name or (with_buffer and bool(self._buffer))
-        if is_exclusive and not self._sending.acquire(False):
-            yield from self._wait_for_sender()
+        if is_exclusive and not self.sending.acquire(False):
+            yield from self.wait_for_sender()
         try:
             writes = len(self._buffer) if is_exclusive and with_buffer else 0
             if writes:
                 steps = self._buffer_step(writes) + steps
             if self.name and not steps:
                 return Reply()
-            request = joined([self._address(wait_s), *steps, end, self._side_commits(seals)])
-            return (yield from self._await_reply(request, writes, wait_s + longer_s))
+            request = joined([self.address(wait_s), *steps, end, self._side_commits(seals)])
+            return (yield from self.await_reply(request, writes, wait_s + longer_s))
         finally:
             if is_exclusive:
-                self._sending.release()
+                self.sending.release()
 
     def _side_commits(self, seals: bool) -> bytes:
         autonomous = self._autonomous
         if autonomous is None or not (seals or autonomous.concern_reads):
             return b""
         # A beginning names the whole session anyway.
-        return autonomous.field() if self.name and "steps" in self._sidecar.features else b""
+        return autonomous.field() if self.name and "steps" in self.sidecar.features else b""
 
-    def _await_reply(
+    def await_reply(
         self, request: Encoded, writes: int, wait_s: float, first: Answer | None = None
     ) -> Flow[Reply]:
         """Send a request with some writes of the buffer. ``first`` is its answer if it was sent."""
@@ -464,23 +465,23 @@ class Sender:
                 reply: Reply = answer or (yield request, self.settings.deadline_s + wait_s)
                 if not (reply.HasField("error") or reply.replayed):
                     break
-                raise self._failure_in(reply)
+                raise self.failure_in(reply)
             except BaseException as error:
                 is_answered = isinstance(error, AftError) and not isinstance(error, SidecarUnavailable)
                 if writes and self.name and not is_answered:
                     # The writes may still arrive, and after later ones.
                     self._doubtful_writes[object()] = error
-                pause_s = self._pause_for_restart(error)
+                pause_s = self.pause_for_restart(error)
             yield pause_s
-        self._log_warnings(reply)
+        self.log_warnings(reply)
         begins, told_id = not self.name, "" if self.name else self.id
-        self._note_reply(reply, writes)
+        self.note_reply(reply, writes)
         if (told_id and told_id != self.id) or (begins and self.phase is Phase.ABORTED):
-            yield from self._abort_quietly(None)
+            yield from self.abort_quietly(None)
             raise TransactionAborted("the transaction was aborted while it began", told_id or self.id)
         return reply
 
-    def _pause_for_restart(self, error: BaseException) -> float:
+    def pause_for_restart(self, error: BaseException) -> float:
         """Give the pause before a beginning is sent to the next sidecar. Raises any other error."""
         if isinstance(error, SidecarUnavailable) and self.id:
             error.id = self.id
@@ -503,51 +504,57 @@ class Sender:
             last[key] = key, value, lifetime
         return put_step(last.values())
 
-    def _failure_in(self, reply: Reply) -> AftError:
+    def failure_in(self, reply: Reply) -> AftError:
+        """Make the error for a reply with a failure or a replay."""
         if not reply.replayed or reply.error.code == "ID_REUSED":
-            return self._error_of(reply, reply.id or self.id or (self.once.id if self.once else None))
+            return self.error_of(reply, reply.id or self.id or (self.once.id if self.once else None))
         dead_letters.note_replay(self.once.id if self.once else reply.id)
         self.id, self.replay = reply.id or self.id, None if reply.HasField("error") else reply
         return outcomes.already_committed(self.settings, reply, self.id)
 
-    def _error_of(self, reply: Reply, id: str | None) -> AftError:  # noqa: A002
+    def error_of(self, reply: Reply, id: str | None) -> AftError:  # noqa: A002
+        """Make the error for the failure in a reply."""
         is_named = self.function is not None and self.function.is_named
         return error_of(reply, id, self.name or None, is_named)
 
-    def _log_warnings(self, reply: Reply) -> None:
+    def log_warnings(self, reply: Reply) -> None:
+        """Log the sidecar's warnings."""
         for warning in reply.warnings:
             _telemetry.report_warning(self.id or reply.id, warning.reason, warning.detail, warning.key)
 
-    def _function_field(self) -> v1.Function | None:
+    def function_field(self) -> v1.Function | None:
+        """Give the field that names the attempt's step, if it is one."""
         return None if self.function is None else self.function.message()
 
-    def _wait_for_sender(self) -> Flow[None]:
+    def wait_for_sender(self) -> Flow[None]:
+        """Acquire `sending`, which another thread or task holds."""
         until = time.monotonic() + self.settings.outcome_s
-        while not self._sending.acquire(False):
+        while not self.sending.acquire(False):
             if time.monotonic() > until:
                 raise SidecarAway("another request of the transaction got no answer", self.id or None)
             yield BUSY_PAUSE_S
 
-    def _address(self, wait_s: float = 0.0) -> bytes:
+    def address(self, wait_s: float = 0.0) -> bytes:
         """Give the fields with which a request names the attempt, or begins it."""
         if not self.name:
-            return self._beginning(wait_s)
-        fields = self._name_field + ISOLATIONS[self._isolation]
+            return self.beginning(wait_s)
+        fields = self.name_field + ISOLATIONS[self.isolation]
         if self.branch:
             fields += BRANCH + self.branch.to_bytes(8, "little")
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
         return fields
 
-    def _beginning(self, wait_s: float) -> bytes:
-        fields = (_waiting_begin(int(wait_s * 1000)) if wait_s else BEGIN) + ISOLATIONS[self._isolation]
+    def beginning(self, wait_s: float) -> bytes:
+        """Give the fields that begin the attempt. It waits up to ``wait_s`` for a duplicate."""
+        fields = (_waiting_begin(int(wait_s * 1000)) if wait_s else BEGIN) + ISOLATIONS[self.isolation]
         fields += self._in_each_request + FRESH if self.is_fresh else self._in_each_request
         # The attempt reads the values that were alive when its block began.
         if age_ms := int((time.monotonic() - self._entered_s) * 1000):
             fields += AGE_MS + varint(min(age_ms, 0xFFFFFFFF))
         if self.once is not None:
-            self._once_field = field(ONCE, self.once.SerializeToString())
-            fields += self._once_field
+            self.once_field = field(ONCE, self.once.SerializeToString())
+            fields += self.once_field
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
         if self.function is not None and self.function.name:
@@ -555,45 +562,50 @@ class Sender:
         if self.after:
             after = session_for(self.settings, self.after)
             return fields + Request(after=after).SerializeToString()
-        return fields + self.settings.session.fields(self.stays and self._sidecar.is_local)
+        return fields + self.settings.session.fields(self.stays and self.sidecar.is_local)
 
-    def _note_name(self, name: str) -> None:
-        self._name_field = field(ATTEMPT, name.encode()) + self._in_each_request
+    def note_name(self, name: str) -> None:
+        """Take the attempt id."""
+        self.name_field = field(ATTEMPT, name.encode()) + self._in_each_request
         self.name = name
 
-    def _note_reply(self, reply: Reply, sent_writes: int = 0) -> None:
+    def note_reply(self, reply: Reply, sent_writes: int = 0) -> None:
+        """Take the successful reply to a request that has carried the first writes of the buffer."""
         if sent_writes:
             del self._buffer[:sent_writes]
             self._buffered_bytes = 0
         if not self.name:
             self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
-            self._note_name(reply.attempt.partition("@")[0])
+            self.note_name(reply.attempt.partition("@")[0])
         elif self._has_missing:
             self._forget_missing()
-        self._note_request()
+        self.note_request()
 
-    def _note_request(self) -> None:
-        limits = self._sidecar.limits
-        self._send_at_s = time.monotonic() + (SILENCE_MAX_S if limits is None else limits.silence_s)
+    def note_request(self) -> None:
+        """Note that the sidecar has seen the attempt alive."""
+        limits = self.sidecar.limits
+        self.send_at_s = time.monotonic() + (SILENCE_MAX_S if limits is None else limits.silence_s)
 
-    def _abort_quietly(self, error: BaseException | None) -> Flow[None]:
+    def abort_quietly(self, error: BaseException | None) -> Flow[None]:
+        """End the attempt after an error, and raise nothing."""
         # Only the process that began the attempt may end it.
         if self.is_of_this_process:
             if self.phase in (RUNNING, Phase.RETURNED):
                 self.phase = Phase.ABORTED
             yield from outcomes.abort_quietly(
-                self.name, self.id, error, self.keeps_open, self._function_field()
+                self.name, self.id, error, self.keeps_open, self.function_field()
             )
 
-    def _check_running(self) -> None:
+    def check_running(self) -> None:
+        """Raise unless the attempt takes reads and writes in this process."""
         if self.phase is not RUNNING:
             if self.phase is Phase.RETURNED:
                 why = "the function has returned before its calls: await each call inside of it"
                 late = self._doubtful_writes[object()] = InvalidRequest(why, self.id)
                 raise late
             raise InvalidRequest(f"the transaction {self.phase.value}; it is over here", self.id)
-        if self._pid != NOTED_PID[0]:
+        if self.pid != NOTED_PID[0]:
             raise InvalidRequest(
                 "the transaction belongs to the process that began it, and this process was forked from "
                 "that one: begin a transaction here, or hand on a token at the end of a step",
