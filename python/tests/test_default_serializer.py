@@ -8,7 +8,7 @@ import pytest
 
 import aft
 from aft import dag
-from aft._flows import attempt as _attempt
+from aft._flows import runs
 from aft.testing import FakeAft, MemorySidecar
 from tests.sidecar import BINARY
 
@@ -60,7 +60,7 @@ def test_built_in_values_are_replayed_exactly(call, value, caplog):
 @CALLS
 @pytest.mark.parametrize("value", NOT_STORED, ids=lambda value: type(value).__name__)
 def test_other_values_commit_with_one_warning(call, value, caplog, monkeypatch):
-    monkeypatch.setattr(_attempt, "_warned_of", set())
+    monkeypatch.setattr(runs, "_warned_of", set())
     for fake in (FakeAft(), FakeAft()):
         first, replay = call(fake.client(), value), call(fake.client(), None)
         assert (first.value, first.has_value, fake.values) == (value, True, {"k": b"1"})

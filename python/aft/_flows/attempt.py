@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from aft import _telemetry, results
-from aft._flows import hand_over, outcomes, retries
+from aft import _telemetry
+from aft._flows import hand_over, outcomes
 from aft._flows.autonomous_commits import StepCommits
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
@@ -65,9 +65,6 @@ from aft.tokens import (
 )
 
 T = TypeVar("T")
-
-_warned_of: set[str] = set()
-"""The types of the values that this process could not store."""
 
 
 def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
@@ -593,101 +590,6 @@ class Attempt(Operations):
         remembers = self.once is not None and (self.once.remember_ms or self.once.fingerprint)
         return self.send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
 
-    def run(self, call: Flow[object], until: float) -> Flow[object]:
-        """Run the user's function and commit with its value, unless it has ended the attempt."""
-        try:
-            value = yield from call
-        except BaseException as error:
-            # A retryable error would say that nothing took effect. After a commit this is wrong.
-            if retries.is_retryable(error, begun=True):
-                self._check_not_committed(error)
-            raise
-        if self.objection is not None:
-            raise self.objection
-        is_early = self._commit is not None
-        if self._commit is not None and self.phase in (Phase.ENDING, Phase.UNKNOWN):
-            # The function has ignored that the outcome of its commit is not known. Commit again.
-            self._commit = parsed(self._commit)
-            self.phase, self._commit.commit.is_repeated = Phase.RUNNING, bool(self.name)
-        elif self._commit_error is not None:
-            # The function has ignored that its commit failed. The caller must not take this for success.
-            raise self._commit_error
-        if self.phase is RUNNING:
-            for failed in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
-                # The function has ignored that a write failed. A retry repeats all writes.
-                if failed is not None and retries.is_retryable(failed, begun=True):
-                    raise failed
-            yield from self._commit_with(None if is_early else value, until)
-        if is_early and self.stores_result and self.serializer is not None:
-            yield from self._store_late(value)
-        return value
-
-    def plain_end(self, value: object) -> Encoded | None:
-        """Give the commit with a function's value, unless `run` has more to do than to send it."""
-        is_doubtful = self._doubtful_writes or self._doubtful_calls
-        if self.phase is not RUNNING or self.objection is not None or is_doubtful:
-            return None
-        return self.plain_commit(self._result_of(value, is_late=False))
-
-    def end_after(self, value: object, request: Encoded, answer: Answer, until: float) -> Flow[object]:
-        """Go on after an answer to `plain_end` that is no plain success."""
-        if isinstance(answer, BaseException) and not isinstance(answer, AftError):
-            raise answer
-        self.check_is_stored(value, (yield from self._decide(request, answer, until)))
-        return value
-
-    def finish(self, value: object, until: float) -> Flow[Token]:
-        """Commit the value of a DAG with the transaction, or abort the transaction."""
-        try:
-            yield from self._commit_with(value, until)
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            yield from self.abort_quietly(error)
-            raise
-        return self.token
-
-    def _commit_with(self, value: object, until: float) -> Flow[None]:
-        result = self._result_of(value, is_late=False)
-        until = max(until, self.settings.clock() + self.settings.commit_deadline_s)
-        self.check_is_stored(value, (yield from self.commit((), until, result)))
-
-    def check_is_stored(self, value: object, reply: Reply) -> None:
-        """Warn if the commit has left the function's value out."""
-        is_sent = value is not None and self.serializer is not None and self.stores_result
-        if is_sent and reply.result.format == v1.RESULT_FORMAT_NOT_STORED:
-            _warn_once(value, "a limit of the sidecar refuses it")
-
-    def _result_of(self, value: object, is_late: bool) -> v1.StoredResult | None:
-        if value is None or self.serializer is None or not self.stores_result:
-            return None
-        try:
-            return results.stored(value, self.serializer, self.returns)
-        except InvalidRequest as refused:
-            if self.serializer != "auto" and not is_late and refused.reason != results.OTHER_TYPE:
-                raise
-            _warn_once(value, refused.message)
-            return v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED, is_optional=True)
-
-    def _store_late(self, value: object) -> Flow[None]:
-        """Store the value of a function that has committed by itself. The commit holds in any case."""
-        request = Request(once=self.once_in_use(), late_result=self._result_of(value, is_late=True))
-        request.late_result.SetInParent()
-        try:
-            yield from retries.ask_patiently(self.settings, request)
-        except AftError as error:
-            _telemetry.logger().warning("a replay will have no value: %s", error)
-
-    def _check_not_committed(self, failure: BaseException) -> None:
-        """Raise if the function has sent a commit before its ``failure``."""
-        if self.phase is COMMITTED:
-            why = f"the function has committed, and failed then: {failure}"
-            raise AlreadyCommitted(why, self.id, self.token) from failure
-        if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:
-            why = f"the function has sent its commit, and failed then: {failure}"
-            is_repeatable = outcomes.is_repeatable(parsed(self._commit))
-            raise OutcomeUnknown(why, self.id, self.name or None, is_repeatable) from failure
-
     def check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""
         for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
@@ -704,11 +606,3 @@ class Attempt(Operations):
         for error in self._doubtful_calls.values():
             why = f"failed after a write ({quoted(error)})" if error else "still runs"
             raise InvalidRequest(f"a nested call {why}, so the transaction cannot commit", self.id)
-
-
-def _warn_once(value: Any, why: str) -> None:
-    kind = type(value).__qualname__
-    if kind not in _warned_of:
-        _warned_of.add(kind)
-        # Not `warnings.warn`: a filter can turn that into an error, which would abort the transaction.
-        _telemetry.logger().warning("a replay will have no value: %s", why)

@@ -12,7 +12,7 @@ from aft._flows.blocks import join
 from aft._flows.confirmation import is_decision
 from aft._flows.options import Options
 from aft._flows.retries import count_tries, is_restart, is_retryable, pause_s, require, single_errors
-from aft._flows.runs import replay_of
+from aft._flows.runs import commit_dag, replay_of
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.flow import Flow
 from aft._protocol.replies import as_of_named_steps
@@ -74,7 +74,7 @@ def run_dag(
                     attempt = yield from join(settings, sidecar, level, value.tokens)
                     attempt.once, attempt.serializer = once, options.serializer
                     attempt.stores_result, attempt.returns = options.id is not None, options.returns
-                    token = yield from attempt.finish(value.value, until)
+                    token = yield from commit_dag(attempt, value.value, until)
                 return Result(attempt.id, value.value, False, failures + 1, token)
             if options.isolation is not None:
                 raise InvalidRequest(

@@ -20,11 +20,13 @@ from aft._flows.retries import (
     pause_s,
     single_errors,
 )
+from aft._flows.sender import COMMITTED, RUNNING, Phase
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.arguments import (
     distinct_keys,
 )
-from aft._protocol.flow import Flow, Reply
+from aft._protocol.encoding import Encoded, parsed
+from aft._protocol.flow import Answer, Flow, Reply, Request
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
@@ -32,6 +34,7 @@ from aft.errors import (
     AlreadyCommitted,
     Conflict,
     InvalidRequest,
+    OutcomeUnknown,
     RetryableError,
     TransactionAborted,
     UsedAfterCommit,
@@ -49,6 +52,9 @@ TURN_TRIES_MAX = 10
 
 Unfinished: TypeAlias = tuple[Flow[Any], float | None]
 """The rest of a try, and when its function has begun. Without a time, the flow ends the beginning."""
+
+_warned_of: set[str] = set()
+"""The types of the values that this process could not store."""
 
 
 def run(
@@ -220,7 +226,7 @@ class Run:
 
     def _run_function(self, attempt: Attempt) -> Flow[Any]:
         self._has_run, self._began = True, self._settings.clock()
-        return attempt.run(self._in_block(attempt), self._until)
+        return run_and_commit(attempt, self._in_block(attempt), self._until)
 
     def _in_block(self, attempt: Attempt) -> Flow[Any]:
         """Call the function so that the calls in it can join its attempt."""
@@ -348,3 +354,119 @@ def replay_of(
         else results.loaded(reply.result, options.serializer, id, options.returns)
     )
     return Result(id, value, True, 0, token, has_value=has_value)
+
+
+def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[object]:
+    """Run the user's function and commit with its value, unless it has ended the attempt."""
+    try:
+        value = yield from call
+    except BaseException as error:
+        # A retryable error would say that nothing took effect. After a commit this is wrong.
+        if retries.is_retryable(error, begun=True):
+            _check_not_committed(attempt, error)
+        raise
+    if attempt.objection is not None:
+        raise attempt.objection
+    is_early = attempt._commit is not None
+    if attempt._commit is not None and attempt.phase in (Phase.ENDING, Phase.UNKNOWN):
+        # The function has ignored that the outcome of its commit is not known. Commit again.
+        attempt._commit = parsed(attempt._commit)
+        attempt.phase, attempt._commit.commit.is_repeated = Phase.RUNNING, bool(attempt.name)
+    elif attempt._commit_error is not None:
+        # The function has ignored that its commit failed. The caller must not take this for success.
+        raise attempt._commit_error
+    if attempt.phase is RUNNING:
+        for failed in (*attempt._doubtful_writes.values(), *attempt._doubtful_calls.values()):
+            # The function has ignored that a write failed. A retry repeats all writes.
+            if failed is not None and retries.is_retryable(failed, begun=True):
+                raise failed
+        yield from _commit_with(attempt, None if is_early else value, until)
+    if is_early and attempt.stores_result and attempt.serializer is not None:
+        yield from _store_late(attempt, value)
+    return value
+
+
+def plain_end(attempt: Attempt, value: object) -> Encoded | None:
+    """Give the commit with a function's value, unless `run` has more to do than to send it."""
+    is_doubtful = attempt._doubtful_writes or attempt._doubtful_calls
+    if attempt.phase is not RUNNING or attempt.objection is not None or is_doubtful:
+        return None
+    return attempt.plain_commit(_stored_result(attempt, value, is_late=False))
+
+
+def end_after(
+    attempt: Attempt, value: object, request: Encoded, answer: Answer, until: float
+) -> Flow[object]:
+    """Go on after an answer to `plain_end` that is no plain success."""
+    if isinstance(answer, BaseException) and not isinstance(answer, AftError):
+        raise answer
+    check_is_stored(attempt, value, (yield from attempt._decide(request, answer, until)))
+    return value
+
+
+def commit_dag(attempt: Attempt, value: object, until: float) -> Flow[Token]:
+    """Commit the value of a DAG with the transaction, or abort the transaction."""
+    try:
+        yield from _commit_with(attempt, value, until)
+    except GeneratorExit:
+        raise
+    except BaseException as error:
+        yield from attempt.abort_quietly(error)
+        raise
+    return attempt.token
+
+
+def _commit_with(attempt: Attempt, value: object, until: float) -> Flow[None]:
+    result = _stored_result(attempt, value, is_late=False)
+    until = max(until, attempt.settings.clock() + attempt.settings.commit_deadline_s)
+    check_is_stored(attempt, value, (yield from attempt.commit((), until, result)))
+
+
+def check_is_stored(attempt: Attempt, value: object, reply: Reply) -> None:
+    """Warn if the commit has left the function's value out."""
+    is_sent = value is not None and attempt.serializer is not None and attempt.stores_result
+    if is_sent and reply.result.format == v1.RESULT_FORMAT_NOT_STORED:
+        _warn_once(value, "a limit of the sidecar refuses it")
+
+
+def _stored_result(attempt: Attempt, value: object, is_late: bool) -> v1.StoredResult | None:
+    if value is None or attempt.serializer is None or not attempt.stores_result:
+        return None
+    try:
+        return results.stored(value, attempt.serializer, attempt.returns)
+    except InvalidRequest as refused:
+        if attempt.serializer != "auto" and not is_late and refused.reason != results.OTHER_TYPE:
+            raise
+        _warn_once(value, refused.message)
+        return v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED, is_optional=True)
+
+
+def _store_late(attempt: Attempt, value: object) -> Flow[None]:
+    """Store the value of a function that has committed by itself. The commit holds in any case."""
+    request = Request(
+        once=attempt.once_in_use(), late_result=_stored_result(attempt, value, is_late=True)
+    )
+    request.late_result.SetInParent()
+    try:
+        yield from retries.ask_patiently(attempt.settings, request)
+    except AftError as error:
+        _telemetry.logger().warning("a replay will have no value: %s", error)
+
+
+def _check_not_committed(attempt: Attempt, failure: BaseException) -> None:
+    """Raise if the function has sent a commit before its ``failure``."""
+    if attempt.phase is COMMITTED:
+        why = f"the function has committed, and failed then: {failure}"
+        raise AlreadyCommitted(why, attempt.id, attempt.token) from failure
+    if attempt.phase in (Phase.ENDING, Phase.UNKNOWN) and attempt._commit is not None:
+        why = f"the function has sent its commit, and failed then: {failure}"
+        is_repeatable = outcomes.is_repeatable(parsed(attempt._commit))
+        raise OutcomeUnknown(why, attempt.id, attempt.name or None, is_repeatable) from failure
+
+
+def _warn_once(value: Any, why: str) -> None:
+    kind = type(value).__qualname__
+    if kind not in _warned_of:
+        _warned_of.add(kind)
+        # Not `warnings.warn`: a filter can turn that into an error, which would abort the transaction.
+        _telemetry.logger().warning("a replay will have no value: %s", why)

@@ -481,16 +481,16 @@ class AsyncRunner(Generic[V]):
         began, until = settings.clock(), attempt.waits_until or 0.0
         try:
             value = await self._call_in_block(function, attempt)
-            if (commit := attempt.plain_end(value)) is None:
-                return attempt.run(known(value), until), began
+            if (commit := runs.plain_end(attempt, value)) is None:
+                return runs.run_and_commit(attempt, known(value), until), began
             until = max(until, settings.clock() + settings.commit_deadline_s)
             answer = await self._answer(commit, outcome_wait_s(settings, until))
             if isinstance(answer, BaseException) or not attempt.note_commit(answer):
-                return attempt.end_after(value, commit, answer, until), began
-            attempt.check_is_stored(value, answer)
+                return runs.end_after(attempt, value, commit, answer, until), began
+            runs.check_is_stored(attempt, value, answer)
             return runs.result_of(attempt, value, 1)
         except BaseException as error:
-            return attempt.run(known(None, error), until), began
+            return runs.run_and_commit(attempt, known(None, error), until), began
 
     async def _begin_without_flow(self, attempt: Attempt) -> Flow[Any] | None:
         """Send the beginning. Gives the rest of it, unless it is a plain success."""
