@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from aft import _telemetry
 from aft._flows import hand_over, outcomes
+from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
 from aft._flows.autonomous_commits import StepCommits
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
@@ -18,7 +19,6 @@ from aft._flows.session import Session
 from aft._flows.settings import Settings
 from aft._flows.steps import Step
 from aft._flows.turns import Turns, nested_calls
-from aft._functions.typed import Returns
 from aft._process import NOTED_PID
 from aft._protocol.encoding import (
     COMMIT,
@@ -50,7 +50,6 @@ from aft.errors import (
 )
 from aft.ids import id_of_attempt, nonce_of
 from aft.policy import Level
-from aft.results import Serializer
 from aft.tokens import (
     Token,
     Tokens,
@@ -78,27 +77,16 @@ def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
 class Attempt(Operations):
     """An attempt, with the flows that end it."""
 
-    serializer: Serializer | None = None
-    """How the commit stores the function's value."""
-    stores_result = False
-    """Whether a replay may ask for the function's value."""
     sessions: tuple[Token, ...] = ()
     """The sessions that the attempt reads."""
     _commit: Sendable | None = None
     """The commit, once it may have been sent."""
     _commit_error: AftError | None = None
     _commit_token = b""
-    returns: Returns | None = None
-    """The type of the function's value."""
-    hands_on = False
-    """Whether another function goes on with the attempt after this block."""
-    token_chars_max = hand_over.TOKEN_CHARS
     earlier: tuple[Token, ...] = ()
     """The tokens from which the attempt goes on."""
     _next: Token | None = None
     """The token in which the attempt has ended. ``None`` if the attempt waits on its node."""
-    is_retried = False
-    """Whether the function runs again if the sidecar objects to its failure or its abort."""
     objection: AftError | None = None
     """Why the failure or the abort of the function does not stand."""
     _callbacks: Sequence[tuple[Callable[[], object], tuple[object, ...]]] = ()
@@ -106,13 +94,16 @@ class Attempt(Operations):
     has_callbacks_due = False
     dag: DagTry | None = None
     """The try of a `run_dag` in this process, if the block is one of its functions."""
-    turn_timeout_s = 0.0
-    """How long nested calls wait for their turn, if that is longer than usual."""
 
     def __init__(
-        self, settings: Settings, sidecar: Sidecar, isolation: Level, after: tuple[Token, ...] = ()
+        self,
+        settings: Settings,
+        sidecar: Sidecar,
+        isolation: Level,
+        options: AttemptOptions = OF_BLOCK,
+        after: tuple[Token, ...] = (),
     ) -> None:
-        Sender.__init__(self, settings, sidecar, isolation)
+        Sender.__init__(self, settings, sidecar, isolation, options)
         if after:
             self.sessions, self.after = (Token.merge(after),), commits_of(after)
         #: Nested calls that run, with ``None``, and those that have failed after a write.
@@ -163,7 +154,7 @@ class Attempt(Operations):
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Keep a callback until the commit."""
         self.check_running()
-        if self.hands_on:
+        if self.options.hands_on:
             why = "a callback cannot travel to the function that commits: use emit, or on_commit there"
             raise InvalidRequest(why, self.id or None)
         vars(self).setdefault("_callbacks", []).append((callback, nested_calls.get()))
@@ -213,7 +204,11 @@ class Attempt(Operations):
         )
 
     def _commits_to_hand_on(self) -> tuple[bytes, ...]:
-        return hand_over.session_in_token(self.sessions, self.token_chars_max) if self.sessions else ()
+        return (
+            hand_over.session_in_token(self.sessions, self.options.token_chars_max)
+            if self.sessions
+            else ()
+        )
 
     def join(self, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
         """Go on after earlier functions."""
@@ -268,7 +263,7 @@ class Attempt(Operations):
         self._doubtful_calls[this] = None
         nested_calls.set((*outer_calls, this))
         try:
-            yield from turns.wait(this, self.turn_timeout_s)
+            yield from turns.wait(this, self.options.turn_timeout_s)
             writes_before = self._writes
             if commits := commits_of(after):
                 yield from self.send([Request(after=commits).SerializeToString()])
@@ -292,7 +287,7 @@ class Attempt(Operations):
 
     def commit_early(self, also: Tokens) -> Flow[Token]:
         """Commit before the function has returned, with the branches that the tokens ``also`` name."""
-        is_pending = self.stores_result and self.serializer is not None
+        is_pending = self.options.stores_result and self.options.serializer is not None
         pending = v1.StoredResult(format=v1.RESULT_FORMAT_PENDING, is_optional=True)
         yield from self.commit(as_tuple(also), None, pending if is_pending else None)
         return self.token
@@ -410,7 +405,7 @@ class Attempt(Operations):
             # The client must know the id to ask for a lost reply.
             self.tell_id()
             end += WANTS_ID
-        elif self.stores_result and self.once is not None:
+        elif self.options.stores_result and self.once is not None:
             is_unchanged = self.once_field and self.once.id == self.id
             end += (
                 self.once_field if is_unchanged else field(ONCE, self.once_in_use().SerializeToString())
@@ -495,7 +490,7 @@ class Attempt(Operations):
         self.check_running()
         # To give up is a decision of the function, as an exception is. The abort of a chain must be
         # final, so it has a request of its own, whose failure the caller learns.
-        is_asked = self.is_retried and (yield from self.confirm(aborts=not self.first))
+        is_asked = self.options.is_retried and (yield from self.confirm(aborts=not self.first))
         if is_asked and (self.objection is not None or not self.first):
             self.phase = Phase.ABORTED
             if isinstance(self.objection, AlreadyCommitted):
@@ -543,12 +538,12 @@ class Attempt(Operations):
             return
         if error is not None:
             # `run_dag` runs the functions of a DAG again. Other blocks do not run again.
-            is_in_dag = self.hands_on or self.first
+            is_in_dag = self.options.hands_on or self.first
             if not (is_in_dag and (yield from self.check_failure(error, aborts=True))):
                 yield from self.abort_quietly(error)
             return
         try:
-            if self.hands_on:
+            if self.options.hands_on:
                 yield from self._hand_on()
             else:
                 yield from self.commit()
@@ -579,7 +574,9 @@ class Attempt(Operations):
         self.phase = Phase.HANDED_ON
 
     def _seal(self) -> Flow[None]:
-        end = hand_over.sealing(self.token_chars_max, self._commits_to_hand_on(), self.traceparent)
+        end = hand_over.sealing(
+            self.options.token_chars_max, self._commits_to_hand_on(), self.traceparent
+        )
         # Large writes go to the store, so the answer may take as long as that to a commit.
         wait_s = self.settings.outcome_s - self.settings.deadline_s
         reply = yield from self.send([b""], with_buffer=True, end=end, longer_s=wait_s, seals=True)

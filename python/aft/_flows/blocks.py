@@ -5,6 +5,7 @@ from __future__ import annotations
 from aft import _telemetry
 from aft._flows import dag_tries
 from aft._flows.attempt import Attempt
+from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
 from aft._flows.options import Options, checked_wait
 from aft._flows.retries import require
 from aft._flows.settings import Settings
@@ -26,12 +27,17 @@ _DEFAULTS = Options()
 
 
 def begin(
-    settings: Settings, sidecar: Sidecar, level: Level, options: Options, step: Step | None
+    settings: Settings,
+    sidecar: Sidecar,
+    level: Level,
+    options: Options,
+    step: Step | None,
+    ending: AttemptOptions,
 ) -> Flow[Attempt]:
     """Begin a transaction now, so that the block does not run if its id has taken effect."""
     tries = dag_tries.with_id(options.id)
     level = max([level, *(dag.level for dag in tries)])
-    attempt = Attempt(settings, sidecar, level, options.session())
+    attempt = Attempt(settings, sidecar, level, ending, options.session())
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
     attempt.run_step(step)
     hands_on = step is not None
@@ -62,19 +68,20 @@ def enter(
     tokens: Tokens,
     step: Step | None,
     keeps_open: bool,
+    ending: AttemptOptions,
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
     options = options or _DEFAULTS
     if step is not None and step.is_named:
         yield from require(settings, sidecar, "steps", "a named step")
     if tokens is None:
-        return (yield from begin(settings, sidecar, level, options, step))
+        return (yield from begin(settings, sidecar, level, options, step, ending))
     if options.id is not None or options.scope is not None or options.after:
         raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
     # This refuses the other options that need an id.
     options.once()
     yield from options.check_features(settings, sidecar)
-    attempt = yield from join(settings, sidecar, level, tokens, step or JOIN, keeps_open)
+    attempt = yield from join(settings, sidecar, level, tokens, step or JOIN, keeps_open, ending)
     adopt_dag(attempt)
     if settings.is_fresh(options.fresh):
         attempt.read_fresh_from_now()
@@ -95,9 +102,10 @@ def join(
     tokens: Tokens,
     step: Step = JOIN,
     keeps_open: bool = False,
+    ending: AttemptOptions = OF_BLOCK,
 ) -> Flow[Attempt]:
     """Continue a transaction, given the token of one function or the tokens of several branches."""
-    attempt = Attempt(settings, sidecar, level)
+    attempt = Attempt(settings, sidecar, level, ending)
     attempt.keeps_open = keeps_open
     # A named step has checked its tokens by its own rules.
     checked = as_tuple(tokens) if step.is_named else tokens_of_one_transaction(tokens)

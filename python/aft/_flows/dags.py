@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from aft._flows import dag_errors, dag_tries, outcomes, retries
+from aft._flows.attempt_options import AttemptOptions
 from aft._flows.blocks import join
 from aft._flows.confirmation import is_decision
 from aft._flows.options import Options
@@ -71,9 +72,9 @@ def run_dag(
             if isinstance(value, Uncommitted):
                 _check_is_of(value, id)
                 with _classes_of_named_steps():
-                    attempt = yield from join(settings, sidecar, level, value.tokens)
-                    attempt.once, attempt.serializer = once, options.serializer
-                    attempt.stores_result, attempt.returns = options.id is not None, options.returns
+                    ending = AttemptOptions(options.id is not None, options.serializer, options.returns)
+                    attempt = yield from join(settings, sidecar, level, value.tokens, ending=ending)
+                    attempt.once = once
                     token = yield from commit_dag(attempt, value.value, until)
                 return Result(attempt.id, value.value, False, failures + 1, token)
             if options.isolation is not None:

@@ -39,13 +39,14 @@ class Finish(Run):
         self._step = Step(name, is_alone=True)
         _warn_of_open_step(tokens[0])
 
+    def _stores_result(self) -> bool:
+        return True
+
     def _try(self, attempt: Attempt) -> Flow[Any]:
         options = self._options
         # The tokens have the id, and what the first step has said about it.
         attempt.once = None
-        attempt.stores_result = attempt.keeps_open = True
-        attempt.serializer = options.serializer
-        attempt.returns = options.returns
+        attempt.keeps_open = True
         yield from retries.require(self._settings, self._sidecar, "steps", "finish")
         yield from options.check_features(self._settings, self._sidecar)
         yield from retries.outlasting(
@@ -97,7 +98,7 @@ def _warn_of_open_step(token: Token) -> None:
     """No token has the writes of a block that has not ended."""
     for block in nesting.open_blocks():
         step = block.attempt.function
-        is_step = step is not None and step.is_named and not block.attempt.stores_result
+        is_step = step is not None and step.is_named and not block.attempt.options.stores_result
         if (
             is_step
             and block.is_open

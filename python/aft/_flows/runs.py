@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 from aft import _telemetry, results
 from aft._flows import dag_tries, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
+from aft._flows.attempt_options import AttemptOptions, of_run
 from aft._flows.confirmation import is_decision, unshielded
 from aft._flows.nesting import Block
 from aft._flows.options import WAIT_MAX_S, Options, checked_wait
@@ -89,17 +90,22 @@ def usual_attempt(settings: Settings, sidecar: Sidecar, options: Options) -> Att
     if not options.is_usual or settings.fresh or dag_tries.of_dags or nesting.open_blocks():
         return None
     level, until = settings.level(options.isolation), settings.clock() + RUN_DEADLINE_S
-    attempt = _attempt_of(Attempt(settings, sidecar, level), options, options.once(), until)
+    # This checks the options, too.
+    once = options.once()
+    attempt = Attempt(settings, sidecar, level, attempt_options(options, options.id is not None))
+    attempt.once = once
+    attempt.waits_until = until
     can_begin = attempt.once is not None or attempt.can_begin_later()
     return attempt if can_begin and not _telemetry.is_on() else None
 
 
-def _attempt_of(attempt: Attempt, options: Options, once: v1.Once | None, until: float) -> Attempt:
-    attempt.once, attempt.waits_until, attempt.stays, attempt.is_retried = once, until, True, True
-    if options.id is not None:
-        attempt.returns = options.returns
-        attempt.stores_result, attempt.serializer = True, options.serializer
-    return attempt
+def attempt_options(options: Options, stores_result: bool) -> AttemptOptions:
+    """Give the options for the attempts of a run."""
+    if not stores_result:
+        return of_run(False)
+    if options.returns is None:
+        return of_run(True, options.serializer)
+    return AttemptOptions(True, options.serializer, options.returns, is_retried=True, stays=True)
 
 
 def result_of(attempt: Attempt, value: Any, tries: int) -> Result[Any]:
@@ -197,14 +203,20 @@ class Run:
                 yield from self._abort_last()
                 raise
 
+    def _stores_result(self) -> bool:
+        # Nobody could ask for the value under a generated id.
+        return self._options.id is not None
+
     def _new_try(self) -> tuple[Attempt, Flow[Any]]:
-        attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
-        _attempt_of(attempt, self._options, self._once, self._until)
+        options = attempt_options(self._options, self._stores_result())
+        if self._awaits_turns:
+            options = options._replace(turn_timeout_s=self._until - self._settings.clock())
+        attempt = Attempt(self._settings, self._sidecar, self._level, options, self._after)
+        attempt.once = self._once
+        attempt.waits_until = self._until
         attempt.traceparent, attempt.is_fresh = _telemetry.traceparent(), self._is_fresh
         if self._failures:
             attempt.note_tries(self._failures)
-        if self._awaits_turns:
-            attempt.turn_timeout_s = self._until - self._settings.clock()
         if self._options.id is not None:
             attempt.after = (*(self._options.brought() or ()), *attempt.after)
         self._has_run, self._began = False, self._settings.clock()
@@ -381,7 +393,7 @@ def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[o
             if failed is not None and retries.is_retryable(failed, begun=True):
                 raise failed
         yield from _commit_with(attempt, None if is_early else value, until)
-    if is_early and attempt.stores_result and attempt.serializer is not None:
+    if is_early and attempt.options.stores_result and attempt.options.serializer is not None:
         yield from _store_late(attempt, value)
     return value
 
@@ -424,18 +436,20 @@ def _commit_with(attempt: Attempt, value: object, until: float) -> Flow[None]:
 
 def check_is_stored(attempt: Attempt, value: object, reply: Reply) -> None:
     """Warn if the commit has left the function's value out."""
-    is_sent = value is not None and attempt.serializer is not None and attempt.stores_result
+    is_sent = (
+        value is not None and attempt.options.serializer is not None and attempt.options.stores_result
+    )
     if is_sent and reply.result.format == v1.RESULT_FORMAT_NOT_STORED:
         _warn_once(value, "a limit of the sidecar refuses it")
 
 
 def _stored_result(attempt: Attempt, value: object, is_late: bool) -> v1.StoredResult | None:
-    if value is None or attempt.serializer is None or not attempt.stores_result:
+    if value is None or attempt.options.serializer is None or not attempt.options.stores_result:
         return None
     try:
-        return results.stored(value, attempt.serializer, attempt.returns)
+        return results.stored(value, attempt.options.serializer, attempt.options.returns)
     except InvalidRequest as refused:
-        if attempt.serializer != "auto" and not is_late and refused.reason != results.OTHER_TYPE:
+        if attempt.options.serializer != "auto" and not is_late and refused.reason != results.OTHER_TYPE:
             raise
         _warn_once(value, refused.message)
         return v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED, is_optional=True)

@@ -18,6 +18,7 @@ from typing import Any
 
 from aft import _telemetry
 from aft._flows import dead_letters, outcomes, retries
+from aft._flows.attempt_options import AttemptOptions
 from aft._flows.autonomous_commits import StepCommits
 from aft._flows.key_uses import KeyUses
 from aft._flows.precedence import Use
@@ -134,8 +135,6 @@ class Sender:
     """Names the attempt in a request."""
     once_field = b""
     """`once`, as the beginning has sent it."""
-    stays = False
-    """Whether it is known that no other node continues the attempt."""
     is_fresh = False
     """Whether the attempt sees all commits that were acknowledged before its beginning."""
     _in_each_request = b""
@@ -149,7 +148,10 @@ class Sender:
     interleaving: TransactionAborted | None = None
     """Why the attempt cannot commit, if nested calls have overlapped."""
 
-    def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
+    def __init__(
+        self, settings: Settings, sidecar: Sidecar, isolation: Level, options: AttemptOptions
+    ) -> None:
+        self.options = options
         self.settings = settings
         self.sidecar = sidecar
         #: The isolation of the commit. Some operations need more than the caller chose at the start.
@@ -562,7 +564,7 @@ class Sender:
         if self.after:
             after = session_for(self.settings, self.after)
             return fields + Request(after=after).SerializeToString()
-        return fields + self.settings.session.fields(self.stays and self.sidecar.is_local)
+        return fields + self.settings.session.fields(self.options.stays and self.sidecar.is_local)
 
     def note_name(self, name: str) -> None:
         """Take the attempt id."""

@@ -15,6 +15,7 @@ from aft._flows import blocks, hand_over, messages
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
+from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
 from aft._flows.counters import check_addition, check_increment
 from aft._flows.messages import Message
 from aft._flows.nesting import Block, EntryStack, entry_stack
@@ -496,7 +497,7 @@ class AsyncTransactionScope(Generic[V]):
         self._hands_on = hands_on
         self._step = _step if hands_on else None
         self._keeps_open = keeps_open
-        self._token_chars_max = token_chars_max
+        self._ending = of_step(token_chars_max) if hands_on else OF_BLOCK
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
 
@@ -522,6 +523,7 @@ class AsyncTransactionScope(Generic[V]):
                     self._tokens,
                     self._step,
                     self._keeps_open,
+                    self._ending,
                 )
                 attempt = await driver.drive(_telemetry.below(span, enter))
         except BaseException as error:
@@ -529,11 +531,9 @@ class AsyncTransactionScope(Generic[V]):
             if span is not None:
                 _telemetry.end_span(span, None, error)
             raise
-        if self._hands_on:
-            attempt.hands_on, attempt.token_chars_max = True, self._token_chars_max
-            if self._tokens is None:
-                attempt.run_step(self._step)
-                attempt.keeps_open = self._keeps_open
+        if self._hands_on and self._tokens is None:
+            attempt.run_step(self._step)
+            attempt.keeps_open = self._keeps_open
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
         return AsyncTransaction(driver, attempt, attempt.settings.codec)
@@ -544,8 +544,8 @@ class AsyncTransactionScope(Generic[V]):
         if self._tokens is not None or (options is not None and not options.needs_no_answer):
             return None
         after = () if options is None else options.session()
-        attempt = Attempt(self._settings, self._driver.transport, self._level, after)
-        attempt.stays = not self._hands_on
+        ending = self._ending if self._hands_on else OF_LOCAL_BLOCK
+        attempt = Attempt(self._settings, self._driver.transport, self._level, ending, after)
         attempt.is_fresh = (
             self._settings.fresh if options is None else self._settings.is_fresh(options.fresh)
         )
