@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, client_override, dags, nesting, runs, steps
+from aft._flows import autocommit, client_override, dags, endings, nesting, runs, steps
 from aft._flows.attempt import Attempt
 from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
 from aft._flows.last_function import Finish
@@ -512,7 +512,7 @@ class Runner(Generic[V]):
             raise
         block.close(has_failed=False)
         if driver.has_tasks:
-            driver.drive(attempt.let_tasks_begin())
+            driver.drive(endings.let_tasks_begin(attempt))
         return value
 
     def _answer(self, request: Encoded, within_s: float) -> Answer:

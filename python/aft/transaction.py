@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, hand_over, maps, messages
+from aft._flows import blocks, endings, hand_over, maps, messages
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
 from aft._flows.counters import check_addition, check_increment
@@ -427,7 +427,7 @@ class Transaction(Generic[V]):
 
     def abort(self) -> None:
         """Abort the transaction: none of its writes takes effect. In a chain, no step can go on."""
-        self._driver.drive(self._attempt.abort())
+        self._driver.drive(endings.abort(self._attempt))
 
     def __getitem__(self, key: str) -> V:
         """Read a key: ``txn[key]``. Raises ``KeyError`` if the key has no value."""
@@ -556,10 +556,10 @@ class TransactionScope(Generic[V]):
             # Released programs may begin a task in a step, and expect that only its calls are refused.
             is_unnamed_step = self._hands_on and not (self._step and self._step.is_named)
             if self._driver.has_tasks and error is None and not is_unnamed_step:
-                self._driver.drive(block.attempt.leave_tasks())
+                self._driver.drive(endings.leave_tasks(block.attempt))
             request = block.attempt.plain_commit() if error is None and not self._hands_on else None
             if request is None:
-                self._driver.drive(block.attempt.leave(error))
+                self._driver.drive(endings.leave(block.attempt, error))
             else:
                 self._commit(block.attempt, request)
         except BaseException as refused:
@@ -583,7 +583,7 @@ class TransactionScope(Generic[V]):
         except BaseException as error:
             answer = error
         if not attempt.note_commit(answer):
-            self._driver.drive(attempt.leave_after(request, answer, until))
+            self._driver.drive(endings.leave_after(attempt, request, answer, until))
 
     def __del__(self) -> None:
         # The block was entered and can never end, so later calls must not join its transaction.

@@ -11,6 +11,7 @@ import pytest
 
 import aft
 import aft.aio
+from aft._flows import endings
 from aft._flows.nesting import Block
 from tests.responder import Responder
 
@@ -119,7 +120,7 @@ def test_leaving_an_asyncio_block_in_a_child(ipc_dir: Path, responder: Responder
                 await txn.put("a", b"half")
 
                 # A process forked from an asyncio program has no running event loop.
-                assert ended_well(child_of(lambda: next(txn._attempt.leave(None))))
+                assert ended_well(child_of(lambda: next(endings.leave(txn._attempt, None))))
                 assert await client.get("a") is None
             assert await client.get("a") == b"half"
 

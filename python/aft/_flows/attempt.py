@@ -11,7 +11,6 @@ from aft import _telemetry
 from aft._flows import hand_over, outcomes
 from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
 from aft._flows.autonomous_commits import StepCommits
-from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
@@ -40,12 +39,10 @@ from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
     AlreadyCommitted,
-    Conflict,
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
     SidecarUnavailable,
-    Unsupported,
     quoted,
 )
 from aft.ids import id_of_attempt, nonce_of
@@ -360,18 +357,6 @@ class Attempt(Operations):
         if self._callbacks:
             self.has_callbacks_due = True
 
-    def leave_after(self, request: Sendable, answer: Answer, until: float) -> Flow[None]:
-        """End a ``with`` block after an answer to `plain_commit` that is no plain success."""
-        try:
-            if isinstance(answer, BaseException) and not isinstance(answer, AftError):
-                raise answer
-            yield from self._decide(request, answer, until)
-        except GeneratorExit:
-            raise
-        except BaseException as refused:
-            yield from self.abort_quietly(refused)
-            raise
-
     def _decide(self, sent: Sendable, first: Reply | AftError | None, until: float) -> Flow[Reply]:
         """Find the outcome of a commit whose ``first`` answer is no plain success."""
         request = self._commit = parsed(sent)
@@ -436,122 +421,6 @@ class Attempt(Operations):
             fingerprint=once.fingerprint,
             remember_ms=once.remember_ms,
         )
-
-    @property
-    def _has_reasons(self) -> bool:
-        """Whether the attempt is known to rely on its reads, or on an id that others may use."""
-        has_chosen_id = self.once is not None and not self.once.is_generated
-        return has_chosen_id or self.isolation > Level.READ_ATOMIC
-
-    def confirm(self, aborts: bool = True) -> Flow[bool]:
-        """Ask whether a failure stands, and set `objection` if not. Returns whether it was asked."""
-        can_ask = self.is_running and self.name and "confirm" in self.sidecar.features
-        # A later function of a DAG does not know who has chosen the id.
-        if not (can_ask and self.is_of_this_process and (self._has_reasons or self.first)):
-            return False
-        request = parsed(self.address())
-        request.confirm = True
-        if self.first or (self.once is not None and not self.once.is_generated):
-            request.once.CopyFrom(self.once_in_use())
-        if aborts:
-            request.MergeFrom(Request(abort=v1.Mark(), function=self.function_field()))
-            request.keep_open = self.keeps_open
-            self.phase = Phase.ABORTED
-        try:
-            reply: Reply = yield request, self.settings.outcome_s
-            if reply.HasField("error") or reply.replayed:
-                raise self.failure_in(reply)
-        except Unsupported:
-            # The store lacks the level, so the attempt could never have relied on its reads.
-            return False
-        except AftError as answer:
-            # A parallel function has aborted, after it has confirmed its own failure.
-            if answer.code == "ABORTED" and answer.reason in ("client", "settled_aborted"):
-                return True
-            # A duplicate has found the order sold out, and no retry may place it.
-            if answer.reason == "out_of_range":
-                return True
-            # The sidecar may know of a level that this function does not.
-            if self._has_reasons or isinstance(answer, (AlreadyCommitted, Conflict)):
-                self.objection = as_objection(answer, self.id)
-        return True
-
-    def check_failure(self, error: BaseException, aborts: bool) -> Flow[bool]:
-        """Raise in place of a function's error that does not stand. Returns whether it was confirmed."""
-        if not is_decision(error, self.id):
-            return False
-        is_asked = yield from self.confirm(aborts)
-        if self.objection is not None:
-            raise self.objection from unshielded(error)
-        return is_asked
-
-    def abort(self) -> Flow[None]:
-        """Abort the attempt."""
-        self.check_running()
-        # To give up is a decision of the function, as an exception is. The abort of a chain must be
-        # final, so it has a request of its own, whose failure the caller learns.
-        is_asked = self.options.is_retried and (yield from self.confirm(aborts=not self.first))
-        if is_asked and (self.objection is not None or not self.first):
-            self.phase = Phase.ABORTED
-            if isinstance(self.objection, AlreadyCommitted):
-                raise self.objection
-            return
-        self.keeps_open = False
-        self.phase = Phase.ENDING
-        try:
-            if self.name:
-                yield from outcomes.abort(self.settings, self.name, self.id, self.function_field())
-        except AftError as error:
-            self.phase = Phase.COMMITTED if isinstance(error, AlreadyCommitted) else Phase.ABORTED
-            raise
-        self.phase = Phase.ABORTED
-
-    def let_tasks_begin(self) -> Flow[None]:
-        """Give the event loop one turn, in which a call of the attempt keeps it from committing.
-
-        A task that the function has not awaited begins only now. Its calls are a part of the work.
-        """
-        if self.phase is not RUNNING:
-            return
-        self.phase = Phase.RETURNED
-        try:
-            yield 0.0
-        finally:
-            if self.phase is Phase.RETURNED:
-                self.phase = RUNNING
-
-    def leave_tasks(self) -> Flow[None]:
-        """Do what `let_tasks_begin` does, at the end of a ``with`` block."""
-        try:
-            yield from self.let_tasks_begin()
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            yield from self.abort_quietly(error)
-            raise
-
-    def leave(self, error: BaseException | None) -> Flow[None]:
-        """End a ``with`` block: commit, hand on, or abort if the block has raised ``error``."""
-        if self.phase is not RUNNING:
-            if self.phase is Phase.ENDING:
-                yield from self.abort_quietly(error)
-            return
-        if error is not None:
-            # `run_dag` runs the functions of a DAG again. Other blocks do not run again.
-            is_in_dag = self.options.hands_on or self.first
-            if not (is_in_dag and (yield from self.check_failure(error, aborts=True))):
-                yield from self.abort_quietly(error)
-            return
-        try:
-            if self.options.hands_on:
-                yield from self._hand_on()
-            else:
-                yield from self.commit()
-        except GeneratorExit:
-            raise
-        except BaseException as refused:
-            yield from self.abort_quietly(refused)
-            raise
 
     def tell_dag(self) -> None:
         """Tell `run_dag` how the block has ended."""

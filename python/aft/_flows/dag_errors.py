@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from aft import _telemetry
-from aft._flows import outcomes
+from aft._flows import endings, outcomes
 from aft._flows.attempt import Attempt
 from aft._flows.blocks import join
 from aft._flows.confirmation import as_objection, unshielded
@@ -68,7 +68,7 @@ def abort_all_tries(
     try:
         yield from require(settings, sidecar, "steps")
         yield from attempt.begin()
-        yield from attempt.abort()
+        yield from endings.abort(attempt)
     except AlreadyCommitted:
         # Without a known attempt, the commit under a generated id is probably this try's own.
         if options.id is not None or dag.attempt:
@@ -110,7 +110,7 @@ def _confirm_joined(
         return refused
     if id:
         attempt.once = v1.Once(id=id)
-    yield from attempt.confirm()
+    yield from endings.confirm(attempt)
     return attempt.objection
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from aft import _telemetry, results
-from aft._flows import dag_tries, nesting, outcomes, retries
+from aft._flows import dag_tries, endings, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import AttemptOptions, of_run
 from aft._flows.confirmation import is_decision, unshielded
@@ -250,7 +250,7 @@ class Run:
             raise
         block.close(has_failed=False)
         if self._options.has_tasks:
-            yield from attempt.let_tasks_begin()
+            yield from endings.let_tasks_begin(attempt)
         return value
 
     def _after_failure(
@@ -264,7 +264,7 @@ class Run:
         if has_run:
             self._unconfirmed = None
             if error is not attempt.objection and is_decision(error, attempt.id):
-                is_aborted = yield from attempt.confirm()
+                is_aborted = yield from endings.confirm(attempt)
                 if attempt.objection is not None:
                     self._unconfirmed = attempt.objection.__cause__ = unshielded(error)
                     error, is_aborted = attempt.objection, False

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, client_override, dags, nesting, runs, steps
+from aft._flows import autocommit, client_override, dags, endings, nesting, runs, steps
 from aft._flows.attempt import Attempt
 from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
 from aft._flows.last_function import Finish
@@ -515,7 +515,7 @@ class AsyncRunner(Generic[V]):
             raise
         block.close(has_failed=False)
         if driver.has_tasks:
-            await driver.drive(attempt.let_tasks_begin())
+            await driver.drive(endings.let_tasks_begin(attempt))
         return value
 
     async def _answer(self, request: Encoded, within_s: float) -> Answer:

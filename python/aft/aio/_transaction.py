@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, hand_over, messages
+from aft._flows import blocks, endings, hand_over, messages
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
@@ -432,7 +432,7 @@ class AsyncTransaction(Generic[V]):
 
     async def abort(self) -> None:
         """Abort the transaction: none of its writes takes effect. In a chain, no step can go on."""
-        await self._driver.drive(self._attempt.abort())
+        await self._driver.drive(endings.abort(self._attempt))
 
     async def __getitem__(self, key: str) -> V:
         """Read a key: ``await txn[key]``. Raises ``KeyError`` if the key has no value."""
@@ -571,10 +571,10 @@ class AsyncTransactionScope(Generic[V]):
             # Released programs may begin a task in a step, and expect that only its calls are refused.
             is_unnamed_step = self._hands_on and not (self._step and self._step.is_named)
             if self._driver.has_tasks and error is None and not is_unnamed_step:
-                await self._driver.drive(block.attempt.leave_tasks())
+                await self._driver.drive(endings.leave_tasks(block.attempt))
             request = block.attempt.plain_commit() if error is None and not self._hands_on else None
             if request is None:
-                await self._driver.drive(block.attempt.leave(error))
+                await self._driver.drive(endings.leave(block.attempt, error))
             else:
                 await self._commit(block.attempt, request)
         except BaseException as refused:
@@ -598,7 +598,7 @@ class AsyncTransactionScope(Generic[V]):
         except BaseException as error:
             answer = error
         if not attempt.note_commit(answer):
-            await self._driver.drive(attempt.leave_after(request, answer, until))
+            await self._driver.drive(endings.leave_after(attempt, request, answer, until))
 
     def __del__(self) -> None:
         # The block was entered and can never end, so later calls must not join its transaction.

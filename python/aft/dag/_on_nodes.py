@@ -9,6 +9,7 @@ import hashlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from aft._flows import endings
 from aft.client import Client
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown, TransactionAborted
 from aft.tokens import Token
@@ -45,7 +46,7 @@ def step(task: Task, client: Client[Any], call: Callable[[Transaction[Any]], Any
                 value = call(txn)
             except Exception as error:
                 failure = error
-                txn._driver.drive(attempt.check_failure(error, aborts=False))
+                txn._driver.drive(endings.check_failure(attempt, error, aborts=False))
     except InvalidRequest as refused:
         # The block refuses to end after a failed write. The write's own error says more.
         if failure is None or refused.__cause__ is failure:

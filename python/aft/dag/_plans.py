@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any, Concatenate, TypeVar
 
 from aft import _telemetry
-from aft._flows import dag_tries
+from aft._flows import dag_tries, endings
 from aft._flows.retries import needs_serial_run
 from aft._functions import calls
 from aft._functions.streams import renewing
@@ -190,6 +190,6 @@ def _confirm(client: Client[Any], tokens: tuple[Token, ...], error: BaseExceptio
     """Raise in place of a plan's error that does not stand."""
     try:
         with client.step(tokens, token_chars_max=TOKEN_CHARS) as txn:
-            txn._driver.drive(txn._attempt.check_failure(error, aborts=False))
+            txn._driver.drive(endings.check_failure(txn._attempt, error, aborts=False))
     except RetryableError as objection:
         raise objection from error
