@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, endings, hand_over, maps, messages
+from aft._flows import blocks, chain_step, endings, hand_over, maps, messages
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
 from aft._flows.counters import check_addition, check_increment
@@ -517,7 +517,7 @@ class TransactionScope(Generic[V]):
                 _telemetry.end_span(span, None, error)
             raise
         if self._hands_on and self._tokens is None:
-            attempt.run_step(self._step)
+            chain_step.run_step(attempt, self._step)
             attempt.keeps_open = self._keeps_open
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
@@ -567,8 +567,8 @@ class TransactionScope(Generic[V]):
                 _telemetry.end_span(span, block.attempt.tell_id(), refused)
             raise
         finally:
-            if block.attempt.dag is not None:
-                block.attempt.tell_dag()
+            if block.attempt.chain is not None and block.attempt.chain.dag is not None:
+                chain_step.tell_dag(block.attempt)
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
         if block.attempt.has_callbacks_due:

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from aft import _telemetry
-from aft._flows import hand_over, outcomes
+from aft._flows import chain_step, outcomes
 from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
-from aft._flows.autonomous_commits import StepCommits
-from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
-from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
+from aft._flows.phases import COMMITTED, ENDING, RUNNING, Phase
+from aft._flows.sender import Sender
 from aft._flows.session import Session
 from aft._flows.settings import Settings
-from aft._flows.steps import Step
 from aft._flows.turns import Turns, nested_calls
 from aft._process import NOTED_PID
 from aft._protocol.encoding import (
     COMMIT,
-    HAND_ON,
     ONCE,
     WANTS_ID,
     Encoded,
@@ -42,10 +36,9 @@ from aft.errors import (
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
-    SidecarUnavailable,
     quoted,
 )
-from aft.ids import id_of_attempt, nonce_of
+from aft.ids import nonce_of
 from aft.policy import Level
 from aft.tokens import (
     Token,
@@ -56,19 +49,10 @@ from aft.tokens import (
     is_sealed,
     session_of,
     session_of_commit,
-    token_of_sidecar,
     tokens_of_one_transaction,
 )
 
 T = TypeVar("T")
-
-
-def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
-    """Give the strongest isolation that the caller or one of the functions before has asked for."""
-    for token in tokens:
-        if token.isolation != "read-atomic":
-            isolation = max(isolation, Level.parse(token.isolation))
-    return isolation
 
 
 class Attempt(Operations):
@@ -80,17 +64,11 @@ class Attempt(Operations):
     """The commit, once it may have been sent."""
     _commit_error: AftError | None = None
     _commit_token = b""
-    earlier: tuple[Token, ...] = ()
-    """The tokens from which the attempt goes on."""
-    _next: Token | None = None
-    """The token in which the attempt has ended. ``None`` if the attempt waits on its node."""
     objection: AftError | None = None
     """Why the failure or the abort of the function does not stand."""
     _callbacks: Sequence[tuple[Callable[[], object], tuple[object, ...]]] = ()
     """The callbacks of `on_commit`, each with the nested calls that have added it."""
     has_callbacks_due = False
-    dag: DagTry | None = None
-    """The try of a `run_dag` in this process, if the block is one of its functions."""
 
     def __init__(
         self,
@@ -118,22 +96,17 @@ class Attempt(Operations):
         """Let the attempt commit with at least this level."""
         self.isolation = max(self.isolation, level)
 
-    def run_step(self, step: Step | None) -> None:
-        """Say which function of a chain the attempt runs, before its first request."""
-        self.function = step
-        if step is not None:
-            self._autonomous = StepCommits(self.settings.session, step, is_first=not self.earlier)
-
     def note_autonomous(self, session: Session, commit: bytes | None, checked_key: str) -> None:
         """Let a step see what a call in its context has committed or checked apart."""
-        if self.function is None or self._autonomous is None or not self.is_running:
+        chain = self.chain
+        if chain is None or chain.function is None or chain.commits is None or not self.is_running:
             return
         # Fresh reads can keep branches from agreeing. Only a plan cures that, by running serially.
-        needs_fresh_reads = self.function.call > 0
+        needs_fresh_reads = chain.function.call > 0
         if session is self.settings.session:
             if commit:
-                self._autonomous.note_commit(commit)
-            elif checked_key and not self._autonomous.note_check(checked_key):
+                chain.commits.note_commit(commit)
+            elif checked_key and not chain.commits.note_check(checked_key):
                 needs_fresh_reads = True
         if needs_fresh_reads and "fresh" in self.sidecar.features:
             self.read_fresh_from_now()
@@ -178,7 +151,7 @@ class Attempt(Operations):
     def token(self) -> Token:
         """The token for the next function, or the session after a commit."""
         if self.phase is Phase.HANDED_ON:
-            return self._token_to_hand_on()
+            return chain_step.token_to_hand_on(self)
         if self.phase is COMMITTED:
             own = session_of(self._commit_token)
             return Token.merge((*self.sessions, own)) if self.sessions else own
@@ -190,63 +163,6 @@ class Attempt(Operations):
         else:
             why = f"{self.phase.value}, so there is nothing to hand on"
         raise InvalidRequest(f"the transaction {why}", self.id)
-
-    def _token_to_hand_on(self) -> Token:
-        commits, trace = self._commits_to_hand_on(), self.traceparent
-        if self._next is None:
-            untold_id = self.id if id_of_attempt(self.name) is None else ""
-            return Token(self.name, self.node, commits, untold_id, self.isolation.isolation, trace)
-        return (
-            replace(self._next, commits=commits, traceparent=trace) if commits or trace else self._next
-        )
-
-    def _commits_to_hand_on(self) -> tuple[bytes, ...]:
-        return (
-            hand_over.session_in_token(self.sessions, self.options.token_chars_max)
-            if self.sessions
-            else ()
-        )
-
-    def join(self, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
-        """Go on after earlier functions."""
-        first, self.earlier = tokens[0], tokens
-        self.run_step(step)
-        self.id, self.first = first.id or id_of_attempt(first.attempt) or "", first.attempt
-        self.traceparent = _telemetry.traceparent_after(first.traceparent)
-        self.isolation = strongest(self.isolation, tokens)
-        self.sessions = tuple(Token(commits=token.commits) for token in tokens if token.commits)
-        reply = yield from (self._resume(tokens, step) if is_sealed(first) else self._take_over(tokens))
-        self.node = reply.node
-        # An earlier function may have used another way in, whose token does not tell the level.
-        if reply.isolation > self.isolation:
-            self.isolation = Level(min(reply.isolation, max(Level)))
-        self.note_request()
-
-    def _resume(self, tokens: tuple[Token, ...], step: Step) -> Flow[Reply]:
-        request = hand_over.resume_request(self.settings, self.sidecar, tokens, step)
-        if self.isolation:
-            request.isolation = self.isolation.number
-        if self.traceparent:
-            request.traceparent = self.traceparent
-        try:
-            reply: Reply = yield request, self.settings.deadline_s
-        except SidecarUnavailable as error:
-            error.id = self.id
-            raise
-        if reply.replayed and not reply.HasField("error"):
-            self.replay = reply
-        hand_over.check_resumed(self.settings, self.sidecar, reply, self.id, step)
-        self.log_warnings(reply)
-        self.note_name(reply.attempt.partition("@")[0])
-        return reply
-
-    def _take_over(self, tokens: tuple[Token, ...]) -> Flow[Reply]:
-        self.note_name(self.first)
-        # The system's random bytes differ in forked processes, too.
-        self.branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
-        # All functions share the attempt, so nothing could take the writes of a failed one back.
-        self.keeps_open = False
-        return hand_over.take_from_nodes(self.settings, self.address(), tokens, self.id)
 
     def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
         """Run a nested function as a part of this attempt, after the earlier ones beside it.
@@ -304,7 +220,7 @@ class Attempt(Operations):
             yield from self.begin()
         if branches:
             tokens_of_one_transaction((Token(self.first or self.name, self.node), *branches))
-            self.isolation = strongest(self.isolation, branches)
+            self.isolation = chain_step.strongest(self.isolation, branches)
             self.sessions += tuple(Token(commits=branch.commits) for branch in branches)
         if not self.sending.acquire(False):
             yield from self.wait_for_sender()
@@ -421,40 +337,6 @@ class Attempt(Operations):
             fingerprint=once.fingerprint,
             remember_ms=once.remember_ms,
         )
-
-    def tell_dag(self) -> None:
-        """Tell `run_dag` how the block has ended."""
-        if self.dag is None or (self.keeps_open and self.phase is Phase.ABORTED):
-            return
-        token = self.token if self.phase is Phase.HANDED_ON else None
-        self.dag.note_end(self.first or self.name, self.earlier, token)
-
-    def _hand_on(self) -> Flow[None]:
-        self.check_running()
-        self.check_writes()
-        # A write of another task would stay in the buffer.
-        self.phase = ENDING
-        try:
-            is_on_nodes = self.branch or "tokens" not in self.sidecar.features
-            yield from (self._leave_on_node() if is_on_nodes else self._seal())
-        except BaseException:
-            self.phase = Phase.ABORTED
-            raise
-        self.phase = Phase.HANDED_ON
-
-    def _seal(self) -> Flow[None]:
-        end = hand_over.sealing(
-            self.options.token_chars_max, self._commits_to_hand_on(), self.traceparent
-        )
-        # Large writes go to the store, so the answer may take as long as that to a commit.
-        wait_s = self.settings.outcome_s - self.settings.deadline_s
-        reply = yield from self.send([b""], with_buffer=True, end=end, longer_s=wait_s, seals=True)
-        self._next = token_of_sidecar(reply.next_token) if reply.next_token else None
-
-    def _leave_on_node(self) -> Flow[Reply]:
-        # Without writes there is no request, unless the sidecar has to pass on more than the token.
-        remembers = self.once is not None and (self.once.remember_ms or self.once.fingerprint)
-        return self.send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
 
     def check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""

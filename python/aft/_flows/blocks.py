@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from aft import _telemetry
-from aft._flows import dag_tries
+from aft._flows import chain_step, dag_tries
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
 from aft._flows.options import Options, checked_wait
@@ -39,7 +39,7 @@ def begin(
     level = max([level, *(dag.level for dag in tries)])
     attempt = Attempt(settings, sidecar, level, ending, options.session())
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
-    attempt.run_step(step)
+    chain_step.run_step(attempt, step)
     hands_on = step is not None
     is_named = step is not None and step.is_named
     if is_named and len(tries) == 1 and attempt.once is not None:
@@ -55,8 +55,8 @@ def begin(
     wait_s = checked_wait(options.wait)
     yield from attempt.begin(distinct_keys(options.keys), 0.0 if options.id is None else wait_s)
     if len(tries) == 1 and (hands_on or not tries[0].attempt):
-        attempt.dag = tries[0]
-        attempt.dag.note_beginning(attempt.name)
+        chain_step.of(attempt).dag = tries[0]
+        tries[0].note_beginning(attempt.name)
     return attempt
 
 
@@ -90,9 +90,10 @@ def enter(
 
 def adopt_dag(attempt: Attempt) -> None:
     """Connect a later function with its `run_dag`, if that runs in this process."""
-    attempt.dag = dag_tries.of_attempt(attempt.first, attempt.id) if dag_tries.of_dags else None
-    if attempt.dag is not None:
-        attempt.raise_level(attempt.dag.level)
+    dag = dag_tries.of_attempt(attempt.first, attempt.id) if dag_tries.of_dags else None
+    if dag is not None:
+        chain_step.of(attempt).dag = dag
+        attempt.raise_level(dag.level)
 
 
 def join(
@@ -109,5 +110,5 @@ def join(
     attempt.keeps_open = keeps_open
     # A named step has checked its tokens by its own rules.
     checked = as_tuple(tokens) if step.is_named else tokens_of_one_transaction(tokens)
-    yield from attempt.join(checked, step)
+    yield from chain_step.join(attempt, checked, step)
     return attempt

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from aft import _telemetry
-from aft._flows import endings, outcomes
+from aft._flows import chain_step, endings, outcomes
 from aft._flows.attempt import Attempt
 from aft._flows.blocks import join
 from aft._flows.confirmation import as_objection, unshielded
@@ -63,7 +63,7 @@ def abort_all_tries(
         return
     # The abort of a first step ends each try of its id, also one whose tokens are not known here.
     attempt = Attempt(settings, sidecar, Level.READ_ATOMIC)
-    attempt.function = UNNAMED
+    chain_step.of(attempt).function = UNNAMED
     attempt.once = Options(dag.id, remember=options.remember).once()
     try:
         yield from require(settings, sidecar, "steps")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from aft._flows import outcomes
+from aft._flows import chain_step, outcomes
 from aft._flows.attempt import Attempt
 from aft._flows.confirmation import as_objection, is_decision, unshielded
-from aft._flows.sender import RUNNING, Phase
+from aft._flows.phases import RUNNING, Phase
 from aft._protocol.encoding import Sendable, parsed
 from aft._protocol.flow import Answer, Flow, Reply, Request
 from aft._wire import v1_pb2 as v1
@@ -27,7 +27,7 @@ def leave(attempt: Attempt, error: BaseException | None) -> Flow[None]:
         return
     try:
         if attempt.options.hands_on:
-            yield from attempt._hand_on()
+            yield from chain_step.hand_on(attempt)
         else:
             yield from attempt.commit()
     except GeneratorExit:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from aft import _telemetry, results
-from aft._flows import blocks, hand_over, nesting, outcomes, retries
+from aft._flows import blocks, chain_step, hand_over, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.options import Options
 from aft._flows.runs import Run
@@ -50,7 +50,7 @@ class Finish(Run):
         yield from retries.require(self._settings, self._sidecar, "steps", "finish")
         yield from options.check_features(self._settings, self._sidecar)
         yield from retries.outlasting(
-            self._settings, lambda: attempt.join(self._tokens, self._step), self._until
+            self._settings, lambda: chain_step.join(attempt, self._tokens, self._step), self._until
         )
         blocks.adopt_dag(attempt)
         # Earlier steps have read without the fence, so an earlier holder may have changed their keys.
@@ -60,7 +60,7 @@ class Finish(Run):
             attempt.read_fresh_from_now()
         yield from attempt.begin(self._keys, fence=options.fence)
         value = yield from self._run_function(attempt)
-        attempt.tell_dag()
+        chain_step.tell_dag(attempt)
         return value
 
     def _after_failure(

@@ -13,6 +13,7 @@ from aft._flows.attempt_options import AttemptOptions, of_run
 from aft._flows.confirmation import is_decision, unshielded
 from aft._flows.nesting import Block
 from aft._flows.options import WAIT_MAX_S, Options, checked_wait
+from aft._flows.phases import COMMITTED, RUNNING, Phase
 from aft._flows.retries import (
     advised_pause_s,
     count_tries,
@@ -21,7 +22,6 @@ from aft._flows.retries import (
     pause_s,
     single_errors,
 )
-from aft._flows.sender import COMMITTED, RUNNING, Phase
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.arguments import (
     distinct_keys,

@@ -9,7 +9,6 @@ Reads are repeatable. So after the first read, a value that was read or that wai
 
 from __future__ import annotations
 
-import enum
 import functools
 import threading
 import time
@@ -19,8 +18,9 @@ from typing import Any
 from aft import _telemetry
 from aft._flows import dead_letters, outcomes, retries
 from aft._flows.attempt_options import AttemptOptions
-from aft._flows.autonomous_commits import StepCommits
+from aft._flows.chain_step import ChainStep
 from aft._flows.key_uses import KeyUses
+from aft._flows.phases import RUNNING, Phase
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
 from aft._flows.steps import Step
@@ -76,22 +76,6 @@ BUSY_PAUSE_S = Poll(0.0005)
 """Pause between two looks whether another thread or task has sent the beginning or the buffer."""
 
 
-class Phase(enum.Enum):
-    """The state of an attempt, as its client knows it. The values complete "the transaction ..."."""
-
-    RUNNING = "is running"
-    RETURNED = "has ended with its function"
-    COMMITTED = "has committed"
-    ABORTED = "was aborted"
-    ENDING = "is committing or aborting, or was interrupted while it did"
-    UNKNOWN = "has sent its commit, and the outcome is not known"
-    HANDED_ON = "was handed on"
-
-
-# A global name is found faster than the member of an enum.
-RUNNING, ENDING, COMMITTED = Phase.RUNNING, Phase.ENDING, Phase.COMMITTED
-
-
 class Sender:
     """What an attempt has sent, and what it has not. Threads and tasks may share it."""
 
@@ -103,12 +87,8 @@ class Sender:
     """The attempt id. Empty until the attempt has begun."""
     node = ""
     traceparent = ""
-    first = ""
-    """In a later function of a DAG: the attempt id of the first function."""
-    branch = 0
-    """Tells parallel functions apart, if they share one attempt on the nodes of an older release."""
-    function: Step | None = None
-    """The function of a chain that the attempt runs. ``None`` in a plain transaction."""
+    chain: ChainStep | None = None
+    """The attempt as a function of a chain. ``None`` in a plain transaction."""
     keeps_open = False
     """Whether a failure ends only this run of a function, so that its tokens serve another run."""
     phase = Phase.RUNNING
@@ -123,8 +103,6 @@ class Sender:
     _has_waited = False
     _has_missing = False
     """Whether `_read` may have missing keys. They may appear, so they stay only until the next reply."""
-    _autonomous: StepCommits | None = None
-    """What the client has done beside this attempt. ``None`` in a plain transaction."""
     _writes = 0
     """Number of writes that have begun."""
     _written_bytes = 0
@@ -174,6 +152,16 @@ class Sender:
     def is_running(self) -> bool:
         """Whether the attempt takes reads and writes."""
         return self.phase is RUNNING
+
+    @property
+    def first(self) -> str:
+        """In a later function of a chain: the attempt id of the first function. Otherwise empty."""
+        return "" if self.chain is None else self.chain.first
+
+    @property
+    def function(self) -> Step | None:
+        """The function of a chain that the attempt runs. ``None`` in a plain transaction."""
+        return None if self.chain is None else self.chain.function
 
     @property
     def is_of_this_process(self) -> bool:
@@ -233,13 +221,13 @@ class Sender:
             not self.name
             or key in self.written
             or key in self._read
-            or (self._autonomous is not None and self._autonomous.concern_reads)
+            or (self.chain is not None and self.chain.needs_flow_to_read)
             or self.turns is not None
             or self.phase is not RUNNING
             or self.pid != NOTED_PID[0]
         ):
             return None
-        is_bare = not (self.branch or self.traceparent)
+        is_bare = not (self.traceparent or (self.chain is not None and self.chain.branch))
         return (self.name_field if is_bare else self.address()) + get_step(key)
 
     def note_read(self, key: str, value: bytes | None) -> None:
@@ -260,7 +248,7 @@ class Sender:
             or self.phase is not RUNNING
             or self.pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
-            or (self._autonomous is not None and self._autonomous.concern_reads)
+            or (self.chain is not None and self.chain.needs_flow_to_read)
         ):
             return None
         step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
@@ -307,7 +295,8 @@ class Sender:
         """Give the values for which a read needs no request."""
         limits = self.sidecar.limits
         # A parallel function may write any key, and the sidecar must see the reads to notice that.
-        if self.branch or limits is None or limits.reads_newest or time.monotonic() >= self.send_at_s:
+        shares_attempt = self.chain is not None and self.chain.branch
+        if shares_attempt or limits is None or limits.reads_newest or time.monotonic() >= self.send_at_s:
             return {}
         own = self.written.keys() & keys
         found = {key: self._read[key] for key in keys if key in self._read and key not in own}
@@ -449,7 +438,7 @@ class Sender:
                 self.sending.release()
 
     def _side_commits(self, seals: bool) -> bytes:
-        autonomous = self._autonomous
+        autonomous = None if self.chain is None else self.chain.commits
         if autonomous is None or not (seals or autonomous.concern_reads):
             return b""
         # A beginning names the whole session anyway.
@@ -541,8 +530,8 @@ class Sender:
         if not self.name:
             return self.beginning(wait_s)
         fields = self.name_field + ISOLATIONS[self.isolation]
-        if self.branch:
-            fields += BRANCH + self.branch.to_bytes(8, "little")
+        if self.chain is not None and self.chain.branch:
+            fields += BRANCH + self.chain.branch.to_bytes(8, "little")
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
         return fields
@@ -559,8 +548,9 @@ class Sender:
             fields += self.once_field
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
-        if self.function is not None and self.function.name:
-            fields += Request(function=self.function.message()).SerializeToString()
+        function = None if self.chain is None else self.chain.function
+        if function is not None and function.name:
+            fields += Request(function=function.message()).SerializeToString()
         if self.after:
             after = session_for(self.settings, self.after)
             return fields + Request(after=after).SerializeToString()

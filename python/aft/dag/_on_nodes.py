@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from aft._flows import endings
+from aft._flows import chain_step, endings
 from aft.client import Client
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown, TransactionAborted
 from aft.tokens import Token
@@ -39,7 +39,8 @@ def step(task: Task, client: Client[Any], call: Callable[[Transaction[Any]], Any
     try:
         with client.step(task.tokens) as txn:
             attempt = txn._attempt
-            attempt.branch = task.branch or attempt.branch
+            chain = chain_step.of(attempt)
+            chain.branch = task.branch or chain.branch
             # The plan aborts, and not this block. Otherwise a parallel function could report the
             # abort first, and the plan would retry in place of raising the real error.
             try:
