@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, client_override, dags, endings, nesting, runs, steps
+from aft._flows import autocommit, client_override, committing, dags, endings, nesting, runs, steps
 from aft._flows.attempt import Attempt
 from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
 from aft._flows.last_function import Finish
@@ -484,7 +484,7 @@ class Runner(Generic[V]):
                 return runs.run_and_commit(attempt, known(value), until), began
             until = max(until, settings.clock() + settings.commit_deadline_s)
             answer = self._answer(commit, outcome_wait_s(settings, until))
-            if isinstance(answer, BaseException) or not attempt.note_commit(answer):
+            if isinstance(answer, BaseException) or not committing.note_commit(attempt, answer):
                 return runs.end_after(attempt, value, commit, answer, until), began
             runs.check_is_stored(attempt, value, answer)
             return runs.result_of(attempt, value, 1)

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, endings, hand_over, maps, messages
+from aft._flows import blocks, chain_step, committing, endings, hand_over, maps, messages
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
 from aft._flows.counters import check_addition, check_increment
@@ -421,7 +421,7 @@ class Transaction(Generic[V]):
 
         Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
-        token = self._driver.drive(self._attempt.commit_early(also))
+        token = self._driver.drive(committing.commit_early(self._attempt, also))
         self._driver.call_back(self._attempt.take_callbacks())
         return token
 
@@ -557,7 +557,9 @@ class TransactionScope(Generic[V]):
             is_unnamed_step = self._hands_on and not (self._step and self._step.is_named)
             if self._driver.has_tasks and error is None and not is_unnamed_step:
                 self._driver.drive(endings.leave_tasks(block.attempt))
-            request = block.attempt.plain_commit() if error is None and not self._hands_on else None
+            request = (
+                committing.plain_commit(block.attempt) if error is None and not self._hands_on else None
+            )
             if request is None:
                 self._driver.drive(endings.leave(block.attempt, error))
             else:
@@ -582,7 +584,7 @@ class TransactionScope(Generic[V]):
             answer = self._driver.transport.transact(request, settings.first_outcome_s)
         except BaseException as error:
             answer = error
-        if not attempt.note_commit(answer):
+        if not committing.note_commit(attempt, answer):
             self._driver.drive(endings.leave_after(attempt, request, answer, until))
 
     def __del__(self) -> None:

@@ -5,27 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from aft._flows import chain_step, outcomes
+from aft._flows import chain_step
 from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
+from aft._flows.committing import Commit
 from aft._flows.operations import Operations
-from aft._flows.phases import COMMITTED, ENDING, RUNNING, Phase
+from aft._flows.phases import COMMITTED, RUNNING, Phase
 from aft._flows.sender import Sender
 from aft._flows.session import Session
 from aft._flows.settings import Settings
 from aft._flows.turns import Turns, nested_calls
-from aft._process import NOTED_PID
-from aft._protocol.encoding import (
-    COMMIT,
-    ONCE,
-    WANTS_ID,
-    Encoded,
-    Sendable,
-    field,
-    joined,
-    parsed,
-    serialized,
-)
-from aft._protocol.flow import Answer, Flow, Reply, Request
+from aft._protocol.flow import Flow, Request
 from aft._protocol.sidecar import (
     Sidecar,
 )
@@ -34,22 +23,13 @@ from aft.errors import (
     AftError,
     AlreadyCommitted,
     InvalidRequest,
-    OutcomeUnknown,
-    RetryableError,
     quoted,
 )
-from aft.ids import nonce_of
 from aft.policy import Level
 from aft.tokens import (
     Token,
-    Tokens,
-    as_tuple,
-    attempt_of_commit,
     commits_of,
-    is_sealed,
     session_of,
-    session_of_commit,
-    tokens_of_one_transaction,
 )
 
 T = TypeVar("T")
@@ -60,10 +40,8 @@ class Attempt(Operations):
 
     sessions: tuple[Token, ...] = ()
     """The sessions that the attempt reads."""
-    _commit: Sendable | None = None
+    commit: Commit | None = None
     """The commit, once it may have been sent."""
-    _commit_error: AftError | None = None
-    _commit_token = b""
     objection: AftError | None = None
     """Why the failure or the abort of the function does not stand."""
     _callbacks: Sequence[tuple[Callable[[], object], tuple[object, ...]]] = ()
@@ -153,7 +131,7 @@ class Attempt(Operations):
         if self.phase is Phase.HANDED_ON:
             return chain_step.token_to_hand_on(self)
         if self.phase is COMMITTED:
-            own = session_of(self._commit_token)
+            own = session_of(b"" if self.commit is None else self.commit.token)
             return Token.merge((*self.sessions, own)) if self.sessions else own
         if self.phase is Phase.ABORTED and self.keeps_open:
             why = "this step has failed or was aborted, so there is nothing to hand on"
@@ -197,136 +175,6 @@ class Attempt(Operations):
             why = f"the transaction that the nested call has joined {self.phase.value}"
             raise InvalidRequest(f"{why}: let the outermost function end it", self.id)
         return value
-
-    def commit_early(self, also: Tokens) -> Flow[Token]:
-        """Commit before the function has returned, with the branches that the tokens ``also`` name."""
-        is_pending = self.options.stores_result and self.options.serializer is not None
-        pending = v1.StoredResult(format=v1.RESULT_FORMAT_PENDING, is_optional=True)
-        yield from self.commit(as_tuple(also), None, pending if is_pending else None)
-        return self.token
-
-    def commit(
-        self,
-        branches: tuple[Token, ...] = (),
-        until: float | None = None,
-        result: v1.StoredResult | None = None,
-    ) -> Flow[Reply]:
-        """Commit, and repeat the commit until its outcome is known or the time is over."""
-        self.check_running()
-        if self._doubtful_writes or self._doubtful_calls:
-            self.check_writes()
-        if not self.name and self._commit is None and (self.id or branches):
-            # Somebody may have aborted the id that the function has learned.
-            yield from self.begin()
-        if branches:
-            tokens_of_one_transaction((Token(self.first or self.name, self.node), *branches))
-            self.isolation = chain_step.strongest(self.isolation, branches)
-            self.sessions += tuple(Token(commits=branch.commits) for branch in branches)
-        if not self.sending.acquire(False):
-            yield from self.wait_for_sender()
-        request = self._sealed(branches, result)
-        if until is None:
-            until = self.settings.clock() + self.settings.commit_deadline_s
-        try:
-            reply: Reply = yield request, outcomes.outcome_wait_s(self.settings, until)
-        except AftError as error:
-            return (yield from self._decide(request, error, until))
-        return reply if self.note_commit(reply) else (yield from self._decide(request, reply, until))
-
-    def plain_commit(self, result: v1.StoredResult | None = None) -> Encoded | None:
-        """Give the commit, if it needs no flow. `note_commit` must get the answer."""
-        if (
-            self.phase is not RUNNING
-            or self.pid != NOTED_PID[0]
-            or self._doubtful_writes
-            or self._doubtful_calls
-            or (self.id and not self.name)
-            or not self.sending.acquire(False)
-        ):
-            return None
-        return serialized(self._sealed((), result))
-
-    def _sealed(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
-        """Take no more writes, and give the commit. The caller has acquired `_sending`."""
-        try:
-            self.phase = ENDING
-            request = self._commit = self._commit or self._commit_request(branches, result)
-            return request
-        finally:
-            self.sending.release()
-
-    def note_commit(self, answer: Answer) -> bool:
-        """Take the answer to a commit, if it is a plain success."""
-        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
-            return False
-        self._note_committed(answer, answer.token, self.sidecar.is_local)
-        return True
-
-    def _note_committed(self, reply: Reply, token: bytes, is_local: bool) -> None:
-        if not self.name:
-            self.sidecar.keep_id(reply.next_id)
-            self.note_reply(reply)
-        if reply.warnings:
-            self.log_warnings(reply)
-        self._commit_token, self.phase = token, COMMITTED
-        self.settings.session.add(token, is_local)
-        if self._callbacks:
-            self.has_callbacks_due = True
-
-    def _decide(self, sent: Sendable, first: Reply | AftError | None, until: float) -> Flow[Reply]:
-        """Find the outcome of a commit whose ``first`` answer is no plain success."""
-        request = self._commit = parsed(sent)
-        try:
-            while True:
-                try:
-                    reply = yield from outcomes.decide(self.settings, request, self.id, until, first)
-                    if reply.HasField("error") or reply.replayed:
-                        self._check_is_winner(reply)
-                    break
-                except RetryableError as error:
-                    wait_s = self.pause_for_restart(error)
-                yield wait_s
-                first, until = None, max(until, self.settings.clock() + self.settings.commit_deadline_s)
-        except AftError as error:
-            self.phase = Phase.UNKNOWN if isinstance(error, OutcomeUnknown) else Phase.ABORTED
-            self._commit_error = error
-            raise
-        wrote_nothing = reply.replayed and session_of_commit(reply.token) is None
-        self._note_committed(reply, b"" if wrote_nothing else reply.token, is_local=False)
-        return reply
-
-    def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
-        end = COMMIT
-        if branches or result is not None:
-            nodes = dict.fromkeys(branch.node for branch in branches if not is_sealed(branch))
-            tokens = [str(branch) for branch in branches if is_sealed(branch)]
-            commit = v1.Commit(nodes=list(nodes), tokens=tokens, result=result)
-            end = Request(commit=commit).SerializeToString()
-        if not self.name:
-            # The client must know the id to ask for a lost reply.
-            self.tell_id()
-            end += WANTS_ID
-        elif self.options.stores_result and self.once is not None:
-            is_unchanged = self.once_field and self.once.id == self.id
-            end += (
-                self.once_field if is_unchanged else field(ONCE, self.once_in_use().SerializeToString())
-            )
-        writes = self._buffer_step(len(self._buffer)) if self._buffer else ()
-        return joined([self.address(), *writes, end])
-
-    def _check_is_winner(self, reply: Reply) -> None:
-        """Raise for a commit that has failed or is a replay, unless this attempt has taken effect."""
-        if reply.state != v1.STATE_COMMITTED or reply.error.code == "ID_REUSED":
-            raise self.error_of(reply, self.id)
-        # Only this client knows the id of a transaction in one request. Of attempt ids, the nonces
-        # count: a sidecar with tokens stores each owner's ids under other names.
-        if self.name and nonce_of(attempt_of_commit(reply.token)) != nonce_of(self.name):
-            self.failure_in(reply)
-            why = "another attempt at the transaction has taken effect, and this one has not"
-            if self.first:
-                why = "the transaction has committed already, so this run of the function has no effect"
-            done = AlreadyCommitted(why, self.id, session_of_commit(reply.token))
-            raise outcomes.with_result(done, reply)
 
     def once_in_use(self) -> v1.Once:
         """Name the work by the id in use, which may be a successor of the chosen one."""

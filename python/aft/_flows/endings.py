@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from aft._flows import chain_step, outcomes
+from aft._flows import chain_step, committing, outcomes
 from aft._flows.attempt import Attempt
 from aft._flows.confirmation import as_objection, is_decision, unshielded
 from aft._flows.phases import RUNNING, Phase
@@ -29,7 +29,7 @@ def leave(attempt: Attempt, error: BaseException | None) -> Flow[None]:
         if attempt.options.hands_on:
             yield from chain_step.hand_on(attempt)
         else:
-            yield from attempt.commit()
+            yield from committing.commit(attempt)
     except GeneratorExit:
         raise
     except BaseException as refused:
@@ -42,7 +42,7 @@ def leave_after(attempt: Attempt, request: Sendable, answer: Answer, until: floa
     try:
         if isinstance(answer, BaseException) and not isinstance(answer, AftError):
             raise answer
-        yield from attempt._decide(request, answer, until)
+        yield from committing.decide(attempt, request, answer, until)
     except GeneratorExit:
         raise
     except BaseException as refused:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from aft import _telemetry, results
-from aft._flows import dag_tries, endings, nesting, outcomes, retries
+from aft._flows import committing, dag_tries, endings, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import AttemptOptions, of_run
 from aft._flows.confirmation import is_decision, unshielded
@@ -379,14 +379,16 @@ def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[o
         raise
     if attempt.objection is not None:
         raise attempt.objection
-    is_early = attempt._commit is not None
-    if attempt._commit is not None and attempt.phase in (Phase.ENDING, Phase.UNKNOWN):
+    early = attempt.commit
+    is_early = early is not None
+    if early is not None and attempt.phase in (Phase.ENDING, Phase.UNKNOWN):
         # The function has ignored that the outcome of its commit is not known. Commit again.
-        attempt._commit = parsed(attempt._commit)
-        attempt.phase, attempt._commit.commit.is_repeated = Phase.RUNNING, bool(attempt.name)
-    elif attempt._commit_error is not None:
+        request = early.request = parsed(early.request)
+        request.commit.is_repeated = bool(attempt.name)
+        attempt.phase = RUNNING
+    elif early is not None and early.error is not None:
         # The function has ignored that its commit failed. The caller must not take this for success.
-        raise attempt._commit_error
+        raise early.error
     if attempt.phase is RUNNING:
         for failed in (*attempt._doubtful_writes.values(), *attempt._doubtful_calls.values()):
             # The function has ignored that a write failed. A retry repeats all writes.
@@ -399,11 +401,11 @@ def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[o
 
 
 def plain_end(attempt: Attempt, value: object) -> Encoded | None:
-    """Give the commit with a function's value, unless `run` has more to do than to send it."""
+    """Give the commit with a function's value, unless `run_and_commit` has more to do."""
     is_doubtful = attempt._doubtful_writes or attempt._doubtful_calls
     if attempt.phase is not RUNNING or attempt.objection is not None or is_doubtful:
         return None
-    return attempt.plain_commit(_stored_result(attempt, value, is_late=False))
+    return committing.plain_commit(attempt, _stored_result(attempt, value, is_late=False))
 
 
 def end_after(
@@ -412,7 +414,7 @@ def end_after(
     """Go on after an answer to `plain_end` that is no plain success."""
     if isinstance(answer, BaseException) and not isinstance(answer, AftError):
         raise answer
-    check_is_stored(attempt, value, (yield from attempt._decide(request, answer, until)))
+    check_is_stored(attempt, value, (yield from committing.decide(attempt, request, answer, until)))
     return value
 
 
@@ -431,7 +433,7 @@ def commit_dag(attempt: Attempt, value: object, until: float) -> Flow[Token]:
 def _commit_with(attempt: Attempt, value: object, until: float) -> Flow[None]:
     result = _stored_result(attempt, value, is_late=False)
     until = max(until, attempt.settings.clock() + attempt.settings.commit_deadline_s)
-    check_is_stored(attempt, value, (yield from attempt.commit((), until, result)))
+    check_is_stored(attempt, value, (yield from committing.commit(attempt, (), until, result)))
 
 
 def check_is_stored(attempt: Attempt, value: object, reply: Reply) -> None:
@@ -472,9 +474,9 @@ def _check_not_committed(attempt: Attempt, failure: BaseException) -> None:
     if attempt.phase is COMMITTED:
         why = f"the function has committed, and failed then: {failure}"
         raise AlreadyCommitted(why, attempt.id, attempt.token) from failure
-    if attempt.phase in (Phase.ENDING, Phase.UNKNOWN) and attempt._commit is not None:
+    if attempt.phase in (Phase.ENDING, Phase.UNKNOWN) and attempt.commit is not None:
         why = f"the function has sent its commit, and failed then: {failure}"
-        is_repeatable = outcomes.is_repeatable(parsed(attempt._commit))
+        is_repeatable = outcomes.is_repeatable(parsed(attempt.commit.request))
         raise OutcomeUnknown(why, attempt.id, attempt.name or None, is_repeatable) from failure
 
 

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, endings, hand_over, messages
+from aft._flows import blocks, chain_step, committing, endings, hand_over, messages
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
@@ -426,7 +426,7 @@ class AsyncTransaction(Generic[V]):
 
         Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
-        token = await self._driver.drive(self._attempt.commit_early(also))
+        token = await self._driver.drive(committing.commit_early(self._attempt, also))
         await self._driver.call_back(self._attempt.take_callbacks())
         return token
 
@@ -572,7 +572,9 @@ class AsyncTransactionScope(Generic[V]):
             is_unnamed_step = self._hands_on and not (self._step and self._step.is_named)
             if self._driver.has_tasks and error is None and not is_unnamed_step:
                 await self._driver.drive(endings.leave_tasks(block.attempt))
-            request = block.attempt.plain_commit() if error is None and not self._hands_on else None
+            request = (
+                committing.plain_commit(block.attempt) if error is None and not self._hands_on else None
+            )
             if request is None:
                 await self._driver.drive(endings.leave(block.attempt, error))
             else:
@@ -597,7 +599,7 @@ class AsyncTransactionScope(Generic[V]):
             answer = await self._driver.transact(request, settings.first_outcome_s)
         except BaseException as error:
             answer = error
-        if not attempt.note_commit(answer):
+        if not committing.note_commit(attempt, answer):
             await self._driver.drive(endings.leave_after(attempt, request, answer, until))
 
     def __del__(self) -> None:
