@@ -244,8 +244,8 @@ class Runner(Generic[V]):
         with _fenced(options, lock):
             run = Finish(self._settings, driver.transport, call, options, given, name)
             result = driver.drive(_telemetry.traced("aft.finish", run.flow()))
-        if last is not None:
-            driver.call_back(last.take_callbacks())
+        if last is not None and last.callbacks is not None:
+            driver.call_back(last.callbacks.take())
         return result
 
     def join(
@@ -466,8 +466,8 @@ class Runner(Generic[V]):
         else:
             run = runs.Run(settings, driver.transport, call, options)
             result = driver.drive(run.take_over(last, tried))
-        if last is not None and last.has_callbacks_due:
-            driver.call_back(last.take_callbacks())
+        if last is not None and last.callbacks is not None:
+            driver.call_back(last.callbacks.take())
         return result
 
     def _try_without_flow(

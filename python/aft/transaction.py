@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, committing, endings, hand_over, maps, messages
+from aft._flows import blocks, chain_step, committing, endings, hand_over, maps, messages, nested
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
 from aft._flows.counters import check_addition, check_increment
@@ -411,7 +411,7 @@ class Transaction(Generic[V]):
         an asyncio transaction may be asynchronous, too. In a step, the call raises ``InvalidRequest``.
         """
         calls.check_function(callback)
-        self._attempt.on_commit(callback)
+        nested.on_commit(self._attempt, callback)
 
     def commit(self, also: Tokens = ()) -> Token:
         """Commit now, before the end of the block. Returns the session token.
@@ -422,7 +422,8 @@ class Transaction(Generic[V]):
         Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
         token = self._driver.drive(committing.commit_early(self._attempt, also))
-        self._driver.call_back(self._attempt.take_callbacks())
+        if self._attempt.callbacks is not None:
+            self._driver.call_back(self._attempt.callbacks.take())
         return token
 
     def abort(self) -> None:
@@ -573,8 +574,8 @@ class TransactionScope(Generic[V]):
                 chain_step.tell_dag(block.attempt)
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
-        if block.attempt.has_callbacks_due:
-            self._driver.call_back(block.attempt.take_callbacks())
+        if block.attempt.callbacks is not None:
+            self._driver.call_back(block.attempt.callbacks.take())
 
     def _commit(self, attempt: Attempt, request: Encoded) -> None:
         settings = self._settings

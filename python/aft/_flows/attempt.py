@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TypeVar
 
 from aft._flows import chain_step
@@ -13,8 +13,6 @@ from aft._flows.phases import COMMITTED, RUNNING, Phase
 from aft._flows.sender import Sender
 from aft._flows.session import Session
 from aft._flows.settings import Settings
-from aft._flows.turns import Turns, nested_calls
-from aft._protocol.flow import Flow, Request
 from aft._protocol.sidecar import (
     Sidecar,
 )
@@ -44,9 +42,6 @@ class Attempt(Operations):
     """The commit, once it may have been sent."""
     objection: AftError | None = None
     """Why the failure or the abort of the function does not stand."""
-    _callbacks: Sequence[tuple[Callable[[], object], tuple[object, ...]]] = ()
-    """The callbacks of `on_commit`, each with the nested calls that have added it."""
-    has_callbacks_due = False
 
     def __init__(
         self,
@@ -59,8 +54,6 @@ class Attempt(Operations):
         Sender.__init__(self, settings, sidecar, isolation, options)
         if after:
             self.sessions, self.after = (Token.merge(after),), commits_of(after)
-        #: Nested calls that run, with ``None``, and those that have failed after a write.
-        self._doubtful_calls: dict[object, BaseException | None] = {}
 
     def lock(self, make: Callable[[], T]) -> T:
         """Give the lock by which the calls that write take turns. ``make`` makes one for the caller."""
@@ -99,22 +92,6 @@ class Attempt(Operations):
         """Note that a call of `note_call` has ended."""
         del self._doubtful_writes[call]
 
-    def on_commit(self, callback: Callable[[], object]) -> None:
-        """Keep a callback until the commit."""
-        self.check_running()
-        if self.options.hands_on:
-            why = "a callback cannot travel to the function that commits: use emit, or on_commit there"
-            raise InvalidRequest(why, self.id or None)
-        vars(self).setdefault("_callbacks", []).append((callback, nested_calls.get()))
-
-    def take_callbacks(self) -> list[Callable[[], object]]:
-        """Give the callbacks, once, after the commit of this very attempt."""
-        if not self.has_callbacks_due:
-            return []
-        self.has_callbacks_due = False
-        failed = vars(self).get("_failed_calls", set())
-        return [callback for callback, calls in self._callbacks if failed.isdisjoint(calls)]
-
     @property
     def has_committed(self) -> bool:
         """Whether the transaction id has taken effect."""
@@ -142,40 +119,6 @@ class Attempt(Operations):
             why = f"{self.phase.value}, so there is nothing to hand on"
         raise InvalidRequest(f"the transaction {why}", self.id)
 
-    def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
-        """Run a nested function as a part of this attempt, after the earlier ones beside it.
-
-        The sidecar cannot take back a part of an attempt. So the attempt does not commit while the
-        function runs, or if the function has failed after a write.
-        """
-        self.raise_level(isolation)
-        turns: Turns = self.turns or vars(self).setdefault("turns", Turns())
-        this, outer_calls, writes_before = turns.line_up(), nested_calls.get(), None
-        self._doubtful_calls[this] = None
-        nested_calls.set((*outer_calls, this))
-        try:
-            yield from turns.wait(this, self.options.turn_timeout_s)
-            writes_before = self._writes
-            if commits := commits_of(after):
-                yield from self.send([Request(after=commits).SerializeToString()])
-            self.sessions = (Token.merge((*self.sessions, *after)),)
-            value = yield from call
-        except BaseException as error:
-            self._doubtful_calls[this] = error
-            if writes_before in (None, self._writes):
-                del self._doubtful_calls[this]
-            if self._callbacks:
-                vars(self).setdefault("_failed_calls", set()).add(this)
-            raise
-        finally:
-            turns.leave(this)
-            nested_calls.set(outer_calls)
-        del self._doubtful_calls[this]
-        if not self.is_running:
-            why = f"the transaction that the nested call has joined {self.phase.value}"
-            raise InvalidRequest(f"{why}: let the outermost function end it", self.id)
-        return value
-
     def once_in_use(self) -> v1.Once:
         """Name the work by the id in use, which may be a successor of the chosen one."""
         once = self.once or v1.Once()
@@ -186,19 +129,24 @@ class Attempt(Operations):
             remember_ms=once.remember_ms,
         )
 
+    def doubts(self) -> tuple[BaseException | None, ...]:
+        """List the error of each write and nested call that has failed, or ``None`` while it runs."""
+        calls = () if self.nested is None else self.nested.doubtful.values()
+        return (*self._doubtful_writes.values(), *calls)
+
     def check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""
-        for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
+        for error in self.doubts():
             if isinstance(error, AlreadyCommitted) and error.id == self.id:
                 raise error
-        if self.interleaving is not None:
-            raise self.interleaving
+        if self.nested is not None and self.nested.interleaving is not None:
+            raise self.nested.interleaving
         for error in self._doubtful_writes.values():
             why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"
             raise InvalidRequest(
                 f"a write failed, so the transaction cannot commit the others: {why}", self.id
             )
-        for error in self._doubtful_calls.values():
+        for error in () if self.nested is None else self.nested.doubtful.values():
             why = f"failed after a write ({quoted(error)})" if error else "still runs"
             raise InvalidRequest(f"a nested call {why}, so the transaction cannot commit", self.id)

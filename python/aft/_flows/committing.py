@@ -65,7 +65,7 @@ def commit(
 ) -> Flow[Reply]:
     """Commit, and repeat the commit until its outcome is known or the time is over."""
     attempt.check_running()
-    if attempt._doubtful_writes or attempt._doubtful_calls:
+    if attempt._doubtful_writes or attempt.nested is not None:
         attempt.check_writes()
     if not attempt.name and attempt.commit is None and (attempt.id or branches):
         # Somebody may have aborted the id that the function has learned.
@@ -92,7 +92,7 @@ def plain_commit(attempt: Attempt, result: v1.StoredResult | None = None) -> Enc
         attempt.phase is not RUNNING
         or attempt.pid != NOTED_PID[0]
         or attempt._doubtful_writes
-        or attempt._doubtful_calls
+        or (attempt.nested is not None and attempt.nested.doubtful)
         or (attempt.id and not attempt.name)
         or not attempt.sending.acquire(False)
     ):
@@ -131,8 +131,8 @@ def _note_committed(attempt: Attempt, reply: Reply, token: bytes, is_local: bool
         attempt.commit.token = token
     attempt.phase = COMMITTED
     attempt.settings.session.add(token, is_local)
-    if attempt._callbacks:
-        attempt.has_callbacks_due = True
+    if attempt.callbacks is not None:
+        attempt.callbacks.are_due = True
 
 
 def decide(

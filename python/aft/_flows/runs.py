@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from aft import _telemetry, results
-from aft._flows import committing, dag_tries, endings, nesting, outcomes, retries
+from aft._flows import committing, dag_tries, endings, nested, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import AttemptOptions, of_run
 from aft._flows.confirmation import is_decision, unshielded
@@ -73,9 +73,9 @@ def run(
 
 def is_separate(settings: Settings, options: Options) -> bool:
     """Whether a call has a transaction of its own, also inside of another one."""
-    nested = _nested(settings, options)
+    choice = _nested(settings, options)
     # An id names a transaction, so a call with an id cannot be a part of another transaction.
-    return nested == "separate" or (nested == "join" and options.id is not None)
+    return choice == "separate" or (choice == "join" and options.id is not None)
 
 
 def _nested(settings: Settings, options: Options) -> str:
@@ -131,7 +131,9 @@ def _run_joined(
     if settings.is_fresh(options.fresh) and (options.fresh or not outer.is_fresh):
         yield from outer.require("fresh")
         outer.read_fresh_from_now()
-    value = yield from outer.nest(call_once(), settings.level(options.isolation), options.session())
+    value = yield from nested.nest(
+        outer, call_once(), settings.level(options.isolation), options.session()
+    )
     return Result(outer.tell_id(), value, False, 1, None, joined=True)
 
 
@@ -274,7 +276,8 @@ class Run:
             ):
                 return (yield from self._replay(one, attempt.replay, self._failures + has_run))
         self._failures += 1
-        self._awaits_turns = self._awaits_turns or attempt.interleaving is not None
+        if attempt.nested is not None and attempt.nested.interleaving is not None:
+            self._awaits_turns = True
         attempt.give_up()
         if attempt.name:
             self._last = None if is_aborted else (attempt, error)
@@ -390,7 +393,7 @@ def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[o
         # The function has ignored that its commit failed. The caller must not take this for success.
         raise early.error
     if attempt.phase is RUNNING:
-        for failed in (*attempt._doubtful_writes.values(), *attempt._doubtful_calls.values()):
+        for failed in attempt.doubts():
             # The function has ignored that a write failed. A retry repeats all writes.
             if failed is not None and retries.is_retryable(failed, begun=True):
                 raise failed
@@ -402,7 +405,7 @@ def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[o
 
 def plain_end(attempt: Attempt, value: object) -> Encoded | None:
     """Give the commit with a function's value, unless `run_and_commit` has more to do."""
-    is_doubtful = attempt._doubtful_writes or attempt._doubtful_calls
+    is_doubtful = attempt._doubtful_writes or (attempt.nested is not None and attempt.nested.doubtful)
     if attempt.phase is not RUNNING or attempt.objection is not None or is_doubtful:
         return None
     return committing.plain_commit(attempt, _stored_result(attempt, value, is_late=False))

@@ -88,13 +88,14 @@ class Scanner:
 
     def _note_listing(self, attempt: Attempt) -> None:
         """Note that a nested call reads the rest of the range."""
-        if attempt.turns is None:
+        calls = attempt.nested
+        if calls is None:
             return
         prefix, after, before = self._scan.prefix, self._scan.start_after, self._scan.end_before
-        if attempt.uses is not None:
-            attempt.uses.scanned.add((prefix, after, before))
+        if calls.uses is not None:
+            calls.uses.scanned.add((prefix, after, before))
         has_key = functools.partial(is_in_range, prefix, after, before)
-        attempt.note_nested(attempt.turns.note_listing(has_key), Use.READ)
+        attempt.note_nested(calls.turns.note_listing(has_key), Use.READ)
 
 
 def _checked_bound(bound: str | None, name: str, prefix: str) -> str:

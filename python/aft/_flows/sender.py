@@ -19,12 +19,11 @@ from aft import _telemetry
 from aft._flows import dead_letters, outcomes, retries
 from aft._flows.attempt_options import AttemptOptions
 from aft._flows.chain_step import ChainStep
-from aft._flows.key_uses import KeyUses
+from aft._flows.nested import Callbacks, NestedCalls
 from aft._flows.phases import RUNNING, Phase
 from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
 from aft._flows.steps import Step
-from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
 from aft._protocol.arguments import DELETION, UNLIMITED, Lifetime, checked_key
 from aft._protocol.encoding import (
@@ -89,6 +88,9 @@ class Sender:
     traceparent = ""
     chain: ChainStep | None = None
     """The attempt as a function of a chain. ``None`` in a plain transaction."""
+    nested: NestedCalls | None = None
+    """The calls that have joined the attempt, from the first one on."""
+    callbacks: Callbacks | None = None
     keeps_open = False
     """Whether a failure ends only this run of a function, so that its tokens serve another run."""
     phase = Phase.RUNNING
@@ -119,12 +121,6 @@ class Sender:
     """Fields that each request of the attempt has."""
     _changing: tuple[str, int, bool] | None = None
     """The key of the read-modify-write in progress, its thread, and whether the key is a prefix."""
-    turns: Turns | None = None
-    """The nested calls. Most attempts have none."""
-    uses: KeyUses | None = None
-    """The keys that the function has used since `record_uses`."""
-    interleaving: TransactionAborted | None = None
-    """Why the attempt cannot commit, if nested calls have overlapped."""
 
     def __init__(
         self, settings: Settings, sidecar: Sidecar, isolation: Level, options: AttemptOptions
@@ -222,7 +218,7 @@ class Sender:
             or key in self.written
             or key in self._read
             or (self.chain is not None and self.chain.needs_flow_to_read)
-            or self.turns is not None
+            or self.nested is not None
             or self.phase is not RUNNING
             or self.pid != NOTED_PID[0]
         ):
@@ -244,7 +240,7 @@ class Sender:
         """
         if (
             self._read
-            or self.turns is not None
+            or self.nested is not None
             or self.phase is not RUNNING
             or self.pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
@@ -330,7 +326,7 @@ class Sender:
             return False
         if self.phase is not RUNNING or self.pid != NOTED_PID[0]:
             self.check_running()
-        if self.turns is not None:
+        if self.nested is not None:
             self.note_nested((key,), Use.WRITE)
         self._writes += 1
         self._written_bytes += size
@@ -356,26 +352,11 @@ class Sender:
                 self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
                 return
 
-    def record_uses(self) -> None:
-        """Keep each further use of a key in `uses`."""
-        self.uses = KeyUses()
-        # With turns, no call takes a short cut past `note_nested`.
-        self.turns = self.turns or Turns()
-
     def note_nested(self, keys: Collection[str], kind: Use, relies_on_sum: bool = False) -> None:
         """Keep the attempt from committing if no order of its nested calls explains this use of keys."""
-        if self.uses is not None:
-            self.uses.note(keys, kind)
-        if self.turns is None or self.interleaving is not None:
-            return
-        if (key := self.turns.note_uses(keys, Use.WRITE if relies_on_sum else kind)) is not None:
-            why = (
-                "two nested calls of one transaction have overlapped, and each depends on the other "
-                f"(at the key {quoted(key)})"
-            )
-            # With the id, the error would say that the sidecar has ended the attempt.
-            self.interleaving = TransactionAborted(why)
-            self._doubtful_writes[self.turns] = self.interleaving
+        calls = self.nested
+        if calls is not None and (error := calls.note_use(keys, kind, relies_on_sum)) is not None:
+            self._doubtful_writes[calls] = error
 
     def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
         """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""

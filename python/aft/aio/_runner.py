@@ -243,8 +243,8 @@ class AsyncRunner(Generic[V]):
         with _fenced(options, lock):
             run = Finish(self._settings, driver.transport, call, options, given, name)
             result = await driver.drive(_telemetry.traced("aft.finish", run.flow()))
-        if last is not None:
-            await driver.call_back(last.take_callbacks())
+        if last is not None and last.callbacks is not None:
+            await driver.call_back(last.callbacks.take())
         return result
 
     def join(
@@ -467,8 +467,8 @@ class AsyncRunner(Generic[V]):
         else:
             run = runs.Run(settings, driver.transport, call, options)
             result = await driver.drive(run.take_over(last, tried))
-        if last is not None and last.has_callbacks_due:
-            await driver.call_back(last.take_callbacks())
+        if last is not None and last.callbacks is not None:
+            await driver.call_back(last.callbacks.take())
         return result
 
     async def _try_without_flow(

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, committing, endings, hand_over, messages
+from aft._flows import blocks, chain_step, committing, endings, hand_over, messages, nested
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
@@ -416,7 +416,7 @@ class AsyncTransaction(Generic[V]):
         an asyncio transaction may be asynchronous, too. In a step, the call raises ``InvalidRequest``.
         """
         calls.check_coroutine_function(callback)
-        self._attempt.on_commit(callback)
+        nested.on_commit(self._attempt, callback)
 
     async def commit(self, also: Tokens = ()) -> Token:
         """Commit now, before the end of the block. Returns the session token.
@@ -427,7 +427,8 @@ class AsyncTransaction(Generic[V]):
         Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
         token = await self._driver.drive(committing.commit_early(self._attempt, also))
-        await self._driver.call_back(self._attempt.take_callbacks())
+        if self._attempt.callbacks is not None:
+            await self._driver.call_back(self._attempt.callbacks.take())
         return token
 
     async def abort(self) -> None:
@@ -588,8 +589,8 @@ class AsyncTransactionScope(Generic[V]):
                 chain_step.tell_dag(block.attempt)
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
-        if block.attempt.has_callbacks_due:
-            await self._driver.call_back(block.attempt.take_callbacks())
+        if block.attempt.callbacks is not None:
+            await self._driver.call_back(block.attempt.callbacks.take())
 
     async def _commit(self, attempt: Attempt, request: Encoded) -> None:
         settings = self._settings

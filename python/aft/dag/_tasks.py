@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 
 from aft import _telemetry
-from aft._flows import client_override
+from aft._flows import client_override, nested
 from aft._flows.key_uses import KeyUses
 from aft._flows.session import Session, telling
 from aft._flows.settings import Settings
@@ -320,11 +320,10 @@ class Task:
         with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
             if self.fresh and "fresh" in client._driver.transport.features:
                 txn._attempt.read_fresh_from_now()
-            if self.reads == "row":
-                txn._attempt.record_uses()
+            uses = nested.record_uses(txn._attempt) if self.reads == "row" else None
             value = call(txn)
         try:
-            return value, txn.token, txn._attempt.uses
+            return value, txn.token, uses
         except InvalidRequest as error:
             why = f"{self.name} has returned, but {error.message}: raise an exception to end a plan"
             raise InvalidRequest(why, error.id) from None
