@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, client_override, counters, messages, nesting
+from aft._flows import autocommit, client_override, counters, messages, nesting, operations
 from aft._flows.consumers import Loop
 from aft._flows.locks import LockStatus, lock_status
 from aft._flows.messages import GroupStatus, Message, Peeker
@@ -322,7 +322,7 @@ class Client(Runner[V]):
         options.name, options.keys = f"update {checked_key(key)}", (key,) if id is not None else ()
 
         def change(txn: Transaction[V]) -> bytes | None:
-            return self._driver.drive(txn._attempt.update(key, function, lifetime, codec))
+            return self._driver.drive(operations.update(txn._attempt, key, function, lifetime, codec))
 
         with turn(self._driver.transport.address, key, checked_deadline(deadline)) as left_s:
             options.deadline = left_s

@@ -12,7 +12,17 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, committing, endings, hand_over, maps, messages, nested
+from aft._flows import (
+    blocks,
+    chain_step,
+    committing,
+    endings,
+    hand_over,
+    maps,
+    messages,
+    nested,
+    operations,
+)
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
 from aft._flows.counters import check_addition, check_increment
@@ -132,15 +142,15 @@ class Transaction(Generic[V]):
         """Read several keys in one round trip. ``fresh`` is that of `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
         if fresh and checked_fresh(fresh):
-            self._driver.drive(attempt.require("fresh"))
-            return self._driver.drive(attempt.get(distinct, self._codec, fresh))
+            self._driver.drive(operations.require_feature(attempt, "fresh"))
+            return self._driver.drive(operations.get(attempt, distinct, self._codec, fresh))
         return self._read(distinct)
 
     def _read(self, keys: Sequence[str]) -> dict[str, Any]:
         attempt = self._attempt
         request = attempt.plain_request(keys) if keys else None
         if request is None:
-            return self._driver.drive(attempt.get(keys, self._codec))
+            return self._driver.drive(operations.get(attempt, keys, self._codec))
         answer: Answer
         try:
             answer = self._driver.transport.transact(request, attempt.settings.deadline_s)
@@ -153,7 +163,7 @@ class Transaction(Generic[V]):
 
     def ttl(self, key: str) -> float | None:
         """Give a key's time to live in seconds: ``math.inf`` if it has no end, ``None`` if missing."""
-        return self._driver.drive(self._attempt.ttl(key))
+        return self._driver.drive(operations.ttl(self._attempt, key))
 
     def put(
         self,
@@ -180,8 +190,8 @@ class Transaction(Generic[V]):
         lifetime = UNLIMITED if is_plain else lifetime_of(ttl, expires_at, keep_ttl)
         if expected is not ANY_VALUE:
             self._put_if(key, value, expected, lifetime)
-        elif not self._attempt.buffers(key, value, lifetime, self._codec):
-            self._in_turn(self._attempt.put({key: value}, lifetime, self._codec))
+        elif not operations.buffers(self._attempt, key, value, lifetime, self._codec):
+            self._in_turn(operations.put(self._attempt, {key: value}, lifetime, self._codec))
 
     def _in_turn(self, write: Flow[T]) -> T:
         """Make a call that writes, after the earlier ones of other tasks and threads."""
@@ -194,7 +204,9 @@ class Transaction(Generic[V]):
             attempt.note_return(call)
 
     def _put_if(self, key: str, value: object, expected: object, lifetime: Lifetime) -> None:
-        if not self._in_turn(self._attempt.put_if(key, value, expected, lifetime, self._codec)):
+        if not self._in_turn(
+            operations.put_if(self._attempt, key, value, expected, lifetime, self._codec)
+        ):
             why = f"the key {quoted(key)} does not have the expected value"
             raise about_key(UnexpectedValue(why, self._attempt.tell_id()), key)
 
@@ -211,7 +223,7 @@ class Transaction(Generic[V]):
         The commit raises ``Conflict`` if the key has got a value since.
         """
         lifetime = lifetime_of(ttl, expires_at)
-        return self._in_turn(self._attempt.put_if(key, value, None, lifetime, self._codec))
+        return self._in_turn(operations.put_if(self._attempt, key, value, None, lifetime, self._codec))
 
     def put_many(
         self,
@@ -227,9 +239,11 @@ class Transaction(Generic[V]):
         commit. It can still commit after an ``InvalidRequest`` for a single key.
         """
         is_plain = ttl is None and expires_at is None and not keep_ttl
-        if is_plain and self._attempt.buffers_all(writes, self._codec):
+        if is_plain and operations.buffers_all(self._attempt, writes, self._codec):
             return
-        self._in_turn(self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec))
+        self._in_turn(
+            operations.put(self._attempt, writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
+        )
 
     def delete(self, key: str) -> None:
         """Delete one key. Afterwards it reads as if it never had a value."""
@@ -237,7 +251,7 @@ class Transaction(Generic[V]):
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys."""
-        self._in_turn(self._attempt.delete(keys))
+        self._in_turn(operations.delete(self._attempt, keys))
 
     def increment(
         self, key: str, by: int = 1, *, ttl: float | None = None, keep_ttl: bool = False
@@ -250,7 +264,9 @@ class Transaction(Generic[V]):
         The sum is a read of the key. If you do not need the sum, `add` avoids the conflicts.
         """
         check_increment(self._codec)
-        return self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
+        return self._in_turn(
+            operations.increment(self._attempt, key, by, lifetime_of(ttl, None, keep_ttl))
+        )
 
     def add(
         self,
@@ -273,7 +289,7 @@ class Transaction(Generic[V]):
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
         check_addition(self._codec)
-        self._in_turn(self._attempt.add(key, by, at_least, at_most, lifetime))
+        self._in_turn(operations.add(self._attempt, key, by, at_least, at_most, lifetime))
 
     def update(
         self,
@@ -289,7 +305,7 @@ class Transaction(Generic[V]):
         least update-atomic, so no other update is lost. ``ttl`` and ``keep_ttl`` are those of `put`.
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
-        data = self._in_turn(self._attempt.update(key, function, lifetime, self._codec))
+        data = self._in_turn(operations.update(self._attempt, key, function, lifetime, self._codec))
         return None if data is None else decoded(self._codec, key, data)
 
     @overload
@@ -384,11 +400,11 @@ class Transaction(Generic[V]):
         it blocks no other message.
         """
         step = messages.emit_step(topic, payload, key, delay, at)
-        return self._in_turn(self._attempt.change_queue(step))
+        return self._in_turn(operations.change_queue(self._attempt, step))
 
     def cancel(self, topic: str, message_id: str) -> None:
         """Delete a message that was emitted with ``delay`` or ``at``. It may be gone already."""
-        self._in_turn(self._attempt.change_queue(messages.cancel_step(topic, message_id)))
+        self._in_turn(operations.change_queue(self._attempt, messages.cancel_step(topic, message_id)))
 
     def ack(self, message: Message) -> None:
         """Acknowledge a message with the commit, so that the transaction takes effect once for it.
@@ -400,7 +416,7 @@ class Transaction(Generic[V]):
         Raises ``InvalidRequest`` with the reason ``message_acknowledged`` if the message's own loop or
         `Client.ack` has acknowledged it.
         """
-        self._in_turn(self._attempt.change_queue(messages.ack_step(message)))
+        self._in_turn(operations.change_queue(self._attempt, messages.ack_step(message)))
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call a function once, after the commit. In a nested call, this is the outermost commit.

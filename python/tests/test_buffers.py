@@ -11,7 +11,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._flows.sender import Sender
+from aft._flows import operations
 from aft._protocol import sidecar as _sidecar
 from aft._protocol.encoding import parsed
 from aft._protocol.sidecar import BUFFER_BYTES_MAX, BUFFER_KEYS_MAX, SILENCE_MAX_S
@@ -139,14 +139,14 @@ def test_a_function_goes_on_after_its_own_write_was_no_number(start):
 
 @pytest.mark.parametrize("count", [4, 40])
 def test_writes_that_a_signal_interrupts_do_not_commit_in_part(start, monkeypatch, count):
-    client, buffers = start(), Sender.buffers
+    client, buffers = start(), operations.buffers
 
-    def interrupted(self, *write, **options):
-        if len(self.written) == 2:
+    def interrupted(attempt, *write, **options):
+        if len(attempt.written) == 2:
             raise TimeoutError
-        return buffers(self, *write, **options)
+        return buffers(attempt, *write, **options)
 
-    monkeypatch.setattr(Sender, "buffers", interrupted)
+    monkeypatch.setattr(operations, "buffers", interrupted)
     with pytest.raises(aft.InvalidRequest, match="a write failed"), client.transaction() as txn:
         txn.get("other")
         with pytest.raises(TimeoutError):

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import aft
-from aft._flows import turns
+from aft._flows import operations, turns
 from aft.testing import FakeAft
 
 
@@ -31,13 +31,13 @@ def patience(monkeypatch):
 @pytest.fixture
 def slow_deletes(monkeypatch):
     """Let other threads run between a read and its delete."""
-    delete = aft._flows.operations.Operations.delete
+    delete = operations.delete
 
     def slowly(attempt, keys):
         time.sleep(0.005)
         return delete(attempt, keys)
 
-    monkeypatch.setattr(aft._flows.operations.Operations, "delete", slowly)
+    monkeypatch.setattr(operations, "delete", slowly)
 
 
 def together(call, count=4):

@@ -8,7 +8,6 @@ from typing import TypeVar
 from aft._flows import chain_step
 from aft._flows.attempt_options import OF_BLOCK, AttemptOptions
 from aft._flows.committing import Commit
-from aft._flows.operations import Operations
 from aft._flows.phases import COMMITTED, RUNNING, Phase
 from aft._flows.sender import Sender
 from aft._flows.session import Session
@@ -33,7 +32,7 @@ from aft.tokens import (
 T = TypeVar("T")
 
 
-class Attempt(Operations):
+class Attempt(Sender):
     """An attempt, with the flows that end it."""
 
     sessions: tuple[Token, ...] = ()

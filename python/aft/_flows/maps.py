@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from aft._flows import operations
 from aft._flows.attempt import Attempt
 from aft._flows.scans import Scanner
 from aft._protocol.arguments import UNLIMITED
@@ -16,12 +17,12 @@ MISSING: Any = object()
 
 def take(attempt: Attempt, key: str, decode: Callable[[bytes], Any], fresh: bool) -> Flow[Any]:
     """Delete a key and give its value; `MISSING` if there is none."""
-    with attempt.undisturbed(key):
-        data = (yield from attempt.get([key], fresh=fresh))[key]
+    with operations.undisturbed(attempt, key):
+        data = (yield from operations.get(attempt, [key], fresh=fresh))[key]
         if data is None:
             return MISSING
         value = decode(data)
-        yield from attempt.delete([key])
+        yield from operations.delete(attempt, [key])
     return value
 
 
@@ -29,28 +30,28 @@ def take_first(
     attempt: Attempt, prefix: str, codec: Codec[Any], fresh: bool
 ) -> Flow[tuple[str, Any] | None]:
     """Delete the first key with a prefix, and give it with its value."""
-    with attempt.undisturbed(prefix, is_prefix=True):
+    with operations.undisturbed(attempt, prefix, is_prefix=True):
         for key, value in (yield from _scan(attempt, Scanner(prefix, None, 1, True, codec, fresh))):
-            yield from attempt.delete([key])
+            yield from operations.delete(attempt, [key])
             return key, value
     return None
 
 
 def set_default(attempt: Attempt, key: str, default: Any, codec: Codec[Any], fresh: bool) -> Flow[Any]:
     """Write a key if it is missing. Gives its value."""
-    with attempt.undisturbed(key):
-        data = (yield from attempt.get([key], fresh=fresh))[key]
+    with operations.undisturbed(attempt, key):
+        data = (yield from operations.get(attempt, [key], fresh=fresh))[key]
         if data is not None:
             return decoded(codec, key, data)
-        yield from attempt.put({key: encoded(codec, key, default)}, UNLIMITED, BYTES)
+        yield from operations.put(attempt, {key: encoded(codec, key, default)}, UNLIMITED, BYTES)
     return default
 
 
 def clear(attempt: Attempt, prefix: str, fresh: bool) -> Flow[None]:
     """Delete all keys with a prefix."""
-    with attempt.undisturbed(prefix, is_prefix=True):
+    with operations.undisturbed(attempt, prefix, is_prefix=True):
         keys = yield from _scan(attempt, Scanner(prefix, None, None, False, BYTES, fresh))
-        yield from attempt.delete(keys)
+        yield from operations.delete(attempt, keys)
 
 
 def _scan(attempt: Attempt, scanner: Scanner) -> Flow[list[Any]]:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from aft import _telemetry, results
-from aft._flows import committing, dag_tries, endings, nested, nesting, outcomes, retries
+from aft._flows import committing, dag_tries, endings, nested, nesting, operations, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.attempt_options import AttemptOptions, of_run
 from aft._flows.confirmation import is_decision, unshielded
@@ -121,7 +121,7 @@ def _run_joined(
 
     def call_once() -> Flow[Any]:
         if options.fence:
-            yield from outer.require("locks")
+            yield from operations.require_feature(outer, "locks")
             yield from outer.begin(fence=options.fence)
         return (yield lambda: call(outer))
 
@@ -129,7 +129,7 @@ def _run_joined(
     options.once()
     # A fresh transaction is as fresh as its beginning. That is enough only for the client's default.
     if settings.is_fresh(options.fresh) and (options.fresh or not outer.is_fresh):
-        yield from outer.require("fresh")
+        yield from operations.require_feature(outer, "fresh")
         outer.read_fresh_from_now()
     value = yield from nested.nest(
         outer, call_once(), settings.level(options.isolation), options.session()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
-from aft._flows import autocommit, retries
+from aft._flows import autocommit, operations, retries
 from aft._flows.attempt import Attempt
 from aft._flows.key_uses import is_in_range
 from aft._flows.precedence import Use
@@ -66,11 +66,11 @@ class Scanner:
             page = (yield from autocommit.read(settings, source, fields, self._fresh)).results[0]
         else:
             if is_range:
-                yield from source.require("ranges")
+                yield from operations.require_feature(source, "ranges")
             if self._fresh:
-                yield from source.require("fresh")
+                yield from operations.require_feature(source, "fresh")
             self._note_listing(source)
-            page = yield from source.step(step, bool(self._fresh))
+            page = yield from operations.read_step(source, step, bool(self._fresh))
             # The page may show what another call has written meanwhile.
             self._note_listing(source)
         if self._scan.reverse:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import functools
 import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from aft import _telemetry
@@ -25,7 +25,7 @@ from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
 from aft._flows.steps import Step
 from aft._process import NOTED_PID, pid
-from aft._protocol.arguments import DELETION, UNLIMITED, Lifetime, checked_key
+from aft._protocol.arguments import DELETION, Lifetime
 from aft._protocol.encoding import (
     AGE_MS,
     ATTEMPT,
@@ -46,9 +46,8 @@ from aft._protocol.encoding import (
 )
 from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
 from aft._protocol.replies import error_of, values_of
-from aft._protocol.sidecar import SILENCE_MAX_S, WRITE_BYTES, Bounds, Sidecar
+from aft._protocol.sidecar import SILENCE_MAX_S, Bounds, Sidecar
 from aft._wire import v1_pb2 as v1
-from aft.codecs import BYTES, Codec
 from aft.errors import (
     AftError,
     InvalidRequest,
@@ -64,12 +63,6 @@ KEPT_KEYS_MAX = 64
 
 KEPT_VALUE_BYTES_MAX = 16 << 10
 """A larger value is not kept for repeated reads."""
-
-FEW_WRITES_MAX = 16
-"""The most writes of one call that are buffered one by one. If one cannot wait, all are made again."""
-
-PLAIN_KEY_LENGTH_MAX = 128
-"""Each store takes a key of this many characters. The sidecar judges a longer key at once."""
 
 BUSY_PAUSE_S = Poll(0.0005)
 """Pause between two looks whether another thread or task has sent the beginning or the buffer."""
@@ -287,59 +280,6 @@ class Sender:
                 self.note_read(key, value)
         return found
 
-    def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
-        """Give the values for which a read needs no request."""
-        limits = self.sidecar.limits
-        # A parallel function may write any key, and the sidecar must see the reads to notice that.
-        shares_attempt = self.chain is not None and self.chain.branch
-        if shares_attempt or limits is None or limits.reads_newest or time.monotonic() >= self.send_at_s:
-            return {}
-        own = self.written.keys() & keys
-        found = {key: self._read[key] for key in keys if key in self._read and key not in own}
-        for key, value, lifetime, _ in self._buffer[::-1] if own else ():
-            if key in own:
-                own.remove(key)
-                if lifetime is DELETION or not lifetime:
-                    found[key] = None if lifetime else value
-                if not own:
-                    break
-        return found
-
-    def buffers(
-        self, key: str, value: Any, lifetime: Lifetime, codec: Codec[Any], is_in_turn: bool = False
-    ) -> bool:
-        """Put a write into the buffer, if it can wait there. Otherwise the caller uses `put`."""
-        limits, written, now_s = self.sidecar.limits, self.written, time.monotonic()
-        if limits is None or codec is not BYTES or type(value) is not bytes or now_s >= self.send_at_s:
-            return False
-        if self._changing is not None and not is_in_turn:
-            return False
-        size = len(checked_key(key)) * 4 + len(value) + WRITE_BYTES
-        if (
-            len(key) > PLAIN_KEY_LENGTH_MAX
-            or (
-                self._written_bytes + size > limits.harmless_bytes
-                and not self._has_room(limits, value, size)
-            )
-            or (lifetime and "keep_ttl" in lifetime and key in written)
-        ):
-            return False
-        if self.phase is not RUNNING or self.pid != NOTED_PID[0]:
-            self.check_running()
-        if self.nested is not None:
-            self.note_nested((key,), Use.WRITE)
-        self._writes += 1
-        self._written_bytes += size
-        self._buffered_bytes += size
-        written[key] = lifetime is DELETION
-        self._buffer.append((key, value, lifetime, now_s))
-        if self.phase is not RUNNING:
-            # Another thread has sent the commit meanwhile, perhaps without this write.
-            self.check_running()
-        if self._changing is not None:
-            self._note_overlap((key,))
-        return True
-
     def _note_overlap(self, keys: Collection[str]) -> None:
         """Keep the attempt from committing if a write has come between another call's read and write."""
         changing = self._changing
@@ -357,23 +297,6 @@ class Sender:
         calls = self.nested
         if calls is not None and (error := calls.note_use(keys, kind, relies_on_sum)) is not None:
             self._doubtful_writes[calls] = error
-
-    def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
-        """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""
-        if type(writes) is not dict or not 0 < len(writes) <= FEW_WRITES_MAX:
-            return False
-        try:
-            for key, value in writes.items():
-                if not self.buffers(key, value, UNLIMITED, codec):
-                    return False
-        except AftError:
-            # `put` raises the error again, and notes that the transaction must not commit.
-            return False
-        except BaseException as error:
-            # A signal has interrupted the loop, and only some of the writes wait.
-            self._doubtful_writes[object()] = error
-            raise
-        return True
 
     def _has_room(self, limits: Bounds, value: bytes, size: int) -> bool:
         """Whether a further write fits into the buffer, into one request, and into the transaction."""

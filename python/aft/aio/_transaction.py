@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, committing, endings, hand_over, messages, nested
+from aft._flows import blocks, chain_step, committing, endings, hand_over, messages, nested, operations
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
@@ -133,15 +133,15 @@ class AsyncTransaction(Generic[V]):
         """Read several keys in one round trip. ``fresh`` is that of `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
         if fresh and checked_fresh(fresh):
-            await self._driver.drive(attempt.require("fresh"))
-            return await self._driver.drive(attempt.get(distinct, self._codec, fresh))
+            await self._driver.drive(operations.require_feature(attempt, "fresh"))
+            return await self._driver.drive(operations.get(attempt, distinct, self._codec, fresh))
         return await self._read(distinct)
 
     async def _read(self, keys: Sequence[str]) -> dict[str, Any]:
         attempt = self._attempt
         request = attempt.plain_request(keys) if keys else None
         if request is None:
-            return await self._driver.drive(attempt.get(keys, self._codec))
+            return await self._driver.drive(operations.get(attempt, keys, self._codec))
         answer: Answer
         try:
             answer = await self._driver.transact(request, attempt.settings.deadline_s)
@@ -154,7 +154,7 @@ class AsyncTransaction(Generic[V]):
 
     async def ttl(self, key: str) -> float | None:
         """Give a key's time to live in seconds: ``math.inf`` if it has no end, ``None`` if missing."""
-        return await self._driver.drive(self._attempt.ttl(key))
+        return await self._driver.drive(operations.ttl(self._attempt, key))
 
     async def put(
         self,
@@ -181,8 +181,8 @@ class AsyncTransaction(Generic[V]):
         lifetime = UNLIMITED if is_plain else lifetime_of(ttl, expires_at, keep_ttl)
         if expected is not ANY_VALUE:
             await self._put_if(key, value, expected, lifetime)
-        elif not self._attempt.buffers(key, value, lifetime, self._codec):
-            await self._in_turn(self._attempt.put({key: value}, lifetime, self._codec))
+        elif not operations.buffers(self._attempt, key, value, lifetime, self._codec):
+            await self._in_turn(operations.put(self._attempt, {key: value}, lifetime, self._codec))
 
     async def _in_turn(self, write: Flow[T]) -> T:
         """Make a call that writes, after the earlier ones of other tasks and threads."""
@@ -195,7 +195,9 @@ class AsyncTransaction(Generic[V]):
             attempt.note_return(call)
 
     async def _put_if(self, key: str, value: object, expected: object, lifetime: Lifetime) -> None:
-        if not await self._in_turn(self._attempt.put_if(key, value, expected, lifetime, self._codec)):
+        if not await self._in_turn(
+            operations.put_if(self._attempt, key, value, expected, lifetime, self._codec)
+        ):
             why = f"the key {quoted(key)} does not have the expected value"
             raise about_key(UnexpectedValue(why, self._attempt.tell_id()), key)
 
@@ -212,7 +214,9 @@ class AsyncTransaction(Generic[V]):
         The commit raises ``Conflict`` if the key has got a value since.
         """
         lifetime = lifetime_of(ttl, expires_at)
-        return await self._in_turn(self._attempt.put_if(key, value, None, lifetime, self._codec))
+        return await self._in_turn(
+            operations.put_if(self._attempt, key, value, None, lifetime, self._codec)
+        )
 
     async def put_many(
         self,
@@ -228,10 +232,10 @@ class AsyncTransaction(Generic[V]):
         commit. It can still commit after an ``InvalidRequest`` for a single key.
         """
         is_plain = ttl is None and expires_at is None and not keep_ttl
-        if is_plain and self._attempt.buffers_all(writes, self._codec):
+        if is_plain and operations.buffers_all(self._attempt, writes, self._codec):
             return
         await self._in_turn(
-            self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
+            operations.put(self._attempt, writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
         )
 
     async def delete(self, key: str) -> None:
@@ -240,7 +244,7 @@ class AsyncTransaction(Generic[V]):
 
     async def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys."""
-        await self._in_turn(self._attempt.delete(keys))
+        await self._in_turn(operations.delete(self._attempt, keys))
 
     async def increment(
         self, key: str, by: int = 1, *, ttl: float | None = None, keep_ttl: bool = False
@@ -253,7 +257,9 @@ class AsyncTransaction(Generic[V]):
         The sum is a read of the key. If you do not need the sum, `add` avoids the conflicts.
         """
         check_increment(self._codec)
-        return await self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
+        return await self._in_turn(
+            operations.increment(self._attempt, key, by, lifetime_of(ttl, None, keep_ttl))
+        )
 
     async def add(
         self,
@@ -276,7 +282,7 @@ class AsyncTransaction(Generic[V]):
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
         check_addition(self._codec)
-        await self._in_turn(self._attempt.add(key, by, at_least, at_most, lifetime))
+        await self._in_turn(operations.add(self._attempt, key, by, at_least, at_most, lifetime))
 
     async def update(
         self,
@@ -292,7 +298,9 @@ class AsyncTransaction(Generic[V]):
         least update-atomic, so no other update is lost. ``ttl`` and ``keep_ttl`` are those of `put`.
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
-        data = await self._in_turn(self._attempt.update(key, function, lifetime, self._codec))
+        data = await self._in_turn(
+            operations.update(self._attempt, key, function, lifetime, self._codec)
+        )
         return None if data is None else decoded(self._codec, key, data)
 
     @overload
@@ -389,11 +397,13 @@ class AsyncTransaction(Generic[V]):
         it blocks no other message.
         """
         step = messages.emit_step(topic, payload, key, delay, at)
-        return await self._in_turn(self._attempt.change_queue(step))
+        return await self._in_turn(operations.change_queue(self._attempt, step))
 
     async def cancel(self, topic: str, message_id: str) -> None:
         """Delete a message that was emitted with ``delay`` or ``at``. It may be gone already."""
-        await self._in_turn(self._attempt.change_queue(messages.cancel_step(topic, message_id)))
+        await self._in_turn(
+            operations.change_queue(self._attempt, messages.cancel_step(topic, message_id))
+        )
 
     async def ack(self, message: Message) -> None:
         """Acknowledge a message with the commit, so that the transaction takes effect once for it.
@@ -405,7 +415,7 @@ class AsyncTransaction(Generic[V]):
         Raises ``InvalidRequest`` with the reason ``message_acknowledged`` if the message's own loop or
         `AsyncClient.ack` has acknowledged it.
         """
-        await self._in_turn(self._attempt.change_queue(messages.ack_step(message)))
+        await self._in_turn(operations.change_queue(self._attempt, messages.ack_step(message)))
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call a function once, after the commit. In a nested call, this is the outermost commit.
