@@ -10,7 +10,17 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, client_override, committing, dags, endings, nesting, runs, steps
+from aft._flows import (
+    autocommit,
+    client_override,
+    committing,
+    dags,
+    endings,
+    fast_path,
+    nesting,
+    runs,
+    steps,
+)
 from aft._flows.attempt import Attempt
 from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
 from aft._flows.last_function import Finish
@@ -493,10 +503,10 @@ class Runner(Generic[V]):
 
     def _begin_without_flow(self, attempt: Attempt) -> Flow[Any] | None:
         """Send the beginning. Gives the rest of it, unless it is a plain success."""
-        request, within_s = attempt.plain_beginning(DUPLICATE_WAIT_S), self._settings.deadline_s
+        request, within_s = attempt.beginning(DUPLICATE_WAIT_S), self._settings.deadline_s
         try:
             answer = self._answer(request, within_s + DUPLICATE_WAIT_S)
-            return attempt.note_beginning(request, answer, DUPLICATE_WAIT_S)
+            return fast_path.note_beginning(attempt, request, answer, DUPLICATE_WAIT_S)
         except BaseException as error:
             return known(None, error)
 

@@ -17,6 +17,7 @@ from aft._flows import (
     chain_step,
     committing,
     endings,
+    fast_path,
     hand_over,
     maps,
     messages,
@@ -128,7 +129,7 @@ class Transaction(Generic[V]):
         if fresh:
             return (self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
-        request = attempt.plain_read(checked_key(key))
+        request = fast_path.plain_read(attempt, checked_key(key))
         if request is None:
             value: V | None = (self._read((key,)))[key]
         else:
@@ -148,7 +149,7 @@ class Transaction(Generic[V]):
 
     def _read(self, keys: Sequence[str]) -> dict[str, Any]:
         attempt = self._attempt
-        request = attempt.plain_request(keys) if keys else None
+        request = fast_path.plain_request(attempt, keys) if keys else None
         if request is None:
             return self._driver.drive(operations.get(attempt, keys, self._codec))
         answer: Answer
@@ -156,9 +157,9 @@ class Transaction(Generic[V]):
             answer = self._driver.transport.transact(request, attempt.settings.deadline_s)
         except BaseException as error:
             answer = error
-        found = attempt.note_values(request, answer)
+        found = fast_path.note_values(attempt, request, answer)
         if found is None:
-            found = self._driver.drive(attempt.values_after(request, answer))
+            found = self._driver.drive(fast_path.values_after(attempt, request, answer))
         return found if self._codec is BYTES else decoded_values(found, self._codec)
 
     def ttl(self, key: str) -> float | None:

@@ -13,7 +13,6 @@ import functools
 import threading
 import time
 from collections.abc import Collection, Sequence
-from typing import Any
 
 from aft import _telemetry
 from aft._flows import dead_letters, outcomes, retries
@@ -39,7 +38,6 @@ from aft._protocol.encoding import (
     Encoded,
     field,
     get_many_step,
-    get_step,
     joined,
     put_step,
     varint,
@@ -189,35 +187,9 @@ class Sender:
         if keys:
             self._read, self._has_missing = values_of(reply.results[-1]), True
 
-    def plain_beginning(self, wait_s: float) -> bytes:
-        """Give the beginning of an attempt that no other thread knows, for `note_beginning`."""
-        return self.beginning(wait_s)
-
-    def note_beginning(self, request: bytes, answer: Answer, wait_s: float) -> Flow[Any] | None:
-        """Take the answer to `plain_beginning`. Gives a flow if it is no plain success."""
-        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
-            return self.await_reply(request, 0, wait_s, answer)
-        self.note_reply(answer)
-        return None
-
     def _forget_missing(self) -> None:
         self._read = {key: value for key, value in self._read.copy().items() if value is not None}
         self._has_missing = False
-
-    def plain_read(self, key: str) -> bytes | None:
-        """Give the request for a key, if the read needs nothing else. `note_read` takes the answer."""
-        if (
-            not self.name
-            or key in self.written
-            or key in self._read
-            or (self.chain is not None and self.chain.needs_flow_to_read)
-            or self.nested is not None
-            or self.phase is not RUNNING
-            or self.pid != NOTED_PID[0]
-        ):
-            return None
-        is_bare = not (self.traceparent or (self.chain is not None and self.chain.branch))
-        return (self.name_field if is_bare else self.address()) + get_step(key)
 
     def note_read(self, key: str, value: bytes | None) -> None:
         """Keep the value of a key for repeated reads."""
@@ -225,50 +197,6 @@ class Sender:
             self._forget_missing()
         if value is not None and len(value) <= KEPT_VALUE_BYTES_MAX and len(self._read) < KEPT_KEYS_MAX:
             self._read[key] = value
-
-    def plain_request(self, keys: Sequence[str]) -> bytes | None:
-        """Give the request that reads keys, if it needs no flow. It begins the attempt if necessary.
-
-        `note_values` must get the answer.
-        """
-        if (
-            self._read
-            or self.nested is not None
-            or self.phase is not RUNNING
-            or self.pid != NOTED_PID[0]
-            or (self.written and not self.written.keys().isdisjoint(keys))
-            or (self.chain is not None and self.chain.needs_flow_to_read)
-        ):
-            return None
-        step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
-        if self.name:
-            return self.address() + step
-        if not self.sending.acquire(False):
-            return None
-        if self.name_field:
-            # Another thread has begun the attempt meanwhile.
-            self.sending.release()
-            return None
-        return self.beginning(0.0) + step
-
-    def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
-        """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""
-        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
-            return None
-        if request[0] == BEGIN[0]:
-            if self.id or self.phase is not RUNNING:
-                return None
-            self.note_reply(answer)
-            self.sending.release()
-        return self.values_in(answer)
-
-    def values_after(self, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
-        """Go on after an answer to `plain_request` that is no plain success."""
-        try:
-            return self.values_in((yield from self.await_reply(request, 0, 0.0, answer)))
-        finally:
-            if request[0] == BEGIN[0]:
-                self.sending.release()
 
     def values_in(self, reply: Reply) -> dict[str, bytes | None]:
         """Give the values that a reply has read, and keep a single one for repeated reads."""

@@ -11,7 +11,17 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks, chain_step, committing, endings, hand_over, messages, nested, operations
+from aft._flows import (
+    blocks,
+    chain_step,
+    committing,
+    endings,
+    fast_path,
+    hand_over,
+    messages,
+    nested,
+    operations,
+)
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
@@ -119,7 +129,7 @@ class AsyncTransaction(Generic[V]):
         if fresh:
             return (await self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
-        request = attempt.plain_read(checked_key(key))
+        request = fast_path.plain_read(attempt, checked_key(key))
         if request is None:
             value: V | None = (await self._read((key,)))[key]
         else:
@@ -139,7 +149,7 @@ class AsyncTransaction(Generic[V]):
 
     async def _read(self, keys: Sequence[str]) -> dict[str, Any]:
         attempt = self._attempt
-        request = attempt.plain_request(keys) if keys else None
+        request = fast_path.plain_request(attempt, keys) if keys else None
         if request is None:
             return await self._driver.drive(operations.get(attempt, keys, self._codec))
         answer: Answer
@@ -147,9 +157,9 @@ class AsyncTransaction(Generic[V]):
             answer = await self._driver.transact(request, attempt.settings.deadline_s)
         except BaseException as error:
             answer = error
-        found = attempt.note_values(request, answer)
+        found = fast_path.note_values(attempt, request, answer)
         if found is None:
-            found = await self._driver.drive(attempt.values_after(request, answer))
+            found = await self._driver.drive(fast_path.values_after(attempt, request, answer))
         return found if self._codec is BYTES else decoded_values(found, self._codec)
 
     async def ttl(self, key: str) -> float | None:
