@@ -135,7 +135,7 @@ class Transaction(Generic[V]):
         else:
             answer = self._driver.transport.transact(request, attempt.settings.deadline_s)
             data: Any = value_in(answer, attempt.id, attempt.name)
-            attempt.note_read(key, data)
+            attempt.reads.note(key, data)
             value = data if self._codec is BYTES or data is None else decoded(self._codec, key, data)
         return value
 
@@ -380,7 +380,7 @@ class Transaction(Generic[V]):
     def _scan(self, scanner: Scanner) -> Iterator[Any]:
         while not scanner.is_done:
             for found in self._driver.drive(scanner.next_page(self._attempt.settings, self._attempt)):
-                if not self._attempt.written.get(found if isinstance(found, str) else found[0]):
+                if not self._attempt.writes.written.get(found if isinstance(found, str) else found[0]):
                     yield found
 
     def emit(

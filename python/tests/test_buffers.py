@@ -142,7 +142,7 @@ def test_writes_that_a_signal_interrupts_do_not_commit_in_part(start, monkeypatc
     client, buffers = start(), operations.buffers
 
     def interrupted(attempt, *write, **options):
-        if len(attempt.written) == 2:
+        if len(attempt.writes.written) == 2:
             raise TimeoutError
         return buffers(attempt, *write, **options)
 
@@ -189,8 +189,8 @@ def test_the_buffer_is_bounded(start):
     with client.transaction() as txn:
         for number in range(2500):
             txn.put(f"k{number}", bytes(2000 * (number < 1000)))
-            assert len(txn._attempt._buffer) <= BUFFER_KEYS_MAX
-            assert txn._attempt._buffered_bytes <= BUFFER_BYTES_MAX
+            assert len(txn._attempt.writes.waiting) <= BUFFER_KEYS_MAX
+            assert txn._attempt.writes.waiting_bytes <= BUFFER_BYTES_MAX
     assert sum(1 for _ in client.scan()) == 2500
 
 
@@ -199,7 +199,7 @@ def test_a_put_after_a_silence_reaches_the_sidecar(start):
         txn.get("a")
         time.sleep(SILENCE_MAX_S)
         txn.put("a", b"1")
-        assert txn._attempt._buffer == []
+        assert txn._attempt.writes.waiting == []
 
 
 def test_threads_and_tasks_begin_one_attempt(start, ipc_dir):

@@ -84,12 +84,12 @@ class Attempt(Sender):
     def note_call(self) -> object:
         """Refuse to commit until `note_return`: a write that waits for its turn belongs to the work."""
         call = object()
-        self._doubtful_writes[call] = None
+        self.writes.doubtful[call] = None
         return call
 
     def note_return(self, call: object) -> None:
         """Note that a call of `note_call` has ended."""
-        del self._doubtful_writes[call]
+        del self.writes.doubtful[call]
 
     @property
     def has_committed(self) -> bool:
@@ -131,7 +131,7 @@ class Attempt(Sender):
     def doubts(self) -> tuple[BaseException | None, ...]:
         """List the error of each write and nested call that has failed, or ``None`` while it runs."""
         calls = () if self.nested is None else self.nested.doubtful.values()
-        return (*self._doubtful_writes.values(), *calls)
+        return (*self.writes.doubtful.values(), *calls)
 
     def check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""
@@ -140,7 +140,7 @@ class Attempt(Sender):
                 raise error
         if self.nested is not None and self.nested.interleaving is not None:
             raise self.nested.interleaving
-        for error in self._doubtful_writes.values():
+        for error in self.writes.doubtful.values():
             why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"
             raise InvalidRequest(

@@ -65,7 +65,7 @@ def commit(
 ) -> Flow[Reply]:
     """Commit, and repeat the commit until its outcome is known or the time is over."""
     attempt.check_running()
-    if attempt._doubtful_writes or attempt.nested is not None:
+    if attempt.writes.doubtful or attempt.nested is not None:
         attempt.check_writes()
     if not attempt.name and attempt.commit is None and (attempt.id or branches):
         # Somebody may have aborted the id that the function has learned.
@@ -91,7 +91,7 @@ def plain_commit(attempt: Attempt, result: v1.StoredResult | None = None) -> Enc
     if (
         attempt.phase is not RUNNING
         or attempt.pid != NOTED_PID[0]
-        or attempt._doubtful_writes
+        or attempt.writes.doubtful
         or (attempt.nested is not None and attempt.nested.doubtful)
         or (attempt.id and not attempt.name)
         or not attempt.sending.acquire(False)
@@ -184,7 +184,7 @@ def _commit_request(
             if is_unchanged
             else field(ONCE, attempt.once_in_use().SerializeToString())
         )
-    writes = attempt._buffer_step(len(attempt._buffer)) if attempt._buffer else ()
+    writes = attempt.writes.step(len(attempt.writes.waiting)) if attempt.writes.waiting else ()
     return joined([attempt.address(), *writes, end])
 
 

@@ -27,8 +27,8 @@ def plain_read(attempt: Attempt, key: str) -> bytes | None:
     """Give the request for a key, if the read needs nothing else. `ReadCache.note` takes the answer."""
     if (
         not attempt.name
-        or key in attempt.written
-        or key in attempt._read
+        or key in attempt.writes.written
+        or key in attempt.reads.values
         or (attempt.chain is not None and attempt.chain.needs_flow_to_read)
         or attempt.nested is not None
         or attempt.phase is not RUNNING
@@ -45,11 +45,11 @@ def plain_request(attempt: Attempt, keys: Sequence[str]) -> bytes | None:
     `note_values` must get the answer.
     """
     if (
-        attempt._read
+        attempt.reads.values
         or attempt.nested is not None
         or attempt.phase is not RUNNING
         or attempt.pid != NOTED_PID[0]
-        or (attempt.written and not attempt.written.keys().isdisjoint(keys))
+        or (attempt.writes.written and not attempt.writes.written.keys().isdisjoint(keys))
         or (attempt.chain is not None and attempt.chain.needs_flow_to_read)
     ):
         return None
@@ -74,13 +74,13 @@ def note_values(attempt: Attempt, request: bytes, answer: Answer) -> dict[str, b
             return None
         attempt.note_reply(answer)
         attempt.sending.release()
-    return attempt.values_in(answer)
+    return attempt.reads.note_reply(answer)
 
 
 def values_after(attempt: Attempt, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
     """Go on after an answer to `plain_request` that is no plain success."""
     try:
-        return attempt.values_in((yield from attempt.await_reply(request, 0, 0.0, answer)))
+        return attempt.reads.note_reply((yield from attempt.await_reply(request, 0, 0.0, answer)))
     finally:
         if request[0] == BEGIN[0]:
             attempt.sending.release()

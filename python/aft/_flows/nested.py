@@ -96,14 +96,14 @@ def nest(attempt: Attempt, call: Flow[T], isolation: Level, after: tuple[Token, 
     nested_calls.set((*outer_calls, this))
     try:
         yield from calls.turns.wait(this, attempt.options.turn_timeout_s)
-        writes_before = attempt._writes
+        writes_before = attempt.writes.count
         if commits := commits_of(after):
             yield from attempt.send([Request(after=commits).SerializeToString()])
         attempt.sessions = (Token.merge((*attempt.sessions, *after)),)
         value = yield from call
     except BaseException as error:
         calls.doubtful[this] = error
-        if writes_before in (None, attempt._writes):
+        if writes_before in (None, attempt.writes.count):
             del calls.doubtful[this]
         if attempt.callbacks is not None:
             attempt.callbacks.failed_calls.add(this)

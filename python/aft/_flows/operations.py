@@ -41,6 +41,7 @@ from aft._protocol.sidecar import (
     BUFFER_KEYS_MAX,
     CHECKED_BYTES_MIN,
     WRITE_BYTES,
+    Bounds,
     check_sizes,
 )
 from aft._wire import v1_pb2 as v1
@@ -64,15 +65,15 @@ def get(
 ) -> Flow[dict[str, Any]]:
     """Read distinct keys. An older sidecar ignores ``fresh``."""
     attempt.check_running()
-    if fresh and attempt._has_missing:
-        attempt._forget_missing()
+    if fresh and attempt.reads.has_missing:
+        attempt.reads.forget_missing()
     attempt.note_nested(keys, Use.READ)
-    is_written = not attempt.written.keys().isdisjoint(keys)
-    found = _known(attempt, keys) if attempt._read else {}
+    is_written = not attempt.writes.written.keys().isdisjoint(keys)
+    found = _known(attempt, keys) if attempt.reads.values else {}
     if len(found) < len(keys):
         asked = [key for key in keys if key not in found] if found else keys
         step = get_step(asked[0]) if len(asked) == 1 else get_many_step(asked)
-        found |= attempt.values_in(
+        found |= attempt.reads.note_reply(
             (yield from attempt.send([step], is_written, FRESH if fresh else b""))
         )
         # The reply may show what another call has written meanwhile.
@@ -108,7 +109,7 @@ def put(
         given, size = encoded_writes(codec, writes)
         if size >= CHECKED_BYTES_MIN:
             yield from check_sizes(attempt.sidecar, given, size, attempt.settings.deadline_s)
-        attempt._note_overlap(given)
+        attempt.writes.note_overlap(given, attempt.id)
         attempt.note_nested(given, Use.WRITE)
         # The caller may change its own buffers afterwards.
         values = {key: bytes(value) for key, value in given.items()}
@@ -117,12 +118,12 @@ def put(
             waiting.pop()
         step = put_step([(key, value, lifetime) for key, value in waiting]) if waiting else []
     except BaseException as error:
-        _note_failed_write(attempt, object(), error, len(writes))
+        attempt.writes.note_failure(object(), error, len(writes))
         raise
     if waiting:
         yield from _write(attempt, step, len(values), sum(len(k) * 4 + len(v) for k, v in waiting))
-        attempt._written_bytes += WRITE_BYTES * len(waiting)
-        attempt.written.update(dict.fromkeys(values, lifetime is DELETION))
+        attempt.writes.written_bytes += WRITE_BYTES * len(waiting)
+        attempt.writes.written.update(dict.fromkeys(values, lifetime is DELETION))
 
 
 def delete(attempt: Attempt, keys: Iterable[str]) -> Flow[None]:
@@ -182,13 +183,13 @@ def _change_of(attempt: Attempt, key: str) -> contextlib.AbstractContextManager[
 @contextlib.contextmanager
 def undisturbed(attempt: Attempt, key: str, is_prefix: bool = False) -> Iterator[None]:
     """Let no write of another thread come between a read and a write. The caller has the turn."""
-    attempt._note_overlap((key,))
-    outer, attempt._changing = attempt._changing, (key, threading.get_ident(), is_prefix)
+    attempt.writes.note_overlap((key,), attempt.id)
+    outer, attempt.writes.changing = attempt.writes.changing, (key, threading.get_ident(), is_prefix)
     try:
         yield
     finally:
         # Only the function of an `update` can begin a change inside another one.
-        attempt._changing = outer if outer and outer[1] == threading.get_ident() else None
+        attempt.writes.changing = outer if outer and outer[1] == threading.get_ident() else None
 
 
 def _check_refusal(
@@ -199,7 +200,7 @@ def _check_refusal(
     The commit guards only keys that are written. The attempt may be bound to an older version by its
     earlier reads, so this looks at the store's version from outside.
     """
-    if key in attempt.written or "confirm" not in attempt.sidecar.features:
+    if key in attempt.writes.written or "confirm" not in attempt.sidecar.features:
         return
     request = parsed(get_step(key) + FRESH)
     if would_write(value_in((yield from ask(request, attempt.settings.deadline_s, attempt.id)))):
@@ -212,13 +213,13 @@ def increment(attempt: Attempt, key: str, by: int, lifetime: Lifetime) -> Flow[i
     attempt.check_running()
     step = add_step(checked_key(key), checked_amount(by), lifetime)
     with _change_of(attempt, key):
-        if attempt._buffer and key in attempt.written:
+        if attempt.writes.waiting and key in attempt.writes.written:
             # In one request with the write, a value that is no number would end the attempt.
             yield from attempt.send([], with_buffer=True)
         # Additions give the same value in any order. Only a serializable call may rely on its sum.
         attempt.note_nested((key,), Use.ADD, relies_on_sum=attempt.isolation is Level.SERIALIZABLE)
         result = yield from _write(attempt, [step], 1, len(key) * 4 + WRITE_BYTES)
-        attempt.written[key] = False
+        attempt.writes.written[key] = False
     return int(result.total)
 
 
@@ -234,13 +235,13 @@ def add(
         raise InvalidRequest(f"at_least is above at_most, so no value of {quoted(key)} fits")
     yield from require(attempt.settings, attempt.sidecar, "additions", "txn.add")
     with _change_of(attempt, key):
-        if attempt._buffer and key in attempt.written:
+        if attempt.writes.waiting and key in attempt.writes.written:
             # In one request with the write, a value that is no number would end the attempt.
             yield from attempt.send([], with_buffer=True)
         attempt.note_nested((key,), Use.ADD)
         step = _fields_of(v1.Step(accumulate=addition))
         yield from _write(attempt, step, 1, len(key) * 4 + WRITE_BYTES)
-        attempt.written[key] = False
+        attempt.writes.written[key] = False
 
 
 def change_queue(attempt: Attempt, step: v1.Step) -> Flow[str]:
@@ -255,29 +256,22 @@ def change_queue(attempt: Attempt, step: v1.Step) -> Flow[str]:
 def _write(attempt: Attempt, step: list[bytes], keys: int, size: int) -> Flow[v1.StepResult]:
     """Take a step that writes, behind all earlier writes."""
     this = object()
-    attempt._writes += 1
-    attempt._doubtful_writes[this] = None
+    attempt.writes.count += 1
+    attempt.writes.doubtful[this] = None
     try:
         if (
             size > BUFFER_BYTES_MAX
             or keys > BUFFER_KEYS_MAX
-            or not attempt._fits_beside_buffer(keys, size)
+            or not _fits_beside_buffer(attempt.sidecar.limits, keys, size)
         ):
             yield from attempt.send([], with_buffer=True)
         reply = yield from attempt.send(step, with_buffer=True)
     except BaseException as error:
-        _note_failed_write(attempt, this, error, keys)
+        attempt.writes.note_failure(this, error, keys)
         raise
-    del attempt._doubtful_writes[this]
-    attempt._written_bytes += size
+    del attempt.writes.doubtful[this]
+    attempt.writes.written_bytes += size
     return reply.results[-1]
-
-
-def _note_failed_write(attempt: Attempt, write: object, error: BaseException, keys: int) -> None:
-    attempt._doubtful_writes[write] = error
-    # The sidecar holds nothing of a refused write of one key. Of several keys, some may be held.
-    if isinstance(error, (InvalidRequest, TypeError)) and keys == 1:
-        del attempt._doubtful_writes[write]
 
 
 def _fields_of(step: v1.Step) -> list[bytes]:
@@ -293,35 +287,33 @@ def buffers(
     is_in_turn: bool = False,
 ) -> bool:
     """Put a write into the buffer, if it can wait there. Otherwise the caller uses `put`."""
-    limits, written, now_s = attempt.sidecar.limits, attempt.written, time.monotonic()
+    limits = attempt.sidecar.limits
+    writes = attempt.writes
+    now_s = time.monotonic()
     if limits is None or codec is not BYTES or type(value) is not bytes or now_s >= attempt.send_at_s:
         return False
-    if attempt._changing is not None and not is_in_turn:
+    if writes.changing is not None and not is_in_turn:
         return False
     size = len(checked_key(key)) * 4 + len(value) + WRITE_BYTES
     if (
         len(key) > PLAIN_KEY_LENGTH_MAX
         or (
-            attempt._written_bytes + size > limits.harmless_bytes
-            and not attempt._has_room(limits, value, size)
+            writes.written_bytes + size > limits.harmless_bytes
+            and not writes.has_room(limits, value, size)
         )
-        or (lifetime and "keep_ttl" in lifetime and key in written)
+        or (lifetime and "keep_ttl" in lifetime and key in writes.written)
     ):
         return False
     if attempt.phase is not RUNNING or attempt.pid != NOTED_PID[0]:
         attempt.check_running()
     if attempt.nested is not None:
         attempt.note_nested((key,), Use.WRITE)
-    attempt._writes += 1
-    attempt._written_bytes += size
-    attempt._buffered_bytes += size
-    written[key] = lifetime is DELETION
-    attempt._buffer.append((key, value, lifetime, now_s))
+    writes.add(key, value, lifetime, now_s, size)
     if attempt.phase is not RUNNING:
         # Another thread has sent the commit meanwhile, perhaps without this write.
         attempt.check_running()
-    if attempt._changing is not None:
-        attempt._note_overlap((key,))
+    if writes.changing is not None:
+        writes.note_overlap((key,), attempt.id)
     return True
 
 
@@ -338,7 +330,7 @@ def buffers_all(attempt: Attempt, writes: Mapping[str, Any], codec: Codec[Any]) 
         return False
     except BaseException as error:
         # A signal has interrupted the loop, and only some of the writes wait.
-        attempt._doubtful_writes[object()] = error
+        attempt.writes.doubtful[object()] = error
         raise
     return True
 
@@ -350,13 +342,12 @@ def _known(attempt: Attempt, keys: Sequence[str]) -> dict[str, bytes | None]:
     shares_attempt = attempt.chain is not None and attempt.chain.branch
     if shares_attempt or limits is None or limits.reads_newest or time.monotonic() >= attempt.send_at_s:
         return {}
-    own = attempt.written.keys() & keys
-    found = {key: attempt._read[key] for key in keys if key in attempt._read and key not in own}
-    for key, value, lifetime, _ in attempt._buffer[::-1] if own else ():
-        if key in own:
-            own.remove(key)
-            if lifetime is DELETION or not lifetime:
-                found[key] = None if lifetime else value
-            if not own:
-                break
-    return found
+    own = attempt.writes.written.keys() & keys
+    read = attempt.reads.values
+    found = {key: read[key] for key in keys if key in read and key not in own}
+    return found | attempt.writes.values_of(own) if own else found
+
+
+def _fits_beside_buffer(limits: Bounds | None, keys: int, size: int) -> bool:
+    """Whether writes fit into one request with the buffer, which takes at most half of it."""
+    return limits is None or (keys <= limits.keys_max // 2 and size <= limits.message_bytes_max // 4)

@@ -405,7 +405,7 @@ def run_and_commit(attempt: Attempt, call: Flow[object], until: float) -> Flow[o
 
 def plain_end(attempt: Attempt, value: object) -> Encoded | None:
     """Give the commit with a function's value, unless `run_and_commit` has more to do."""
-    is_doubtful = attempt._doubtful_writes or (attempt.nested is not None and attempt.nested.doubtful)
+    is_doubtful = attempt.writes.doubtful or (attempt.nested is not None and attempt.nested.doubtful)
     if attempt.phase is not RUNNING or attempt.objection is not None or is_doubtful:
         return None
     return committing.plain_commit(attempt, _stored_result(attempt, value, is_late=False))

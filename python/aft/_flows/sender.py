@@ -21,10 +21,11 @@ from aft._flows.chain_step import ChainStep
 from aft._flows.nested import Callbacks, NestedCalls
 from aft._flows.phases import RUNNING, Phase
 from aft._flows.precedence import Use
+from aft._flows.read_cache import ReadCache
 from aft._flows.settings import Settings, session_for
 from aft._flows.steps import Step
+from aft._flows.write_buffer import WriteBuffer
 from aft._process import NOTED_PID, pid
-from aft._protocol.arguments import DELETION, Lifetime
 from aft._protocol.encoding import (
     AGE_MS,
     ATTEMPT,
@@ -39,12 +40,11 @@ from aft._protocol.encoding import (
     field,
     get_many_step,
     joined,
-    put_step,
     varint,
 )
 from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
 from aft._protocol.replies import error_of, values_of
-from aft._protocol.sidecar import SILENCE_MAX_S, Bounds, Sidecar
+from aft._protocol.sidecar import SILENCE_MAX_S, Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
@@ -52,15 +52,8 @@ from aft.errors import (
     SidecarAway,
     SidecarUnavailable,
     TransactionAborted,
-    quoted,
 )
 from aft.policy import Level
-
-KEPT_KEYS_MAX = 64
-"""The most values that an attempt keeps for repeated reads."""
-
-KEPT_VALUE_BYTES_MAX = 16 << 10
-"""A larger value is not kept for repeated reads."""
 
 BUSY_PAUSE_S = Poll(0.0005)
 """Pause between two looks whether another thread or task has sent the beginning or the buffer."""
@@ -94,12 +87,6 @@ class Sender:
     replay: Reply | None = None
     """The reply which said that the id has taken effect in another attempt."""
     _has_waited = False
-    _has_missing = False
-    """Whether `_read` may have missing keys. They may appear, so they stay only until the next reply."""
-    _writes = 0
-    """Number of writes that have begun."""
-    _written_bytes = 0
-    _buffered_bytes = 0
     send_at_s = float("inf")
     """From this time on, each get and put makes a request."""
     name_field = b""
@@ -110,8 +97,6 @@ class Sender:
     """Whether the attempt sees all commits that were acknowledged before its beginning."""
     _in_each_request = b""
     """Fields that each request of the attempt has."""
-    _changing: tuple[str, int, bool] | None = None
-    """The key of the read-modify-write in progress, its thread, and whether the key is a prefix."""
 
     def __init__(
         self, settings: Settings, sidecar: Sidecar, isolation: Level, options: AttemptOptions
@@ -123,17 +108,10 @@ class Sender:
         self.isolation = isolation
         self.pid = NOTED_PID[0] or pid()
         self._entered_s = time.monotonic()
-        #: Writes that the sidecar does not have, each with its time. New ones are only appended.
-        self._buffer: list[tuple[str, bytes, Lifetime, float]] = []
-        #: Says of each written key whether its last write here was a delete.
-        self.written: dict[str, bool] = {}
-        #: Values that came with the beginning, or were read since. `written` outdates them.
-        self._read: dict[str, bytes | None] = {}
+        self.writes = WriteBuffer()
+        self.reads = ReadCache()
         #: Held by the request that carries the beginning or the buffer. Never waited for.
         self.sending = threading.Lock()
-        #: Writes that the sidecar may hold in part, with their errors. ``None`` while a write is in
-        #: progress.
-        self._doubtful_writes: dict[object, BaseException | None] = {}
 
     @property
     def is_running(self) -> bool:
@@ -178,68 +156,20 @@ class Sender:
             self._in_each_request += FRESH
         if self.name:
             self.note_name(self.name)
-        self._forget_missing()
+        self.reads.forget_missing()
 
     def begin(self, keys: Sequence[str] = (), wait_s: float = 0.0, fence: bytes = b"") -> Flow[None]:
         """Begin now, unless that has happened. Take the step ``fence``, and read ``keys`` ahead."""
         steps = [fence] if fence else []
         reply = yield from self.send([*steps, get_many_step(keys)] if keys else steps, wait_s=wait_s)
         if keys:
-            self._read, self._has_missing = values_of(reply.results[-1]), True
-
-    def _forget_missing(self) -> None:
-        self._read = {key: value for key, value in self._read.copy().items() if value is not None}
-        self._has_missing = False
-
-    def note_read(self, key: str, value: bytes | None) -> None:
-        """Keep the value of a key for repeated reads."""
-        if self._has_missing:
-            self._forget_missing()
-        if value is not None and len(value) <= KEPT_VALUE_BYTES_MAX and len(self._read) < KEPT_KEYS_MAX:
-            self._read[key] = value
-
-    def values_in(self, reply: Reply) -> dict[str, bytes | None]:
-        """Give the values that a reply has read, and keep a single one for repeated reads."""
-        found = values_of(reply.results[-1])
-        if self._has_missing:
-            self._forget_missing()
-        if len(found) == 1:
-            for key, value in found.items():
-                self.note_read(key, value)
-        return found
-
-    def _note_overlap(self, keys: Collection[str]) -> None:
-        """Keep the attempt from committing if a write has come between another call's read and write."""
-        changing = self._changing
-        if changing is None or changing[1] == threading.get_ident():
-            return
-        name, _, is_prefix = changing
-        for key in keys:
-            if key == name or (is_prefix and key.startswith(name)):
-                why = f"two threads have changed the key {quoted(key)} of one transaction at once"
-                self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
-                return
+            self.reads.note_read_ahead(values_of(reply.results[-1]))
 
     def note_nested(self, keys: Collection[str], kind: Use, relies_on_sum: bool = False) -> None:
         """Keep the attempt from committing if no order of its nested calls explains this use of keys."""
         calls = self.nested
         if calls is not None and (error := calls.note_use(keys, kind, relies_on_sum)) is not None:
-            self._doubtful_writes[calls] = error
-
-    def _has_room(self, limits: Bounds, value: bytes, size: int) -> bool:
-        """Whether a further write fits into the buffer, into one request, and into the transaction."""
-        return (
-            len(value) <= limits.value_bytes_max
-            and len(self._buffer) < limits.buffer_keys_max
-            and self._buffered_bytes + size <= limits.buffer_bytes_max
-            and len(self.written) + 1 < limits.transaction_keys_max
-            and self._written_bytes + size <= limits.transaction_bytes_max
-        )
-
-    def _fits_beside_buffer(self, keys: int, size: int) -> bool:
-        """Whether writes fit into one request with the buffer, which takes at most half of it."""
-        limits = self.sidecar.limits
-        return limits is None or (keys <= limits.keys_max // 2 and size <= limits.message_bytes_max // 4)
+            self.writes.doubtful[calls] = error
 
     def send(
         self,
@@ -254,13 +184,13 @@ class Sender:
 
         A beginning waits up to ``wait_s`` for a duplicate. The answer may take ``longer_s`` more.
         """
-        is_exclusive = not self.name or (with_buffer and bool(self._buffer))
+        is_exclusive = not self.name or (with_buffer and bool(self.writes.waiting))
         if is_exclusive and not self.sending.acquire(False):
             yield from self.wait_for_sender()
         try:
-            writes = len(self._buffer) if is_exclusive and with_buffer else 0
+            writes = len(self.writes.waiting) if is_exclusive and with_buffer else 0
             if writes:
-                steps = self._buffer_step(writes) + steps
+                steps = self.writes.step(writes) + steps
             if self.name and not steps:
                 return Reply()
             request = joined([self.address(wait_s), *steps, end, self._side_commits(seals)])
@@ -293,7 +223,7 @@ class Sender:
                 is_answered = isinstance(error, AftError) and not isinstance(error, SidecarUnavailable)
                 if writes and self.name and not is_answered:
                     # The writes may still arrive, and after later ones.
-                    self._doubtful_writes[object()] = error
+                    self.writes.doubtful[object()] = error
                 pause_s = self.pause_for_restart(error)
             yield pause_s
         self.log_warnings(reply)
@@ -313,19 +243,6 @@ class Sender:
         wait_s = retries.restart_pause_s(self.settings, error, self.waits_until, self._has_waited)
         self._has_waited = True
         return wait_s
-
-    def _buffer_step(self, writes: int) -> list[bytes]:
-        """Make the step with the first writes of the buffer."""
-        last = {}
-        for key, value, lifetime, at_s in self._buffer[:writes]:
-            if "ttl_ms" in lifetime:
-                # A lifetime counts from the call.
-                left_ms = lifetime["ttl_ms"] - int((time.monotonic() - at_s) * 1000)
-                lifetime = {**lifetime, "ttl_ms": max(left_ms, 1)}
-                if left_ms <= 0 and "keep_ttl" not in lifetime:
-                    value, lifetime = b"", DELETION
-            last[key] = key, value, lifetime
-        return put_step(last.values())
 
     def failure_in(self, reply: Reply) -> AftError:
         """Make the error for a reply with a failure or a replay."""
@@ -396,14 +313,13 @@ class Sender:
     def note_reply(self, reply: Reply, sent_writes: int = 0) -> None:
         """Take the successful reply to a request that has carried the first writes of the buffer."""
         if sent_writes:
-            del self._buffer[:sent_writes]
-            self._buffered_bytes = 0
+            self.writes.note_sent(sent_writes)
         if not self.name:
             self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
             self.note_name(reply.attempt.partition("@")[0])
-        elif self._has_missing:
-            self._forget_missing()
+        elif self.reads.has_missing:
+            self.reads.forget_missing()
         self.note_request()
 
     def note_request(self) -> None:
@@ -426,7 +342,7 @@ class Sender:
         if self.phase is not RUNNING:
             if self.phase is Phase.RETURNED:
                 why = "the function has returned before its calls: await each call inside of it"
-                late = self._doubtful_writes[object()] = InvalidRequest(why, self.id)
+                late = self.writes.doubtful[object()] = InvalidRequest(why, self.id)
                 raise late
             raise InvalidRequest(f"the transaction {self.phase.value}; it is over here", self.id)
         if self.pid != NOTED_PID[0]:

@@ -135,7 +135,7 @@ class AsyncTransaction(Generic[V]):
         else:
             answer = await self._driver.transact(request, attempt.settings.deadline_s)
             data: Any = value_in(answer, attempt.id, attempt.name)
-            attempt.note_read(key, data)
+            attempt.reads.note(key, data)
             value = data if self._codec is BYTES or data is None else decoded(self._codec, key, data)
         return value
 
@@ -386,7 +386,7 @@ class AsyncTransaction(Generic[V]):
             for found in await self._driver.drive(
                 scanner.next_page(self._attempt.settings, self._attempt)
             ):
-                if not self._attempt.written.get(found if isinstance(found, str) else found[0]):
+                if not self._attempt.writes.written.get(found if isinstance(found, str) else found[0]):
                     yield found
 
     async def emit(

@@ -80,7 +80,7 @@ class Session:
 
     def get(self, key):
         # The sidecar, and not the client, has to answer a repeated read.
-        self.txn._attempt._read.clear()
+        self.txn._attempt.reads.values.clear()
         value = self.txn.get(self.table.prefix + key)
         return None if value is None else int(value)
 
