@@ -38,7 +38,7 @@ _MOVED = {
     "dag._run": "dag._plans",
     # Until 0.3.0.
     "_adapter": "_older.adapter _older.keys _older.groups",
-    "_attempt": "_flows.attempt _flows.sender",
+    "_attempt": "_flows.attempt _flows.phases",
     "_collections": "_maps _flows.messages _flows.scans",
     "_encoding": "_protocol.encoding",
     "_flows": "_flows.settings",
@@ -49,7 +49,7 @@ _MOVED = {
     "_network": "_transport.network",
     "_operations": "_flows.options",
     "_protocol": "_protocol.sidecar _protocol.flow _protocol.arguments _protocol.replies",
-    "_sender": "_flows.sender",
+    "_sender": "_flows.attempt _flows.phases",
     "_session": "_flows.session",
     "_steps": "_older.steps _older.kinds",
     "_transports": "_transport.targets _transport.driver _transport.local",
