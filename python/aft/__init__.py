@@ -18,8 +18,8 @@ from aft._version import VERSION as _VERSION
 TYPE_CHECKING = False
 
 if TYPE_CHECKING:
-    from aft._flows.locks import LockStatus
-    from aft._flows.messages import GroupStatus, Message, PastDelivery
+    from aft._flows.queue.messages import GroupStatus, Message, PastDelivery
+    from aft._flows.requests.locks import LockStatus
     from aft._functions.decorating import transactional
     from aft._functions.defaults import use
     from aft._lock import Lock
@@ -125,8 +125,8 @@ __all__ = [
 ]
 
 _HOMES = {
-    "_flows.locks": ("LockStatus",),
-    "_flows.messages": ("GroupStatus", "Message", "PastDelivery"),
+    "_flows.requests.locks": ("LockStatus",),
+    "_flows.queue.messages": ("GroupStatus", "Message", "PastDelivery"),
     "_functions.decorating": ("transactional",),
     "_functions.defaults": ("use",),
     "_lock": ("Lock",),

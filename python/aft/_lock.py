@@ -7,9 +7,9 @@ import math
 import threading
 from types import TracebackType
 
-from aft._flows.locks import LOCAL_REQUEST_WAIT_S, TTL_S, Holder
-from aft._flows.settings import Settings
-from aft._flows.waiting import REQUEST_WAIT_S, Line, Wait, check_is_open, checked_seconds
+from aft._flows.base.settings import Settings
+from aft._flows.requests.locks import LOCAL_REQUEST_WAIT_S, TTL_S, Holder
+from aft._flows.requests.waiting import REQUEST_WAIT_S, Line, Wait, check_is_open, checked_seconds
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow
 from aft._transport.background import Waits

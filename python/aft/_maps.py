@@ -13,8 +13,8 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from aft._flows import maps
-from aft._flows.attempt import Attempt
+from aft._flows.attempts.attempt import Attempt
+from aft._flows.running import maps
 from aft._protocol.arguments import checked_key, checked_prefix, checked_text
 from aft._protocol.flow import Flow
 from aft.codecs import BYTES, Codec, V, decoded, encoded

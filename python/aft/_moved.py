@@ -8,8 +8,12 @@ from __future__ import annotations
 import importlib
 import os
 import sys
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import TypeVar
+
+ClassT = TypeVar("ClassT", bound=type)
 
 _MOVED = {
     # Until 0.2.0.
@@ -24,7 +28,7 @@ _MOVED = {
     "_map": "_maps",
     "_network.pool": "_transport.network",
     "_network.target": "_transport.targets",
-    "_outbox": "_flows.messages",
+    "_outbox": "_flows.queue.messages",
     "_pool": "_transport.local",
     "_requests": "_older.steps",
     "aio._drive": "aio._transports",
@@ -38,21 +42,62 @@ _MOVED = {
     "dag._run": "dag._plans",
     # Until 0.3.0.
     "_adapter": "_older.adapter _older.keys _older.groups",
-    "_attempt": "_flows.attempt _flows.phases",
-    "_collections": "_maps _flows.messages _flows.scans",
+    "_attempt": "_flows.attempts.attempt _flows.attempts.phases",
+    "_collections": "_maps _flows.queue.messages _flows.running.scans",
     "_encoding": "_protocol.encoding",
-    "_flows": "_flows.settings",
+    "_flows": "_flows.base.settings",
     "_frames": "_transport.frames",
     "_functions": "_functions.decorated _functions.defaults _functions.decorating",
     "_ipc": "_transport.directory _transport.call_channel _transport.zmq_channel",
-    "_nesting": "_flows.nesting",
+    "_nesting": "_flows.running.nesting",
     "_network": "_transport.network",
-    "_operations": "_flows.options",
+    "_operations": "_flows.base.options",
     "_protocol": "_protocol.sidecar _protocol.flow _protocol.arguments _protocol.replies",
-    "_sender": "_flows.attempt _flows.phases",
-    "_session": "_flows.session",
+    "_sender": "_flows.attempts.attempt _flows.attempts.phases",
+    "_session": "_flows.base.session",
     "_steps": "_older.steps _older.kinds",
     "_transports": "_transport.targets _transport.driver _transport.local",
+    # Until 0.7.0.
+    "_flows.attempt": "_flows.attempts.attempt",
+    "_flows.autocommit": "_flows.requests.autocommit",
+    "_flows.blocks": "_flows.running.blocks",
+    "_flows.confirmation": "_flows.base.confirmation",
+    "_flows.consumers": "_flows.queue.consumers",
+    "_flows.context": "_flows.base.context",
+    "_flows.counters": "_flows.base.counters",
+    "_flows.dag_errors": "_flows.chains.dag_errors",
+    "_flows.dag_tries": "_flows.base.dag_tries",
+    "_flows.dags": "_flows.chains.dags",
+    "_flows.dead_letters": "_flows.base.dead_letters",
+    "_flows.hand_over": "_flows.attempts.hand_over",
+    "_flows.key_uses": "_flows.attempts.key_uses",
+    "_flows.last_function": "_flows.chains.last_function",
+    "_flows.locks": "_flows.requests.locks",
+    "_flows.maps": "_flows.running.maps",
+    "_flows.messages": "_flows.queue.messages",
+    "_flows.nesting": "_flows.running.nesting",
+    "_flows.operations": "_flows.attempts.operations",
+    "_flows.options": "_flows.base.options",
+    "_flows.outcomes": "_flows.base.outcomes",
+    "_flows.pool_jobs": "_flows.queue.pool_jobs",
+    "_flows.pools": "_flows.queue.pools",
+    "_flows.precedence": "_flows.attempts.precedence",
+    "_flows.renewals": "_flows.queue.renewals",
+    "_flows.retries": "_flows.base.retries",
+    "_flows.runs": "_flows.running.runs",
+    "_flows.scans": "_flows.running.scans",
+    "_flows.sender": "_flows.attempts.attempt _flows.attempts.phases",
+    "_flows.session": "_flows.base.session",
+    "_flows.settings": "_flows.base.settings",
+    "_flows.side_commits": "_flows.attempts.autonomous_commits",
+    "_flows.stand_ins": "_flows.running.client_override",
+    "_flows.steps": "_flows.base.steps",
+    "_flows.turns": "_flows.attempts.turns",
+    "_flows.waiting": "_flows.requests.waiting",
+    "_flows.watches": "_flows.requests.watches",
+    "_worker.gate": "_worker.job_lock",
+    "dag._rows": "dag._serial_runs",
+    "dag._side_commits": "dag._autonomous_commits",
 }
 """For each earlier module of this package, the modules that have its names now."""
 
@@ -74,6 +119,18 @@ def find(module: str, name: str) -> object:
             if (found := names.get(_RENAMED.get(name, name))) is not None:
                 return found
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+
+def pickled_in(earlier_module: str) -> Callable[[ClassT], ClassT]:
+    """Let pickles name a class by its earlier module, so that an older client can load them, too."""
+
+    def keep(kind: ClassT) -> ClassT:
+        # `pickle`, `inspect` and `typing` look for the class and its globals under that name.
+        sys.modules[earlier_module] = sys.modules[kind.__module__]
+        kind.__module__ = earlier_module
+        return kind
+
+    return keep
 
 
 class _Finder:

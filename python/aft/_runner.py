@@ -10,24 +10,18 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import (
-    autocommit,
-    client_override,
-    committing,
-    dags,
-    endings,
-    fast_path,
-    nesting,
-    runs,
-    steps,
-)
-from aft._flows.attempt import Attempt
-from aft._flows.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
-from aft._flows.last_function import Finish
-from aft._flows.nesting import Block
-from aft._flows.options import Options
-from aft._flows.outcomes import outcome_wait_s
-from aft._flows.settings import Settings
+from aft._flows.attempts import committing, endings, fast_path
+from aft._flows.attempts.attempt import Attempt
+from aft._flows.attempts.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
+from aft._flows.base import steps
+from aft._flows.base.options import Options
+from aft._flows.base.outcomes import outcome_wait_s
+from aft._flows.base.settings import Settings
+from aft._flows.chains import dags
+from aft._flows.chains.last_function import Finish
+from aft._flows.requests import autocommit
+from aft._flows.running import client_override, nesting, runs
+from aft._flows.running.nesting import Block
 from aft._functions import calls
 from aft._functions.streams import renewing_partial
 from aft._lock import Lock

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from aft import _started
 from aft._child import Child
-from aft._flows.settings import Settings, settings_for
+from aft._flows.base.settings import Settings, settings_for
 from aft.codecs import Codec, V
 from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Nested, Retry
 

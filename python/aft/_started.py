@@ -11,7 +11,7 @@ from aft._child import TEST_VARIABLE
 from aft.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from aft._flows.settings import Settings
+    from aft._flows.base.settings import Settings
     from aft._transport.child import ChildTransport
 
 

@@ -26,8 +26,8 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from aft._flows import outcomes, retries
-from aft._flows.settings import settings_for
+from aft._flows.base import outcomes, retries
+from aft._flows.base.settings import settings_for
 from aft._older.keys import raise_if_failed
 from aft._older.steps import Get, Items, Put, Status, Tag, last_writer_wins
 from aft._protocol.flow import NeedsId, Request

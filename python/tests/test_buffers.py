@@ -11,7 +11,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._flows import operations
+from aft._flows.attempts import operations
 from aft._protocol import sidecar as _sidecar
 from aft._protocol.encoding import parsed
 from aft._protocol.sidecar import BUFFER_BYTES_MAX, BUFFER_KEYS_MAX, SILENCE_MAX_S

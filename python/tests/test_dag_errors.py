@@ -9,7 +9,7 @@ import pytest
 
 import aft
 from aft import dag
-from aft._flows import dag_tries
+from aft._flows.base import dag_tries
 from aft.testing import FakeAft, Fault
 from tests.test_confirmation import SoldOut, selling
 

@@ -8,7 +8,7 @@ import pytest
 
 import aft
 from aft import dag
-from aft._flows import runs
+from aft._flows.running import runs
 from aft.testing import FakeAft, MemorySidecar
 from tests.sidecar import BINARY
 

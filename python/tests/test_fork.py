@@ -11,8 +11,8 @@ import pytest
 
 import aft
 import aft.aio
-from aft._flows import endings
-from aft._flows.nesting import Block
+from aft._flows.attempts import endings
+from aft._flows.running.nesting import Block
 from tests.responder import Responder
 
 

@@ -1,5 +1,7 @@
 """A cold start imports only what the program uses."""
 
+import importlib
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -7,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import aft
+from aft import _moved
 
 
 def modules_after(program):
@@ -39,3 +42,18 @@ def test_a_local_client_imports_nothing_for_other_ways():
 )
 def test_each_name_can_be_the_first(first):
     assert "aft.client" in modules_after(f"import aft; {first}; from aft import *")
+
+
+def test_each_package_of_flows_imports_only_earlier_ones():
+    packages = ["base", "requests", "attempts", "running", "chains", "queue"]
+    flows = Path(aft.__file__).with_name("_flows")
+    for path in flows.glob("*/*.py"):
+        # The imports for type checkers are indented.
+        imported = re.findall(r"^from aft\._flows\.(\w+)", path.read_text(), re.MULTILINE)
+        assert set(imported) <= set(packages[: packages.index(path.parent.name) + 1]), path
+
+
+def test_each_earlier_module_has_its_successors():
+    for earlier, successors in _moved._MOVED.items():
+        for name in (earlier, *successors.split()):
+            importlib.import_module(f"aft.{name}")

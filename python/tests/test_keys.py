@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import aft
-from aft._flows.scans import PAGE_KEYS
+from aft._flows.running.scans import PAGE_KEYS
 from aft.testing import FakeAft, Fault
 from tests.responder import Responder
 from tests.world import World

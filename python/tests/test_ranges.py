@@ -10,7 +10,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._flows import scans
+from aft._flows.running import scans
 from tests.responder import Responder
 from tests.world import World
 

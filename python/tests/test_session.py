@@ -3,8 +3,8 @@
 import pickle
 import threading
 
-from aft._flows import session as _session
-from aft._flows.session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session
+from aft._flows.base import session as _session
+from aft._flows.base.session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session
 from aft._protocol.flow import Request
 from aft._wire import aft_pb2 as wire
 from aft.testing import FakeAft

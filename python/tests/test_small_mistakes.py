@@ -82,7 +82,7 @@ def test_an_abort_in_a_plan_names_its_function(client):
 
 
 def test_a_row_that_an_older_worker_cannot_check_gets_a_warning(client, caplog, monkeypatch):
-    monkeypatch.setattr("aft._flows.nested.record_uses", lambda attempt: None)
+    monkeypatch.setattr("aft._flows.attempts.nested.record_uses", lambda attempt: None)
     dag.run(lambda: [dag.call(book, 1), dag.call(book, 2)], client=client)
     assert caplog.text.count("older worker") == 1
 

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import aft
-from aft._flows import operations, turns
+from aft._flows.attempts import operations, turns
 from aft.testing import FakeAft
 
 

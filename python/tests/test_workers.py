@@ -11,7 +11,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._flows import retries
+from aft._flows.base import retries
 from aft.testing import FakeAft
 from tests.responder import Responder, until
 from tests.test_outbox import emit, payloads

@@ -1,4 +1,7 @@
-"""The protocol as flows, which the blocking client and the asyncio client share."""
+"""The protocol as flows, which the blocking client and the asyncio client share.
+
+Each package imports only the earlier ones: `base`, `requests`, `attempts`, `running`, `chains`, `queue`.
+"""
 
 import functools
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from aft import _telemetry
-from aft._flows import retries
-from aft._flows.consumers import Consumer
-from aft._flows.messages import Message
-from aft._flows.waiting import Wait, is_passing
+from aft._flows.base import retries
+from aft._flows.queue.consumers import Consumer
+from aft._flows.queue.messages import Message
+from aft._flows.requests.waiting import Wait, is_passing
 from aft._protocol.flow import Flow, Request, known
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError

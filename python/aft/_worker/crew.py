@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from aft import _django, _telemetry
-from aft._flows import retries
-from aft._flows.consumers import Loop
-from aft._flows.messages import Message, declare
-from aft._flows.waiting import LAST_WORD_S, Line, check_is_open
+from aft._flows.base import retries
+from aft._flows.queue.consumers import Loop
+from aft._flows.queue.messages import Message, declare
+from aft._flows.requests.waiting import LAST_WORD_S, Line, check_is_open
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from aft import _telemetry
-from aft._flows import retries
-from aft._flows.settings import Settings
+from aft._flows.base import retries
+from aft._flows.base.settings import Settings
 from aft._protocol.flow import Flow, Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, quoted

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from aft import _telemetry
-from aft._flows import retries
-from aft._flows.waiting import is_passing
+from aft._flows.base import retries
+from aft._flows.requests.waiting import is_passing
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Request
 from aft._wire import v1_pb2 as v1

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from aft._flows.consumers import JOB_TIMEOUT_BOUNDS_S, LEASE_BOUNDS_S
-from aft._flows.messages import Message, checked_count, declaration
-from aft._flows.waiting import checked_seconds
+from aft._flows.queue.consumers import JOB_TIMEOUT_BOUNDS_S, LEASE_BOUNDS_S
+from aft._flows.queue.messages import Message, checked_count, declaration
+from aft._flows.requests.waiting import checked_seconds
 from aft._protocol.arguments import checked_name
 from aft._worker import signals
 from aft._worker.coroutines import OwnLoop

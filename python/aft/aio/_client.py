@@ -12,16 +12,20 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, client_override, counters, messages, nesting, operations
-from aft._flows.consumers import Loop
-from aft._flows.locks import LockStatus, lock_status
-from aft._flows.messages import GroupStatus, Message, Peeker
-from aft._flows.options import Options
-from aft._flows.pools import kind_of_consumer
-from aft._flows.scans import Scanner
-from aft._flows.settings import Settings, checked_deadline, settings_for
-from aft._flows.waiting import Line, check_is_open
-from aft._flows.watches import WHAT, Watcher
+from aft._flows.attempts import operations
+from aft._flows.base import counters
+from aft._flows.base.options import Options
+from aft._flows.base.settings import Settings, checked_deadline, settings_for
+from aft._flows.queue import messages
+from aft._flows.queue.consumers import Loop
+from aft._flows.queue.messages import GroupStatus, Message, Peeker
+from aft._flows.queue.pools import kind_of_consumer
+from aft._flows.requests import autocommit
+from aft._flows.requests.locks import LockStatus, lock_status
+from aft._flows.requests.waiting import Line, check_is_open
+from aft._flows.requests.watches import WHAT, Watcher
+from aft._flows.running import client_override, nesting
+from aft._flows.running.scans import Scanner
 from aft._functions.calls import given
 from aft._functions.streams import renewing_partial
 from aft._maps import AsyncMap

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterable
 
 from aft._child import Child
-from aft._flows.settings import settings_for
+from aft._flows.base.settings import settings_for
 from aft._start import transport_to
 from aft.aio._client import AsyncClient
 from aft.aio._transports import AsyncDriver

@@ -11,28 +11,20 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import (
-    blocks,
-    chain_step,
-    committing,
-    endings,
-    fast_path,
-    hand_over,
-    messages,
-    nested,
-    operations,
-)
+from aft._flows.attempts import chain_step, committing, endings, fast_path, hand_over, nested, operations
 
-# blocking: from aft._flows import maps
-from aft._flows.attempt import Attempt
-from aft._flows.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
-from aft._flows.counters import check_addition, check_increment
-from aft._flows.messages import Message
-from aft._flows.nesting import Block, EntryStack, entry_stack
-from aft._flows.options import Options
-from aft._flows.scans import Scanner
-from aft._flows.settings import Settings, checked_fresh
-from aft._flows.steps import UNNAMED, Step
+# blocking: from aft._flows.running import maps
+from aft._flows.attempts.attempt import Attempt
+from aft._flows.attempts.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
+from aft._flows.base.counters import check_addition, check_increment
+from aft._flows.base.options import Options
+from aft._flows.base.settings import Settings, checked_fresh
+from aft._flows.base.steps import UNNAMED, Step
+from aft._flows.queue import messages
+from aft._flows.queue.messages import Message
+from aft._flows.running import blocks
+from aft._flows.running.nesting import Block, EntryStack, entry_stack
+from aft._flows.running.scans import Scanner
 from aft._functions import calls
 from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
 from aft._protocol.encoding import Encoded

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from aft._flows import client_override
-from aft._flows.session import Session
+from aft._flows.base.session import Session
+from aft._flows.running import client_override
 from aft.client import Client
 from aft.tokens import Token, session_of_commit
 

@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from aft._flows import chain_step, endings
+from aft._flows.attempts import chain_step, endings
 from aft.client import Client
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown, TransactionAborted
 from aft.tokens import Token

@@ -9,8 +9,9 @@ from datetime import timedelta
 from typing import Any, Concatenate, TypeVar
 
 from aft import _telemetry
-from aft._flows import dag_tries, endings
-from aft._flows.retries import needs_serial_run
+from aft._flows.attempts import endings
+from aft._flows.base import dag_tries
+from aft._flows.base.retries import needs_serial_run
 from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client

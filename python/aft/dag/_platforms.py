@@ -26,8 +26,8 @@ from concurrent.futures import (
 from typing import Any, Protocol, TypeAlias, TypeVar, get_args
 
 from aft import errors
-from aft._flows.key_uses import KeyUses
-from aft._flows.settings import checked_fresh
+from aft._flows.attempts.key_uses import KeyUses
+from aft._flows.base.settings import checked_fresh
 from aft._process import PerProcess
 from aft.client import Client
 from aft.dag._tasks import FunctionFailed, FunctionLost, Reads, Reply, Source, Task, by_name

@@ -5,9 +5,9 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from aft._flows import retries
-from aft._flows.options import Options
-from aft._flows.settings import checked_deadline
+from aft._flows.base import retries
+from aft._flows.base.options import Options
+from aft._flows.base.settings import checked_deadline
 from aft.client import Client
 from aft.dag._tasks import FunctionLost
 from aft.errors import SidecarUnavailable, StoreUnavailable, TransactionAborted

@@ -21,9 +21,9 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from aft import _telemetry
-from aft._flows.confirmation import is_decision
-from aft._flows.retries import needs_serial_run
-from aft._flows.session import Session, telling
+from aft._flows.base.confirmation import is_decision
+from aft._flows.base.retries import needs_serial_run
+from aft._flows.base.session import Session, telling
 from aft._functions import calls
 from aft.client import Client
 from aft.dag._autonomous_commits import AutonomousCommits

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from aft._flows.key_uses import KeyUses, is_in_range
+from aft._flows.attempts.key_uses import KeyUses, is_in_range
 
 
 class SerialRun:

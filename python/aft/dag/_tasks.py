@@ -14,11 +14,12 @@ from types import FunctionType, ModuleType
 from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 
 from aft import _telemetry
-from aft._flows import client_override, nested
-from aft._flows.key_uses import KeyUses
-from aft._flows.session import Session, telling
-from aft._flows.settings import Settings
-from aft._flows.steps import PlannedTokens, Step, label_of
+from aft._flows.attempts import nested
+from aft._flows.attempts.key_uses import KeyUses
+from aft._flows.base.session import Session, telling
+from aft._flows.base.settings import Settings
+from aft._flows.base.steps import PlannedTokens, Step, label_of
+from aft._flows.running import client_override
 from aft._functions import calls, defaults
 from aft.client import Client
 from aft.dag import _on_nodes

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from aft._flows.retries import needs_serial_run
+from aft._flows.base.retries import needs_serial_run
 from aft.dag._tasks import Reads
 from aft.errors import Conflict, TransactionAborted
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import NoReturn, TypeAlias
 
-from aft._flows.settings import Settings, settings_for
+from aft._flows.base.settings import Settings, settings_for
 from aft._protocol.arguments import is_reserved
 from aft._protocol.encoding import Sendable, serialized
 from aft._protocol.flow import Poll, Reply, Request

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator
 
-from aft._flows.session import CUMULATIVE
+from aft._flows.base.session import CUMULATIVE
 from aft._wire import aft_pb2 as wire
 from aft._wire import v1_pb2 as v1
 from aft.errors import quoted

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from aft._child import TEST_VARIABLE
-from aft._flows.settings import Settings
+from aft._flows.base.settings import Settings
 from aft._functions import defaults
 from aft._transport.child import ChildTransport
 from aft._transport.directory import DEFAULT_DIR, DIR_VARIABLE, IpcDir, development_dir

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import aft
 import pytest
 from aft import dag
-from aft._flows import client_override
+from aft._flows.running import client_override
 from aft.testing import FakeAft
 
 from postgres_server import Postgres

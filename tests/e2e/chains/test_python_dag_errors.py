@@ -3,7 +3,7 @@
 import aft
 import pytest
 from aft import dag
-from aft._flows import dag_tries
+from aft._flows.base import dag_tries
 
 from ports import free_offset
 from redis_server import Redis

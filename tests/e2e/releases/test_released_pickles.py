@@ -6,10 +6,14 @@ import asyncio
 import json
 import pickle
 import pkgutil
+import subprocess
+import sys
 import tempfile
 
 import aft
 import pytest
+from aft import dag
+from aft._flows.attempts.key_uses import KeyUses
 from aft.testing import FakeAft
 
 from releases import RELEASES, extract, start_program
@@ -50,3 +54,13 @@ def test_the_pickles_of_a_release_load(version, tmp_path):
         objects["map"].get("lamp")
     with pytest.raises(aft.SidecarAway, match=ipc_dir):
         asyncio.run(objects["async map"].get("lamp"))
+
+
+def test_the_last_release_loads_what_todays_plans_and_workers_pickle(tmp_path):
+    """During an upgrade, tasks and replies travel in both directions."""
+    message = aft.Message("17", "orders", b"lamp")
+    sent = pickle.dumps([aft.Client(tmp_path), dag.Reply(message, _uses=KeyUses({"stock"}))])
+    program = "import pickle, sys; _, reply = pickle.load(sys.stdin.buffer); print(*reply._uses.read)"
+    tree = extract(list(RELEASES)[-1], tmp_path, "python/aft")
+    shown = subprocess.check_output([sys.executable, "-c", program], input=sent, cwd=tree / "python")
+    assert shown == b"stock\n"

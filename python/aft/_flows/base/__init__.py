@@ -1,0 +1,1 @@
+"""What all flows share: settings, sessions, retries and outcomes."""

@@ -1,0 +1,1 @@
+"""Runs the functions of a chain until it has committed."""

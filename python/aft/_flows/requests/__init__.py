@@ -1,0 +1,1 @@
+"""Calls that need no attempt: single requests, locks and watches."""
