@@ -30,7 +30,7 @@ def pool_of(client: aft.Client, held: int, wait: float, timeout: float = 10):
 @pytest.fixture
 def fake(monkeypatch: pytest.MonkeyPatch) -> FakeAft:
     # Threads that other tests have left would make each wait a real one.
-    monkeypatch.setattr("aft.testing._fake.WAIT_MAX_S", 0)
+    monkeypatch.setattr("aft.testing._fake.PATIENCE_S", 0)
     fake = FakeAft()
     fake.client().declare_group("orders", "mail", shared=True, deliveries_max=2, dead_letter_topic="x")
     return fake

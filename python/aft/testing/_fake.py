@@ -35,7 +35,7 @@ from aft.testing._locks import Locks
 from aft.testing._node import Node
 from aft.testing._outbox import Outbox
 
-WAIT_MAX_S = 2.0
+PATIENCE_S = 2.0
 """How long a consumer really waits for other threads and tasks. The rest of its wait passes at once."""
 
 POLL_S = 0.005
@@ -294,7 +294,7 @@ class FakeAft:
         """Let a pause pass on the fake's clock, or give the real time in which others may act."""
         if isinstance(seconds, Poll):
             is_patient = has_company and time.monotonic() < seconds.began_s + min(
-                seconds.left_s, WAIT_MAX_S
+                seconds.left_s, PATIENCE_S
             )
             # Beside other threads, a wait without an end cannot pass: their values would expire.
             if is_patient or not seconds.left_s or (has_company and seconds.left_s == math.inf):
