@@ -13,7 +13,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import TypeVar
 
-ClassT = TypeVar("ClassT", bound=type)
+T = TypeVar("T")
 
 _MOVED = {
     # Until 0.2.0.
@@ -121,14 +121,14 @@ def find(module: str, name: str) -> object:
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
 
-def pickled_in(earlier_module: str) -> Callable[[ClassT], ClassT]:
-    """Let pickles name a class by its earlier module, so that an older client can load them, too."""
+def pickled_in(earlier_module: str) -> Callable[[T], T]:
+    """Let pickles name a class or function by its earlier module, so that older clients load them."""
 
-    def keep(kind: ClassT) -> ClassT:
-        # `pickle`, `inspect` and `typing` look for the class and its globals under that name.
-        sys.modules[earlier_module] = sys.modules[kind.__module__]
-        kind.__module__ = earlier_module
-        return kind
+    def keep(moved: T) -> T:
+        # `pickle`, `inspect` and `typing` look for the object and its globals under that name.
+        sys.modules[earlier_module] = sys.modules[moved.__module__]
+        moved.__module__ = earlier_module
+        return moved
 
     return keep
 

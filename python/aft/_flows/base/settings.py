@@ -34,6 +34,7 @@ from aft.tokens import (
 )
 
 
+@pickled_in("aft._flows.settings")
 def _draw() -> float:
     # A pickled `random.random` would carry its state along, and all receivers would pause alike.
     # So would processes that were forked without Python's hooks, if they used that generator.
