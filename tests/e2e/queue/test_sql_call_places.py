@@ -1,8 +1,9 @@
-"""`aft.emit` and `aft.once` at several places of one statement, and at places that miss rows."""
+"""`aft.emit` and `aft.once` at several places of one statement, and for several rows."""
 
 import aft
 import psycopg
 import pytest
+from psycopg.errors import CardinalityViolation
 
 from postgres_server import Postgres
 
@@ -32,8 +33,6 @@ def database(url, warnings):
         connection.execute("""
             SET track_functions = 'pl';
             CREATE TEMP TABLE orders (id int PRIMARY KEY, note text);
-            CREATE FUNCTION pg_temp.asks(int) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1::text)';
-            CREATE TEMP VIEW joined AS SELECT id FROM orders JOIN orders b USING (id);
             INSERT INTO orders SELECT generate_series(1, 60)
         """)
         connection.commit()
@@ -56,77 +55,85 @@ def update_with_trigger(database, body):
         "PERFORM aft.emit('a', NEW.id); PERFORM aft.emit('b', NEW.id)",
         "IF NEW.id % 2 = 0 THEN PERFORM aft.emit('a', 0); ELSE PERFORM aft.emit('b', 1); END IF",
         "PERFORM aft.once('a'); PERFORM aft.once('b')",
+        "IF NEW.id % 9 = 0 AND aft.once('a') THEN PERFORM aft.emit('a', 0); END IF",
         "DELETE FROM orders WHERE id = NEW.id AND (SELECT aft.once(NEW.id::text))",
         "DELETE FROM orders USING orders b WHERE b.id = orders.id AND (SELECT aft.once(NEW.id::text))",
     ],
 )
 def test_the_places_of_a_trigger_are_not_checked_for_each_row(database, warnings, body):
     update_with_trigger(database, body)
-    assert database.execute(CALLS, ["check_statements"]).fetchone()[0] <= 10
+    assert database.execute(CALLS, ["check_statement_kind"]).fetchone()[0] <= 2
     assert warnings == []
 
 
-def test_dynamic_sql_does_not_read_a_long_statement_for_each_row(database, warnings):
-    database.execute(f"""
-        DO $$ BEGIN
-            UPDATE orders SET note = '{"x" * 99_000}';
-            FOR id IN 1..60 LOOP EXECUTE format('SELECT aft.emit(%L, %s)', 'a', id); END LOOP;
-        END $$
-    """)
-    assert database.execute(CALLS, ["check_levels"]).fetchone()[0] <= 10
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO orders SELECT id + 100 FROM orders WHERE aft.once((id / 2)::text)",
+        "UPDATE orders SET note = '' RETURNING aft.emit('t', 'p')",
+        "WITH fresh AS (SELECT id FROM orders WHERE aft.once((id / 2)::text))"
+        " UPDATE orders SET note = '' FROM fresh WHERE fresh.id = orders.id",
+        "DO $$ BEGIN UPDATE orders SET note = '';"
+        " FOR id IN 1..60 LOOP EXECUTE format('SELECT aft.emit(%L, %s)', 'a', id); END LOOP; END $$",
+    ],
+)
+def test_only_the_first_call_looks_at_the_statement(database, warnings, statement):
+    database.execute(statement)
+    assert database.execute(CALLS, ["check_statement_kind"]).fetchone() == (1,)
     assert warnings == []
 
 
 @pytest.mark.parametrize("level", ["read committed", "serializable"])
+@pytest.mark.parametrize("change", ["UPDATE orders SET note = ''", "\n delete FROM orders"])
+def test_one_text_for_several_changed_rows_fails(database, change, level):
+    database.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
+    with pytest.raises(CardinalityViolation, match="several rows"), database.transaction():
+        database.execute(f"{change} WHERE aft.once(%s)", ["all"])
+    assert database.execute(f"{change} WHERE (SELECT aft.once(%s))", ["all"]).rowcount == 60
+
+
+def test_one_text_for_the_rows_of_a_merge_fails(database):
+    # PostgreSQL has MERGE since version 15.
+    is_known = database.info.server_version >= 150_000
+    with pytest.raises(CardinalityViolation if is_known else psycopg.errors.SyntaxError):
+        database.execute("""
+            MERGE INTO orders USING (SELECT) AS one ON true
+            WHEN MATCHED AND aft.once('all') THEN UPDATE SET note = ''
+        """)
+
+
 @pytest.mark.parametrize(
-    ("statement", "cause"),
+    ("statement", "rows"),
     [
-        ("SELECT FROM orders WHERE aft.once(id::text) ORDER BY note LIMIT 5", "LIMIT"),
-        ("SELECT aft.emit('t', id) FROM orders OFFSET 5", "OFFSET"),
-        ("SELECT FROM orders WHERE pg_temp.asks(id) ORDER BY note LIMIT 5", "LIMIT"),
-        ("SELECT DISTINCT aft.emit('t', id / 10) FROM orders", "DISTINCT"),
-        ("SELECT DISTINCT ON (note) id FROM orders WHERE aft.once(id::text)", "DISTINCT"),
-        ("DELETE FROM orders a USING orders b WHERE a.id = b.id AND aft.once(a.id::text)", "may call"),
+        ("SELECT aft.emit('t', id) FROM orders WHERE aft.once('alert')", 1),
+        ("INSERT INTO orders SELECT 99, id FROM unnest('{a,a}'::text[]) AS id WHERE aft.once(id)", 1),
         (
-            "WITH fresh AS (SELECT FROM orders WHERE aft.once(id::text) AND id IN ( -- few\n"
-            " SELECT id / 2 FROM orders)) TABLE fresh",
-            "a subquery",
+            "UPDATE orders SET note = (SELECT count(*) FROM unnest('{a,a}'::text[]) AS id"
+            " WHERE aft.once(id))",
+            60,
         ),
-        ("SELECT FROM joined WHERE id = 1 AND aft.once(id::text)", "a join"),
-        ("SELECT FROM (SELECT id FROM orders NATURAL JOIN joined) c WHERE aft.once(id::text)", "a join"),
+        ("UPDATE orders SET note = '' WHERE id = 1 AND (SELECT aft.once('a'));" * 2, 1),
         (
-            "WITH chosen AS (SELECT id FROM orders JOIN orders b USING (id))"
-            " SELECT FROM chosen WHERE aft.once(id::text)",
-            "a join",
-        ),
-        ("SELECT FROM orders JOIN orders b USING (id) WHERE aft.once(b.id::text)", "a join"),
-        ("SELECT FROM orders a, orders b WHERE a.id = b.id AND aft.once(b.id::text)", "a join"),
-        (
-            "SELECT FROM orders WHERE id IN (SELECT id / 2 FROM orders) AND pg_temp.asks(id)",
-            "a subquery",
-        ),
-        (
-            "DO $$ DECLARE sent text; BEGIN"
-            " FOR sent IN SELECT aft.emit('t', id) FROM orders OFFSET 5 LOOP END LOOP; END $$",
-            "OFFSET",
-        ),
-        (
-            "MERGE INTO orders USING (SELECT 1 AS id) AS sale ON sale.id = orders.id"
-            " WHEN MATCHED AND (SELECT pg_temp.asks(1)) THEN UPDATE SET note = ''"
-            " WHEN NOT MATCHED THEN INSERT VALUES (1)",
-            "WHEN MATCHED",
-        ),
-        (
-            "INSERT INTO orders VALUES (1)"
-            " ON CONFLICT (id) DO UPDATE SET note = '' WHERE (SELECT aft.once('a'))",
-            "DO UPDATE",
+            "WITH fresh AS (SELECT FROM orders WHERE aft.once(id::text) ORDER BY note FOR UPDATE)"
+            " SELECT count(*), aft.once('report') FROM fresh",
+            1,
         ),
     ],
 )
-def test_a_call_for_the_wrong_rows_gets_a_warning(database, warnings, statement, cause, level):
-    database.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
-    database.execute(statement)
-    assert [cause in warning for warning in warnings] == [True]
+def test_a_repeated_text_or_a_second_call_that_loses_no_write_passes(
+    database, warnings, statement, rows
+):
+    assert (database.execute(statement).rowcount, warnings) == (rows, [])
+
+
+def test_a_scan_of_deleted_rows_between_two_calls_is_no_repetition(database):
+    database.execute("INSERT INTO orders SELECT generate_series(61, 2000)")
+    database.execute("DELETE FROM orders WHERE id > 60")
+    sent = database.execute("""
+        WITH paid AS (UPDATE orders SET note = '' RETURNING aft.emit('t', id))
+        SELECT count(*), aft.emit('t', 'done') FROM paid
+    """)
+    assert sent.fetchone()[0] == 60
 
 
 @pytest.mark.parametrize(
@@ -142,15 +149,19 @@ def test_a_call_for_the_wrong_rows_gets_a_warning(database, warnings, statement,
         " ON CONFLICT (id) DO UPDATE SET note = ''",
     ],
 )
-def test_a_call_for_the_chosen_rows_gets_none(database, warnings, statement):
+def test_a_call_runs_only_for_the_chosen_rows(database, warnings, statement):
     assert database.execute(statement).rowcount == 5
     assert database.execute("SELECT count(*) FROM aft.marks").fetchone() == (5,)
     assert warnings == []
 
 
 def test_a_column_that_ignores_case_can_be_sent(url, database):
-    database.execute("""
-        CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+    collation = "provider = icu, locale = 'und-u-ks-level2', deterministic = false"
+    # A server that is built without ICU cannot ignore case, but its columns can have other collations.
+    if not database.execute("SELECT FROM pg_collation WHERE collname = 'und-x-icu'").rowcount:
+        collation = "locale = 'POSIX'"
+    database.execute(f"""
+        CREATE COLLATION caseless ({collation});
         CREATE TEMP TABLE users AS SELECT 'Ann@Shop' COLLATE caseless AS email;
         SELECT aft.emit(email, email, key => email) FROM users
     """)
@@ -158,22 +169,3 @@ def test_a_column_that_ignores_case_can_be_sent(url, database):
     with aft.start(url) as client:
         sent = [(message.key, message.payload) for message in client.consume("Ann@Shop", "mailer")]
     assert sent == [("Ann@Shop", b"Ann@Shop")]
-
-
-@pytest.mark.parametrize(
-    ("statement", "is_warned"),
-    [
-        ("SELECT aft.once('alone')", True),
-        ("select AFT.ONCE('named') AS once_1;", True),
-        ("BEGIN; SELECT aft.once('begun'); COMMIT", False),
-        ("SELECT aft.once('first'); SELECT 'work'", False),
-        ("SELECT aft.emit('t', 'work') WHERE aft.once('guard')", False),
-    ],
-)
-def test_a_mark_that_commits_without_work_gets_a_warning(url, warnings, statement, is_warned):
-    with psycopg.connect(url, autocommit=True) as connection:
-        connection.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-        connection.execute(statement)
-        with connection.transaction():
-            connection.execute("SELECT aft.once('inside')")
-    assert ["alone in its transaction" in warning for warning in warnings] == [True] * is_warned

@@ -484,36 +484,40 @@ def test_a_call_that_the_server_evaluates_again_fails(
     assert payloads(client) == []
 
 
-def test_a_repetition_in_a_nested_query_gets_a_warning(connect: Connect) -> None:
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once('a')",
+        "/* sales */ UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once('a')",
+        "WITH u AS (UPDATE totals SET sum = 1 WHERE id = 1 AND aft.once('a')) SELECT",
+        "WITH u AS (UPDATE totals SET note = aft.emit('t', 'p') WHERE id = 1) SELECT",
+        "INSERT INTO sales VALUES ('a')",
+    ],
+)
+def test_a_repeated_call_also_fails_after_other_writes(connect: Connect, statement: str) -> None:
     caller, other = connect(), connect()
     caller.execute(TOTALS)
-    update = "UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once(random()::text)"
-    caller.execute(f"""
-        CREATE FUNCTION in_sql() RETURNS void LANGUAGE sql AS '{update}';
-        CREATE FUNCTION in_loop() RETURNS void LANGUAGE plpgsql AS
-            'DECLARE r record; BEGIN FOR r IN {update} RETURNING id LOOP END LOOP; END';
-        CREATE VIEW unseen AS SELECT * FROM totals WHERE aft.once(random()::text);
-        CREATE VIEW above AS TABLE unseen""")
-    warnings = warnings_of(caller)
-    for statement in [
-        "WITH u AS (UPDATE totals SET sum = 1 WHERE id = 1 AND (SELECT aft.once('c'))) SELECT",
-        "WITH u AS (UPDATE totals SET note = (SELECT aft.emit('t', 'p')) WHERE id = 1) SELECT",
-        "SELECT EXISTS (SELECT FROM totals WHERE id = 1 AND (SELECT aft.once('d')) FOR UPDATE)",
-        "UPDATE totals SET sum = 1 WHERE EXISTS (SELECT WHERE id = 1 AND (SELECT aft.once('e')))",
-        "UPDATE totals SET sum = 1 WHERE (WITH a AS (SELECT) SELECT aft.once('f' || id) FROM a)",
-        "UPDATE totals SET sum = 1 FROM unnest('{g}'::text[]) sale WHERE (SELECT aft.once(sale))",
-        "UPDATE totals whole SET note = (SELECT aft.emit('t', to_jsonb(whole))) WHERE id = 1",
-        "UPDATE totals SET sum = 1 WHERE id = 1 AND ((SELECT aft.once('h')) LIMIT id)",
-        "SELECT in_sql()",
-        "SELECT in_loop()",
-        f"SELECT aft.once('a'); {update}",
-        f"{' ' * 100_000}{update}",
-        "UPDATE above SET sum = sum + 1 WHERE id = 1 AND (SELECT aft.once('b'))",
-    ]:
-        warnings.clear()
-        with contextlib.suppress(errors.CardinalityViolation):
-            after_a_wait(caller, other, statement)
-        assert len(warnings) == 1, statement.strip()
+    caller.execute("""
+        CREATE TABLE sales (id text);
+        CREATE FUNCTION count_sale() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN UPDATE totals SET sum = sum + 1 WHERE id = 1 AND aft.once(NEW.id); RETURN NULL; END';
+        CREATE TRIGGER count_sale AFTER INSERT ON sales FOR EACH ROW EXECUTE FUNCTION count_sale()""")
+    caller.execute("BEGIN; INSERT INTO totals VALUES (4, 0)")
+    with pytest.raises(errors.CardinalityViolation, match="another transaction"):
+        after_a_wait(caller, other, statement)
+
+
+@pytest.mark.parametrize("call", ["aft.emit('t', 'p')", "aft.once('a')"])
+def test_rows_that_a_page_skips_or_waits_for_are_no_repetition(connect: Connect, call: str) -> None:
+    caller, other = connect(), connect()
+    caller.execute(TOTALS)
+    caller.execute("INSERT INTO totals SELECT id, 0 FROM generate_series(4, 9) AS id")
+    page = f"SELECT {call} FROM (SELECT FROM totals ORDER BY -id FOR UPDATE {{}}) AS page"
+    with other.transaction(), caller.transaction(force_rollback=True):
+        other.execute("SELECT FROM totals WHERE id BETWEEN 2 AND 8 FOR UPDATE")
+        assert caller.execute(page.format("SKIP LOCKED").encode()).rowcount == 2
+    caller.execute("DELETE FROM totals WHERE id > 2")
+    after_a_wait(caller, other, page.format(""))
 
 
 def test_many_calls_in_safe_places_get_no_warning(database: Database) -> None:
@@ -556,7 +560,7 @@ def test_the_forms_in_the_hints_count_once(client: aft.Client[bytes], connect: C
     assert (payloads(client), warnings) == ([b"p", b"q"], [])
 
 
-def test_equal_calls_for_different_rows_get_one_warning(
+def test_equal_calls_for_different_rows_are_no_repetition(
     client: aft.Client[bytes], database: Database
 ) -> None:
     database.execute(TOTALS)
@@ -564,40 +568,7 @@ def test_equal_calls_for_different_rows_get_one_warning(
     assert database.execute("UPDATE totals SET sum = 1 WHERE aft.once('id-' || id / 2)").rowcount == 2
     database.execute("UPDATE totals SET note = aft.emit('t', 'p') || aft.emit('t', 'p')")
     database.execute("SELECT aft.emit('t', 'p') FROM totals ORDER BY sum FOR UPDATE")
-    assert (payloads(client), len(warnings)) == ([b"p"] * 9, 3)
-
-
-def test_a_call_in_the_condition_of_a_joined_subquery_gets_a_warning(database: Database) -> None:
-    database.execute(TOTALS)
-    database.execute("CREATE TABLE batch AS SELECT id, 'sale-' || id AS sale FROM totals")
-    warnings = warnings_of(database)
-    fresh = "(SELECT id FROM batch WHERE aft.once(sale))"
-    database.execute("CREATE VIEW unseen AS SELECT * FROM totals WHERE aft.once('view-' || id)")
-    of_batch = "UPDATE totals SET sum = 1 WHERE (SELECT aft.once(sale) FROM batch WHERE"
-    for statement, count in [
-        ("UPDATE totals SET sum = 1 FROM (SELECT 1 WHERE aft.once('a')) AS fresh", 1),
-        ("UPDATE totals SET sum = 1 WHERE true IN (SELECT aft.once('b'))", 1),
-        ("UPDATE unseen SET sum = 1", 1),
-        (f"{of_batch} batch.id = totals.id)", 1),
-        (f"{of_batch} id = sum)", 1),
-        (f"{of_batch} id = 1)", 0),
-        ("UPDATE totals SET sum = 1 WHERE (SELECT aft.once((SELECT totals.id::text)))", 1),
-        ("DELETE FROM totals WHERE NOT (SELECT aft.once('t' || totals.id) FROM totals t LIMIT 1)", 1),
-        ("WITH fresh AS (SELECT * FROM unseen) UPDATE totals SET sum = (SELECT count(*) FROM fresh)", 0),
-        (
-            """DO $$ DECLARE item record; BEGIN FOR item IN SELECT 'r' AS id LOOP
-            UPDATE totals SET sum = 1 WHERE (SELECT aft.once(item.id)); END LOOP; END $$""",
-            0,
-        ),
-        (f"UPDATE totals SET sum = 1 WHERE id IN {fresh}", 1),
-        (f"UPDATE totals SET sum = 1 FROM {fresh} AS fresh WHERE fresh.id = totals.id", 1),
-        (f"DELETE FROM totals USING (SELECT * FROM {fresh} AS a) AS b WHERE b.id = totals.id", 1),
-        (f"SELECT FROM totals WHERE id = ANY {fresh} FOR UPDATE", 1),
-        (f"WITH fresh AS {fresh} UPDATE totals SET sum = 1 WHERE id IN (SELECT id FROM fresh)", 0),
-    ]:
-        warnings.clear()
-        database.execute(statement.encode())
-        assert len(warnings) == count, statement
+    assert (payloads(client), warnings) == ([b"p"] * 9, [])
 
 
 def test_the_locks_of_a_join_are_no_repetition(client: aft.Client[bytes], database: Database) -> None:
@@ -608,17 +579,19 @@ def test_the_locks_of_a_join_are_no_repetition(client: aft.Client[bytes], databa
     warnings = warnings_of(database)
     for source in (join, "joined", "totals, a, b WHERE a.id = totals.id AND b.id = a.id"):
         database.execute(f"SELECT aft.emit('t', 'p') FROM {source} ORDER BY sum FOR UPDATE".encode())
-    assert (payloads(client), len(warnings)) == ([b"p"] * 9, 3)
+    assert (payloads(client), warnings) == ([b"p"] * 9, [])
 
 
-def test_bytes_without_a_type_ask_for_a_cast(client: aft.Client[bytes], database: Database) -> None:
-    for call in ("emit('t', %s)", "emit(payload => %s, topic => 't')"):
-        with pytest.raises(errors.IndeterminateDatatype, match="bytea"):
-            value(database, f"SELECT aft.{call}", r"\x41")
-    for cast in ("bytea", "varchar", "text"):
+def test_a_text_that_spells_bytes_is_sent_with_a_warning(
+    client: aft.Client[bytes], database: Database
+) -> None:
+    warnings = warnings_of(database)
+    for cast in ("bytea", "varchar"):
         value(database, f"SELECT aft.emit(%s, %s::{cast})", "t", r"\x41")
     emit(database, r"\xylophone")
-    assert payloads(client) == [b"A", rb"\x41", rb"\x41", rb"\xylophone"]
+    assert warnings == []
+    emit(database, r"\x42")
+    assert (payloads(client), len(warnings)) == ([b"A", rb"\x41", rb"\xylophone", rb"\x42"], 1)
 
 
 def test_a_message_fails_if_its_trigger_would_not_run(

@@ -180,103 +180,19 @@ def test_data_without_the_row_of_the_store_is_refused(server, connect):
         connect().execute("SELECT aft.emit('t', 'p')")
 
 
-@pytest.mark.parametrize("level", ["read committed", "serializable"])
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "INSERT INTO lines SELECT id + 2 FROM lines WHERE {}",
-        "INSERT INTO lines VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = lines.id WHERE {}",
-        "UPDATE lines SET id = id WHERE {}",
-    ],
-)
-def test_one_text_for_several_rows_loses_none(connect, statement, level):
+def test_the_owner_replaces_the_checks_of_an_older_store(server, connect):
     database = connect()
-    database.execute(f"SET default_transaction_isolation = '{level}'")
-    database.execute("CREATE TEMP TABLE lines (id int PRIMARY KEY); INSERT INTO lines VALUES (1), (2)")
-    for text in "'order:' || %s::character varying", "id => md5(CAST(%s AS varchar(99)))":
-        with pytest.raises(psycopg.errors.CardinalityViolation):
-            database.execute(statement.format(f"aft.once({text})"), ["17"])
-    assert database.execute(statement.format("(SELECT aft.once(%s))"), ["order:17"]).rowcount == 2
-
-
-def test_one_text_in_an_inlined_function_beside_a_batch_gets_a_warning(connect):
-    database, warnings = connect(), []
-    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    database.execute("CREATE FUNCTION is_fresh(text) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1)'")
-    database.execute("SELECT FROM unnest('{a,b}'::text[]) AS id WHERE aft.once(id) AND is_fresh('c')")
-    assert ["one text" in warning for warning in warnings] == [True]
-
-
-def test_one_text_for_several_rows_in_a_function_gets_a_warning(connect):
-    database, warnings = connect(), []
-    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    database.execute("DO $$ BEGIN FOR n IN 1..2 LOOP IF aft.once('a') THEN END IF; END LOOP; END $$")
-    assert warnings == []
-    database.execute("DO $$ BEGIN PERFORM FROM generate_series(1, 2) WHERE aft.once('b'); END $$")
-    assert ["one text" in warning for warning in warnings] == [True]
-
-
-@pytest.mark.parametrize(
-    ("text", "is_doubtful"),
-    [
-        ("current_event", False),
-        *(
-            (text, True)
-            for text in (
-                "lower('A')",
-                "text 'a'",
-                "session_user::text",
-                "'a') AND aft.once(random()::text",
-            )
-        ),
-    ],
-)
-def test_a_batch_may_have_one_text_twice(connect, text, is_doubtful):
-    database, warnings = connect(), []
-    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    database.execute("CREATE TEMP TABLE seen (id text)")
-    batch = "INSERT INTO seen SELECT * FROM unnest('{a,a}'::text[]) AS current_event"
-    assert database.execute(f"{batch} WHERE aft.once({text})").rowcount == 1
-    assert len(warnings) == is_doubtful
-
-
-def test_a_message_for_a_row_that_offset_skips_gets_a_warning(connect):
-    database, warnings = connect(), []
-    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    database.execute("SELECT aft.emit('t', id) FROM (SELECT generate_series(1, 3) id OFFSET 2) AS page")
-    assert warnings == []
-    database.execute("SELECT aft.emit('t', id) FROM generate_series(1, 3) AS id OFFSET 2")
-    assert ["OFFSET" in warning for warning in warnings] == [True]
-
-
-@pytest.mark.parametrize(
-    ("statement", "is_doubtful"),
-    [
-        ("SELECT FROM batch, marked WHERE aft.once(id)", True),
-        ("SELECT pg_temp.asks('a') UNION ALL SELECT pg_temp.asks('a')", True),
-        ("UPDATE batch SET id = concat((SELECT pg_temp.asks('a')), (SELECT pg_temp.asks('a')))", True),
-        ('SELECT FROM batch, "odd-name" WHERE aft.once(id)', True),
-        ("TABLE asked", True),
-        ("SELECT ARRAY(TABLE asked)", True),
-        ("CREATE TEMP TABLE answers AS TABLE asked", True),
-        ("SELECT pg_temp.cents(1) FROM batch WHERE aft.once(id)", False),
-        ("DO $$ BEGIN WHILE pg_temp.asks('a') LOOP UPDATE batch SET id = ''; END LOOP; END $$", False),
-    ],
-)
-def test_only_a_call_that_the_statement_hides_gets_a_warning(connect, statement, is_doubtful):
-    database, warnings = connect(), []
-    database.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
     database.execute("""
-        CREATE TEMP TABLE batch AS SELECT unnest('{a,b,a}'::text[]) AS id;
-        CREATE FUNCTION pg_temp.cents(int) RETURNS int LANGUAGE sql AS 'SELECT $1 * 100';
-        CREATE FUNCTION pg_temp.inlined(text) RETURNS bool LANGUAGE sql AS 'SELECT aft.once($1)';
-        CREATE FUNCTION pg_temp.asks(text) RETURNS bool LANGUAGE plpgsql
-            AS 'BEGIN RETURN aft.once($1); END';
-        CREATE TEMP VIEW marked AS SELECT FROM generate_series(1, 3) WHERE pg_temp.inlined('view');
-        CREATE TEMP VIEW "odd-name" AS TABLE marked;
-        CREATE TEMP VIEW asked AS SELECT pg_temp.asks('a') FROM batch
+        CREATE OR REPLACE FUNCTION aft.once(id text) RETURNS boolean LANGUAGE plpgsql
+            AS 'BEGIN RETURN aft.check_call(id); END';
+        DROP FUNCTION aft.check_repetition
     """)
-    with database.transaction():
-        database.execute("SELECT FROM marked LIMIT 0")
-        database.execute(statement)
-    assert any("one text" in warning for warning in warnings) == is_doubtful
+    # The lock of older stores is retired, so a program may use its key.
+    database.execute(f"SELECT pg_advisory_lock({OLDER_KEY})")
+    with aft.start(server.url) as client:
+        assert database.execute("SELECT aft.emit('t', 'p') WHERE aft.once('a')").rowcount == 1
+        assert payloads(client) == [b"p"]
+    version = "SELECT xmin FROM pg_proc WHERE oid = 'aft.once'::regproc"
+    amended = server.sql(version)
+    aft.start(server.url).close()
+    assert server.sql(version) == amended

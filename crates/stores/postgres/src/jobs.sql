@@ -152,16 +152,21 @@ DECLARE
     payload_type CONSTANT regtype := pg_typeof(coalesce(payload, NULL));
     message aft.emitted;
     message_id text COLLATE "C";
+    is_first_write CONSTANT boolean := pg_current_xact_id_if_assigned() IS NULL;
     address tid;
-    ignored text := aft.check_call('emit');
+    command bigint;
+    ignored text;
 BEGIN
     IF payload_type = 'bytea'::regtype THEN
         message.payload := payload;
     -- The cast of any other type could be a function of the caller, and would run with the privileges of the owner.
     ELSIF payload_type = ANY ('{text,varchar,bpchar,json,jsonb,int2,int4,int8,numeric,uuid}'::regtype[]) THEN
         message.payload := convert_to(payload::text, 'UTF8');
-        IF payload_type = 'text'::regtype AND payload::text COLLATE "C" ^@ E'\\x' THEN
-            ignored := aft.check_text_payload(payload::text COLLATE "C");
+        -- Some drivers spell bytes in hexadecimal digits, and give them no type. The server cannot tell that from a user's text.
+        IF payload_type = 'text'::regtype AND payload::text COLLATE "C" ^@ E'\\x'
+            AND payload::text COLLATE "C" ~ $r$^\\x(?:[0-9a-fA-F]{2})*\Z$r$
+        THEN
+            RAISE WARNING 'the payload is a text that spells bytes in hexadecimal digits: cast it to bytea, or to varchar if it is a text';
         END IF;
     ELSE
         RAISE EXCEPTION 'the payload has the type %: cast it to bytea, text or jsonb', payload_type USING ERRCODE = 'datatype_mismatch';
@@ -188,7 +193,8 @@ BEGIN
             USING ERRCODE = 'program_limit_exceeded';
     END IF;
 
-    INSERT INTO aft.emitted VALUES (message.*) RETURNING ctid INTO address;
+    INSERT INTO aft.emitted VALUES (message.*) RETURNING ctid, cmin::text::bigint INTO address, command;
+    ignored := aft.check_repetition('emit', convert_to(message.topic, 'UTF8'), message.payload, command, is_first_write);
     ignored := set_config(aft.emit_setting(), address::text, true);
     IF message.previous IS NULL THEN
         INSERT INTO aft.emit_rounds VALUES (address, 0);
@@ -394,31 +400,22 @@ $$;
 -- Returns true in exactly one transaction that commits. Waits while another running transaction has got true for this text.
 CREATE OR REPLACE FUNCTION aft.once(id text) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    ignored text := aft.check_call('once');
-    statement CONSTANT text := (date_part('epoch', statement_timestamp()) * 1000000)::bigint;
-    lone_call CONSTANT text := $r$^\s*select\s+"?\w+"?[.]"?once"?\s*[(][^();]*[)](?:\s*as\s+"?\w+"?)?[\s;]*\Z$r$;
+    is_first_write CONSTANT boolean := pg_current_xact_id_if_assigned() IS NULL;
+    bytes CONSTANT bytea := convert_to(id, 'UTF8');
+    command bigint;
+    ignored text;
 BEGIN
     IF (octet_length(id) BETWEEN 1 AND 32768) IS NOT TRUE THEN
         RAISE EXCEPTION 'the id must not be empty or NULL, and has at most 32768 bytes' USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    INSERT INTO aft.marks VALUES (sha256(convert_to(id, 'UTF8')), clock_timestamp(), aft.id_stems(id));
-    ignored := set_config('aft_call.granted', statement, true);
-    -- The two times are equal only in the first statement of a transaction, so no BEGIN came before this one.
-    IF statement_timestamp() = transaction_timestamp() THEN
-        IF current_query() ~* lone_call THEN
-            RAISE WARNING 'aft.once is alone in its transaction: if the work after it fails, the retry skips that work'
-                USING HINT = 'Turn autocommit off, or put the call and its work between BEGIN and COMMIT.';
-        END IF;
-    END IF;
-    RETURN true;
--- Above read committed, ON CONFLICT would abort the caller if the mark is newer than its snapshot.
-EXCEPTION WHEN unique_violation THEN
-    IF current_setting('aft_call.granted', true) = statement THEN
-        IF (SELECT kept_since FROM aft.marks WHERE digest = sha256(convert_to(once.id, 'UTF8'))) >= statement_timestamp() THEN
-            ignored := aft.check_second_once();
-        END IF;
-    END IF;
-    RETURN false;
+    BEGIN
+        INSERT INTO aft.marks VALUES (sha256(bytes), clock_timestamp(), aft.id_stems(id)) RETURNING cmin::text::bigint INTO command;
+    -- Above read committed, ON CONFLICT would abort the caller if the mark is newer than its snapshot.
+    EXCEPTION WHEN unique_violation THEN
+        command := NULL;
+    END;
+    ignored := aft.check_repetition('once', bytes, '', command, is_first_write);
+    RETURN command IS NOT NULL;
 END
 $$;
 

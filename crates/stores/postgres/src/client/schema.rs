@@ -21,7 +21,6 @@ const READY: &str = concat!(
 const JOBS: &str = concat!(
     include_str!("../hints.sql"),
     include_str!("../call_checks.sql"),
-    include_str!("../row_checks.sql"),
     include_str!("../jobs.sql")
 );
 /// The last step of [`Amendment::WideLock`]. It waits for the commits that still run in replaced functions, and know only the older
@@ -85,11 +84,15 @@ pub(crate) enum Amendment {
     Excerpts,
     /// That of version 0.7.0: a lock with a key of 64 bits, which commits from SQL share, and commits that check the latest versions.
     WideLock,
+    /// That of version 0.8.0: `emit` and `once` check their calls by the server's counters. The functions with which version 0.7.0
+    /// has checked them stay in such a store, because a call that runs during the amendment still needs them.
+    CountedCalls,
 }
 
 impl Amendment {
-    pub const ALL: [Self; 4] = [Self::None, Self::ReadyLists, Self::Excerpts, Self::WideLock];
-    pub const NEWEST: Self = Self::WideLock;
+    pub const ALL: [Self; 5] =
+        [Self::None, Self::ReadyLists, Self::Excerpts, Self::WideLock, Self::CountedCalls];
+    pub const NEWEST: Self = Self::CountedCalls;
 
     /// The amendment before this one.
     pub fn before(self) -> Option<Self> {
@@ -105,8 +108,8 @@ pub(crate) struct Amended {
     pub amendment: Amendment,
     /// Whether this user may add the rest.
     pub may_amend: bool,
-    /// Whether at most [`RETIRE_OLDER_LOCK`] is left to do.
-    has_newest_functions: bool,
+    /// Whether [`Amendment::WideLock`] lacks at most [`RETIRE_OLDER_LOCK`].
+    has_wide_lock_functions: bool,
 }
 
 /// What exists, and what the user may do with it.
@@ -235,13 +238,14 @@ fn part_from<'a>(mark: &str, text: &'a str) -> &'a str {
 
 /// Which format and amendment the store has. Fails for a store without tables.
 pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Error> {
-    // The restore of an older dump replaces functions, and leaves the newer ones alone. So the last column reads a function's text.
+    // The restore of an older dump replaces functions, and leaves the newer ones alone. So the last columns read the texts of functions.
     let statement = "
         SELECT pg_has_role(relowner, 'USAGE') AND pg_has_role(proowner, 'USAGE')
             AND has_schema_privilege(n.oid, 'CREATE'),
             ARRAY(SELECT proname::text FROM pg_proc WHERE pronamespace = n.oid AND proname IN ($2, $3, $4)),
             coalesce((SELECT format FROM aft.store), 0),
-            NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'emit_commit' AND prosrc LIKE '%emit_entry%')
+            NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'emit_commit' AND prosrc LIKE '%emit_entry%'),
+            EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'once' AND prosrc LIKE '%check_repetition%')
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
@@ -258,14 +262,17 @@ pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Er
             format: 0,
             amendment: Amendment::None,
             may_amend: false,
-            has_newest_functions: false,
+            has_wide_lock_functions: false,
         });
     };
     let marks: Vec<&str> = row.try_get(1)?;
     let has_lists = marks.contains(&MARK_OF_READY_LISTS);
     let has_excerpts = has_lists && marks.contains(&MARK_OF_EXCERPTS);
-    let has_newest_functions = has_excerpts && row.try_get::<_, bool>(3)?;
-    let amendment = if has_newest_functions && marks.contains(&MARK_OF_WIDE_LOCK) {
+    let has_wide_lock_functions = has_excerpts && row.try_get::<_, bool>(3)?;
+    let has_wide_lock = has_wide_lock_functions && marks.contains(&MARK_OF_WIDE_LOCK);
+    let amendment = if has_wide_lock && row.try_get::<_, bool>(4)? {
+        Amendment::CountedCalls
+    } else if has_wide_lock {
         Amendment::WideLock
     } else if has_excerpts {
         Amendment::Excerpts
@@ -278,7 +285,7 @@ pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Er
         format: row.try_get(2)?,
         amendment,
         may_amend: row.try_get(0)?,
-        has_newest_functions,
+        has_wide_lock_functions,
     })
 }
 
@@ -296,13 +303,19 @@ pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
         return Ok(());
     }
     let owned = hand_over(schema);
-    if !found.has_newest_functions {
+    if found.has_wide_lock_functions {
+        let jobs = in_schema(JOBS, schema);
+        client.batch_execute(&format!("{BESIDE_COMMITS} {turn}\n{jobs}{owned}")).await?;
+    } else {
         let unmark =
             in_schema(&format!("DROP FUNCTION IF EXISTS aft.{MARK_OF_WIDE_LOCK};"), schema);
         let statements = additions(schema, found.amendment);
         client
             .batch_execute(&format!("{BESIDE_COMMITS} {turn} {unmark}\n{statements}{owned}"))
             .await?;
+    }
+    if found.amendment >= Amendment::WideLock {
+        return Ok(());
     }
     let retire = in_schema(RETIRE_OLDER_LOCK, schema);
     client.batch_execute(&format!("{BESIDE_COMMITS} {turn}{retire}{owned}")).await

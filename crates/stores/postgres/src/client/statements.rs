@@ -78,7 +78,7 @@ impl Statements {
         let decide = text(match amendment {
             Amendment::None => sql::DECIDE_UNAMENDED,
             Amendment::ReadyLists | Amendment::Excerpts => sql::DECIDE_OUTCOME,
-            Amendment::WideLock => sql::DECIDE,
+            Amendment::WideLock | Amendment::CountedCalls => sql::DECIDE,
         });
         let look_and_decide =
             format!("SELECT coalesce(({}), ({decide}))", text(sql::LATER_VERSION));
