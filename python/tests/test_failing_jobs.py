@@ -50,6 +50,41 @@ def test_a_hung_message_takes_two_places_and_its_key(world: World, may_end, is_d
         wait_for(lambda: b"next" in seen)
 
 
+@pytest.mark.parametrize("taker", [None, "holds", "fails", "handles", "redrives", "purges"])
+@ON_ONE_WAY
+def test_a_slow_job_gives_its_blocked_tries_back_unless_the_letter_is_taken(
+    world: World, may_end, taker
+) -> None:
+    client, seen = world.client, []
+    worker = aft.Worker(client, "shop")
+    for group in ("refunds", "archive"):
+        client.declare_group("pay.dead", group, shared=True)
+
+    @worker.on("pay", threads=3, timeout=0.3, tries=4, pause=3600)
+    def pay(message):
+        seen.append((message.deliveries, message.idempotency_key))
+        may_end.wait(PATIENCE_S)
+        raise ConnectionError("the bank has not answered")
+
+    (sent,) = emit(client, "pay", b"30")
+    until(lambda: worker.drain() or status(client).dead_letters)
+    with contextlib.closing(client.consume("pay.dead", "refunds")) as letters:
+        if taker in ("holds", "fails", "handles"):
+            letter = next(letters)
+            if taker != "holds":
+                (client.fail if taker == "fails" else client.ack)(letter)
+        elif taker == "redrives":
+            client.redrive("pay", "shop")
+        elif taker == "purges":
+            client.purge("pay", "shop", dead_letters=True)
+        may_end.set()
+        until(lambda: status(client).overdue == 0)
+        until(lambda: worker.drain() or status(client).backlog == 0)
+    later = {None: [3, 4], "redrives": [1, 2, 3, 4]}.get(taker, [])
+    assert seen == [(count, sent) for count in (1, 2, *later)]
+    assert status(client).dead_letters == (taker != "purges")
+
+
 @ON_ONE_WAY
 def test_a_time_out_pauses_its_message(world: World, may_end) -> None:
     client, begun = world.client, threading.Event()

@@ -86,6 +86,22 @@ test("a copy that fills the limit makes a dead letter, and outlasts a stop", asy
   await until(async () => (await status())?.held === 0);
 });
 
+test("the end of a slow job gives its message the blocked tries back", async (context) => {
+  const { worker, seen, release, status } = await hanging(context, {
+    concurrency: 2,
+    limit: 1,
+    timeoutMs: 300,
+    tries: 3,
+  });
+  const run = worker.run();
+  await until(async () => (await status())?.deadLetters);
+  release();
+  await until(async () => seen.length === 3 && (await status())?.deadLetters);
+  worker.stop();
+  await run;
+  assert.deepEqual([seen.length, (await status())?.backlog], [3, 0]);
+});
+
 for (const idleMs of [0, 500]) {
   test(`no expired job begins on a blocked event loop, after ${idleMs} ms without work`, async (context) => {
     const client = new Client((await new Sidecar(context).start()).directory);

@@ -52,12 +52,18 @@ class _Message:
     failed_in: tuple[str, str] | None = None
     #: Of a dead letter: its deliveries in that group.
     failed_deliveries: int = 0
+    #: Of a dead letter: those of these deliveries that have never begun.
+    blocked: int = 0
     history: list[v1.PastDelivery] = field(default_factory=list)
 
 
 @dataclass
 class _Delivery:
     count: int = 0
+    #: The part of `count` that has timed out without beginning.
+    blocked: int = 0
+    #: The id of the dead letter that blocked attempts have made while this delivery's job was overdue.
+    letter_id: str = ""
     receipt: str = ""
     #: Messages of one lane come in order, one at a time.
     lane: str = ""
@@ -266,13 +272,33 @@ class Outbox:
 
     def _note_jobs(self, group: _Group, consume: v1.Consume) -> None:
         """Free the places of a consumer's overdue jobs that have ended, and take a shorter time-out."""
-        for receipt, consumer in list(group.overdue.items()):
-            if consumer == consume.consumer and receipt not in consume.holding:
-                del group.overdue[receipt]
+        self._end_overdue_jobs(group, consume.consumer, consume.holding)
         if consume.job_timeout_ms == 1:
             # On a real clock, this millisecond is over before the next request.
             for message in self._held_by(group, consume.consumer):
                 group.deliveries[message.id].ends_ms = self._cluster.now_ms()
+
+    def _end_overdue_jobs(self, group: _Group, consumer: str, running: Container[str] = ()) -> None:
+        """End the overdue jobs of a consumer, and give their messages the blocked attempts back."""
+        for receipt, runner in list(group.overdue.items()):
+            if runner != consumer or receipt in running:
+                continue
+            del group.overdue[receipt]
+            delivery = group.deliveries[_id_in(receipt)]
+            delivery.count -= delivery.blocked
+            delivery.blocked = 0
+            dead = self._stored(group.dead_letter_topic).get(delivery.letter_id)
+            if dead is None or self._is_received(group.dead_letter_topic, dead):
+                continue
+            if (again := self._move_back(group, dead)) is not None:
+                count = dead.failed_deliveries - dead.blocked
+                group.deliveries[again.id] = _Delivery(count, history=dead.history)
+
+    def _is_received(self, topic: str, message: _Message) -> bool:
+        return any(
+            message.id in group.acknowledged or group.deliveries[message.id].count > 0
+            for group in self._living(topic)
+        )
 
     def end_deliveries(self, consume: v1.Consume) -> v1.StepResult:
         """Take a report that names no consumer."""
@@ -414,6 +440,7 @@ class Outbox:
         """End a try that has never begun."""
         delivery = group.deliveries[message.id]
         delivery.count += 1
+        delivery.blocked += 1
         delivery.host = ""
         delivery.history = [past for past in delivery.history if past.error != BLOCKED]
         self._fail(group, message, None, BLOCKED, ends_ms)
@@ -422,7 +449,7 @@ class Outbox:
         self._time_out(group)
         for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
             del group.leases[consumer]
-            group.overdue = {receipt: by for receipt, by in group.overdue.items() if by != consumer}
+            self._end_overdue_jobs(group, consumer)
             for message in self._take_from(group, consumer):
                 self._fail(group, message, 0, "the lease has ended")
 
@@ -445,6 +472,10 @@ class Outbox:
             dead.failed_deliveries = delivery.count
             dead.own_keys = (*message.own_keys, dead.id)
             dead.history = delivery.history
+            dead.blocked = delivery.blocked
+            for job in (group.deliveries[_id_in(receipt)] for receipt in group.overdue):
+                if dead.blocked and job.first_id == message.first_id:
+                    job.letter_id = dead.id
             group.acknowledged.add(message.id)
         elif pause_ms is not None:
             delivery.paused_until_ms = now_ms + pause_ms
@@ -520,7 +551,9 @@ class Outbox:
         delivery, now_ms = group.deliveries[message.id], self._cluster.now_ms()
         group.holders[message.id] = consume.consumer
         delivery.lane = group.lane_of(message)
-        delivery.count += 1
+        # The message is no longer blocked, so only the attempts that have begun count.
+        delivery.count += 1 - delivery.blocked
+        delivery.blocked = 0
         delivery.receipt = f"{message.id}~{next(self._numbers)}"
         delivery.host = consume.host
         delivery.began_ms = now_ms
@@ -593,14 +626,18 @@ class Outbox:
         if (group := self._groups[redrive.topic].get(redrive.group)) is not None:
             for dead in self._dead_letters(group):
                 if not redrive.message_ids or dead.first_id in redrive.message_ids:
-                    self._remove(group.dead_letter_topic, dead)
-                    if self._is_cancelled(dead):
-                        continue
-                    again = self._add_copy(redrive.topic, dead)
-                    again.only_for = redrive.group
-                    again.own_keys = dead.own_keys[:-1]
-                    result.redriven += 1
+                    result.redriven += self._move_back(group, dead) is not None
         return result
+
+    def _move_back(self, group: _Group, dead: _Message) -> _Message | None:
+        """Turn a dead letter into a message for its group alone. A cancelled one only goes."""
+        self._remove(group.dead_letter_topic, dead)
+        if self._is_cancelled(dead):
+            return None
+        again = self._add_copy(group.settings.topic, dead)
+        again.only_for = group.settings.group
+        again.own_keys = dead.own_keys[:-1]
+        return again
 
     def manage(self, manage: v1.Manage) -> v1.StepResult:
         """Pause or resume a group, or drop messages."""

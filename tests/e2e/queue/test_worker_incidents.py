@@ -86,6 +86,29 @@ def test_a_message_that_hangs_in_the_only_thread_becomes_a_dead_letter(stores):
 
 
 @pytest.mark.parametrize("kind", SHARED)
+def test_the_end_of_a_slow_job_recalls_only_the_letter_that_nobody_holds(stores, kind):
+    may_end, seen = threading.Event(), []
+    with aft.start(stores.url(kind), program=BINARY) as client, contextlib.ExitStack() as stack:
+        worker = aft.Worker(client, "shop")
+        client.declare_group("mail.dead", "refunds", shared=True)
+
+        @worker.on("mail", threads=3, limit=2, timeout=1, tries=2, pause=0.1)
+        def mail(message):
+            seen.append((message.payload, message.deliveries))
+            may_end.wait(120)
+
+        client.run(lambda txn: [txn.emit("mail", payload) for payload in (b"a", b"b")])
+        stack.enter_context(running(worker))
+        stack.callback(may_end.set)
+        until(lambda: client.groups("mail") and client.groups("mail")[0].dead_letters == 2, 60)
+        held = next(stack.enter_context(contextlib.closing(client.consume("mail.dead", "refunds"))))
+        may_end.set()
+        until(lambda: len(seen) == 3 and client.groups("mail")[0].held == 0, 60)
+        assert seen[2] == (b"b" if held.payload == b"a" else b"a", 2)
+        assert (client.groups("mail")[0].backlog, client.groups("mail")[0].dead_letters) == (0, 1)
+
+
+@pytest.mark.parametrize("kind", SHARED)
 def test_a_handled_dead_letter_is_gone_at_once(stores, kind):
     with aft.start(stores.url(kind), program=BINARY) as client:
         worker = aft.Worker(client, "shop")

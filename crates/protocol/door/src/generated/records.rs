@@ -164,6 +164,9 @@ pub struct Delivery {
     /// The job has begun as the only one of its process.
     #[prost(bool, tag = "8")]
     pub runs_alone: bool,
+    /// Of an overdue job: the stored id of the dead letter that blocked attempts have made of its message.
+    #[prost(string, tag = "9")]
+    pub dead_letter_id: ::prost::alloc::string::String,
 }
 /// The last deliveries that have ended otherwise than by their consumer's acknowledgement: the value of
 /// `_aft.groups/.lost/TOPIC/GROUP`.
@@ -191,6 +194,9 @@ pub struct History {
     /// The last ones that have counted, oldest first. A dead letter keeps them in `_aft.acknowledged/TOPIC/ID/.deliveries`.
     #[prost(message, repeated, tag = "5")]
     pub past: ::prost::alloc::vec::Vec<::aft_api::v1::PastDelivery>,
+    /// The part of `count` that has timed out without beginning, because overdue jobs were in the way.
+    #[prost(uint32, tag = "6")]
+    pub blocked: u32,
 }
 /// The plain text of a token. The id and the isolation level stand in the token's envelope.
 ///

@@ -9,8 +9,8 @@ use super::change::{Change, Tries};
 use super::group::PAYLOADS_AT_ONCE;
 use super::ids::{self, Tags};
 use super::{MESSAGES_MAX, cancel, removal};
-use crate::failure::{invalid, refused};
-use crate::records::{Declaration, History};
+use crate::failure::{invalid, mismatch, refused};
+use crate::records::{Declaration, GroupState, History};
 use crate::task::Task;
 use crate::topic_rights::hiding_topic;
 use aft_api::v1::{self, StepResult};
@@ -27,16 +27,29 @@ pub(super) struct DeadLetter {
     pub(super) id: String,
     pub(super) payload: Bytes,
     pub(super) history: History,
+    /// The id of the letter, if the decision has noted it. Otherwise the letter gets a new one.
+    pub(super) letter_id: Option<String>,
+}
+
+/// Makes the id for the dead letter of a message with this number of deliveries.
+pub(super) async fn new_letter_id(cx: Context<'_>, id: &str, count: u32) -> String {
+    let tags = Tags {
+        ordering_key: ids::ordering_key(id),
+        failed_in: Some((&cx.group.digest, count)),
+        moved_from: Some(id),
+        kept_key: ids::own_idempotency_key(id),
+        ..Tags::default()
+    };
+    ids::new_id(cx.task, &tags).await
 }
 
 impl DeadLetter {
     /// Adds the letter to the commit that acknowledges its message.
     pub(super) async fn add(self, cx: Context<'_>, topic: &str, change: &mut Change) {
-        let (ordering_key, moved_from) = (ids::ordering_key(&self.id), Some(&*self.id));
-        let failed_in = Some((&*cx.group.digest, self.history.count));
-        let kept_key = ids::own_idempotency_key(&self.id);
-        let tags = Tags { ordering_key, failed_in, moved_from, kept_key, ..Tags::default() };
-        let id = ids::new_id(cx.task, &tags).await;
+        let id = match self.letter_id {
+            Some(id) => id,
+            None => new_letter_id(cx, &self.id, self.history.count).await,
+        };
         change.write(message_key(topic, &id), self.payload.into());
         change.write(causes_key(topic, &id), value_of(&self.history).into());
     }
@@ -252,7 +265,7 @@ impl<'a> DeadLetters<'a> {
         handlers: &BTreeSet<Group>,
         tries: &mut Tries<'_>,
     ) -> Result<(usize, u32)> {
-        let (Context { task, group }, topic) = (self.cx, &self.topic);
+        let (task, topic) = (self.cx.task, &self.topic);
         tries.prepare().await?;
         let first = || ids.iter().take(PAYLOADS_AT_ONCE);
         let payloads = read(task, first().map(|id| message_key(topic, id)).collect()).await?;
@@ -267,33 +280,100 @@ impl<'a> DeadLetters<'a> {
             }
             looked_at += 1;
             let Some(payload) = payload.filter(|_| unhandled.contains(id)) else { continue };
-            if cancel::is_cancelled(task, id).await? {
-                change.delete([message_key(topic, id), causes_key(topic, id)]);
-                continue;
-            }
-            let (only_for, moved_from) = (Some(&*group.digest), Some(&**id));
-            let ordering_key = ids::ordering_key(id);
-            let tags = Tags {
-                ordering_key,
-                only_for,
-                moved_from,
-                kept_key: ids::kept_key(id),
-                ..Tags::default()
-            };
-            let new_id = ids::new_id(task, &tags).await;
-            if history.is_some() {
-                // The counts begin again. Only a delivery with a number deletes the history.
-                let past = History::of(history.as_ref()).past;
-                let kept = History { ended: 1, past, ..History::default() };
-                change.write(group.history_key(&new_id), value_of(&kept).into());
-                change.delete([causes_key(topic, id)]);
-            }
-            change.write(group.message_key(&new_id), payload.clone().into());
-            change.delete([message_key(topic, id)]);
-            change.guard(message_key(topic, id), Some(payload));
-            moved += 1;
+            // The counts begin again.
+            let past = history.map(|causes| History::of(Some(&causes)).past);
+            let history = past.map(|past| History { past, ..History::default() });
+            moved += u32::from(self.move_back(id, payload, history, &mut change).await?);
         }
         tries.commit(change).await?;
         Ok((looked_at, moved))
+    }
+
+    /// Sends a letter to its group again, with the attempts that were blocked. A letter that is gone, or that a group of the
+    /// dead-letter topic has received, stays as it is: its handler may have refunded the order.
+    pub(super) async fn recall(&self, id: &str) -> Result<()> {
+        let task = self.cx.task;
+        if task.shared.node.shares_store {
+            // Another node may just have made the letter, or a group that receives it.
+            task.refresh().await?;
+        }
+        let mut tries = Tries::new(task);
+        loop {
+            tries.prepare().await?;
+            let mut change = Change::default();
+            let keys = vec![message_key(&self.topic, id), causes_key(&self.topic, id)];
+            if let [Some(payload), Some(causes)] = &read(task, keys).await?[..]
+                && !self.is_received(id, &mut change).await?
+            {
+                let History { count, blocked, past, .. } = History::of(Some(causes));
+                let count = count.saturating_sub(blocked);
+                let history = History { count, past, ..History::default() };
+                self.move_back(id, payload.clone(), Some(history), &mut change).await?;
+            } else {
+                return tries.end(Ok(())).await.map(drop);
+            }
+            if tries.finish(change).await? {
+                // A group of the dead-letter topic may have a history of deliveries that it has returned unseen.
+                task.state().queues.untidy.note(&self.topic, vec![id.to_owned()]);
+                return Ok(());
+            }
+        }
+    }
+
+    /// Whether a group of the dead-letter topic holds a letter, has handled it or has failed on it. Otherwise the change guards that.
+    async fn is_received(&self, id: &str, change: &mut Change) -> Result<bool> {
+        let task = self.cx.task;
+        for group in &removal::groups(task, &self.topic).await? {
+            let keys = vec![
+                group.acknowledgement_key(id),
+                group.history_key(id),
+                group.state_key(),
+                group.lease_key(id),
+            ];
+            let values = read(task, keys.clone()).await?;
+            let [handled, history, state, _] = &values[..] else { return Err(mismatch()) };
+            let mut consumers = record_in::<GroupState>(state.as_ref()).consumers;
+            consumers.extend(Context { task, group }.holder_of(id).await?);
+            let is_held = consumers.iter().any(|consumer| consumer.delivery_of(id).is_some());
+            if is_held || handled.is_some() || History::of(history.as_ref()).count > 0 {
+                return Ok(true);
+            }
+            keys.into_iter().zip(values).for_each(|(key, value)| change.guard(key, value));
+        }
+        Ok(false)
+    }
+
+    /// Adds to a change that a letter becomes a message for its group alone. Returns `false` if it is cancelled, and only goes.
+    /// The letters of older releases have no history.
+    async fn move_back(
+        &self,
+        id: &str,
+        payload: Bytes,
+        history: Option<History>,
+        change: &mut Change,
+    ) -> Result<bool> {
+        let (Context { task, group }, topic) = (self.cx, &self.topic);
+        if cancel::is_cancelled(task, id).await? {
+            change.delete([message_key(topic, id), causes_key(topic, id)]);
+            return Ok(false);
+        }
+        let tags = Tags {
+            ordering_key: ids::ordering_key(id),
+            only_for: Some(&group.digest),
+            moved_from: Some(id),
+            kept_key: ids::kept_key(id),
+            ..Tags::default()
+        };
+        let new_id = ids::new_id(task, &tags).await;
+        if let Some(history) = history {
+            // Only a delivery with a number deletes the history.
+            let kept = History { ended: 1, ..history };
+            change.write(group.history_key(&new_id), value_of(&kept).into());
+            change.delete([causes_key(topic, id)]);
+        }
+        change.write(group.message_key(&new_id), payload.clone().into());
+        change.delete([message_key(topic, id)]);
+        change.guard(message_key(topic, id), Some(payload));
+        Ok(true)
     }
 }

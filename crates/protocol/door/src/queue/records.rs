@@ -52,6 +52,8 @@ pub(super) struct Records {
     pub(super) stored: BTreeSet<String>,
     /// All consumers with records of their own, if the decision has asked for them.
     pub(super) holders: Option<Vec<Consumer>>,
+    /// The ids that dead letters will get, by the ids of their messages, if the decision has asked for them.
+    pub(super) letter_ids: BTreeMap<String, String>,
 }
 
 /// The keys that say how far a group has got with a message.
@@ -70,6 +72,8 @@ pub(super) enum Need {
     Presence(Vec<String>),
     /// All consumers with records of their own.
     Holders,
+    /// The id for the dead letter of a message with this number of deliveries.
+    LetterId(String, u32),
     /// The records may only seem as they are, because the node is behind.
     LogScan,
 }

@@ -10,7 +10,7 @@ use futures_util::future::join;
 use super::access::{Context, Result};
 use super::batch::{Batch, Outcome};
 use super::change::Tries;
-use super::dead_letters::guard_letters;
+use super::dead_letters::{DeadLetters, guard_letters, new_letter_id};
 use super::records::{Need, Reads, Records};
 use super::rules::{self, Decision, Input};
 use super::source::Source;
@@ -51,6 +51,10 @@ impl Round<'_> {
                 Err(Need::Payloads(ids)) => self.reads.payloads(&ids).await?,
                 Err(Need::Presence(ids)) => self.reads.presence(ids).await?,
                 Err(Need::Holders) => self.reads.records.holders = Some(cx.holders().await?),
+                Err(Need::LetterId(id, count)) => {
+                    let letter_id = new_letter_id(cx, &id, count).await;
+                    self.reads.records.letter_ids.insert(id, letter_id);
+                }
                 Err(Need::LogScan) => {
                     self.scan_log().await?;
                     self.read_again().await?;
@@ -131,6 +135,11 @@ impl Round<'_> {
 
     async fn commit(&mut self, mut decision: Decision) -> Result<Outcome> {
         let (cx, mut change) = (self.reads.cx, std::mem::take(&mut decision.change));
+        // Only the record of the ended job leads to its letter. So the letter moves first, and a round that fails repeats this.
+        for letter_id in &decision.recalled_letters {
+            let topic = self.reads.records.declaration.dead_letter_topic.clone();
+            DeadLetters { cx, topic }.recall(letter_id).await?;
+        }
         let dropped = self.batch.new_calls().flat_map(|call| &call.reports.dropped);
         let counted = dropped.filter(|id| decision.acknowledged.contains(*id)).collect();
         guard_letters(cx, counted, &mut change).await?;

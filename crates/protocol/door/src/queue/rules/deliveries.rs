@@ -394,6 +394,7 @@ impl Rules<'_> {
         let gone = made.releases.iter().filter(|(_, reason)| **reason == ReleaseReason::Gone);
         let mut done = ended.chain(&made.changed).chain(gone.map(|(id, _)| id));
         made.changed.len() > made.acknowledged.len()
+            || self.ended_overdue_jobs().any(|job| !job.dead_letter_id.is_empty())
             || done.any(|id| ids::ordering_key(id).is_some())
     }
 
@@ -401,7 +402,9 @@ impl Rules<'_> {
         let (call, history) = (search.call, self.history_of(id)?);
         self.rely_on(id)?;
         self.rely_on_lease(id);
-        let (number, count) = (history.ended, history.count.saturating_add(1));
+        let number = history.ended;
+        // The message is no longer blocked, so only the attempts that have begun count.
+        let count = history.count.saturating_sub(history.blocked).saturating_add(1);
         let (message_id, began_ms) = (id.to_owned(), self.input.now_ns / NS_PER_MS);
         // Only a try without other jobs shows whether this message is the one that kills its workers.
         let follows_death = history.last_error() == LEASE_LOST;

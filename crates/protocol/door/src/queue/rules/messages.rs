@@ -213,8 +213,9 @@ impl<'a> Rules<'a> {
         self.dead_bytes += payload.len();
         self.rely_on(id)?;
         self.acknowledge(id, true);
+        let letter_id = self.note_letter_in_jobs(id, history)?;
         let (id, history) = (id.to_owned(), history.clone());
-        self.made.dead_letters.push(DeadLetter { id, payload, history });
+        self.made.dead_letters.push(DeadLetter { id, payload, history, letter_id });
         Ok(true)
     }
 }

@@ -60,6 +60,8 @@ pub(super) struct Decision {
     pub(super) replies: Vec<Reply>,
     pub(super) acknowledged: BTreeSet<String>,
     pub(super) dead_letters: Vec<DeadLetter>,
+    /// The dead letters whose messages get their blocked attempts back.
+    pub(super) recalled_letters: BTreeSet<String>,
     pub(super) overdue: Vec<overdue::OverdueJob>,
     /// The deliveries that end otherwise than by their consumer's acknowledgement.
     pub(super) lost: Vec<Receipt>,
@@ -114,6 +116,7 @@ pub(super) fn decide(input: &Input<'_>) -> Result<Decision, Need> {
     for (request, reply) in batch.requests.iter().zip(&mut replies) {
         reply.ended.extend(rules.ended_of(&request.call));
     }
+    rules.return_blocked_attempts()?;
     rules.drop_idle_consumers();
     rules.release_held();
     // The source is up to date, and the index of this node may not be. So a candidate may only seem gone, held or paused.

@@ -8,12 +8,15 @@
 //! - Its own message may come again, but at most [`COPIES_MAX`] copies run at once.
 //! - A try that cannot begin because of these copies, or because all threads hang, times out, so the message still becomes a dead letter.
 //!
+//! When the job ends, its message gets these blocked attempts back, also if it has become a dead letter that nobody has taken.
+//!
 //! A consumer with an overdue job lies in the group's state, which each round reads and guards.
 
 use std::collections::BTreeSet;
 
 use super::Rules;
 use super::messages::{End, LEASE_LOST};
+use crate::queue::access::value_of;
 use crate::queue::group::Receipt;
 use crate::queue::records::Need;
 use crate::queue::request::Call;
@@ -164,6 +167,57 @@ impl Rules<'_> {
         consumers.flat_map(|consumer| consumer.overdue.iter().map(move |job| (consumer, job)))
     }
 
+    /// The jobs that were overdue when the round began, and have ended since.
+    pub(super) fn ended_overdue_jobs(&self) -> impl Iterator<Item = &Delivery> {
+        let earlier = self.input.records.state.consumers.iter().flat_map(|one| &one.overdue);
+        earlier.filter(|job| {
+            let receipt = Receipt::of(job);
+            !self.overdue_jobs().any(|(_, running)| receipt.names(running))
+        })
+    }
+
+    /// Gives the messages of the overdue jobs that have ended their blocked attempts back.
+    pub(super) fn return_blocked_attempts(&mut self) -> Result<(), Need> {
+        if self.input.records.declaration.deliveries_max == 0 {
+            return Ok(());
+        }
+        let (dead, waiting): (Vec<_>, Vec<_>) =
+            self.ended_overdue_jobs().cloned().partition(|job| !job.dead_letter_id.is_empty());
+        self.made.recalled_letters.extend(dead.into_iter().map(|job| job.dead_letter_id));
+        self.need_progress(waiting.iter().map(|job| &job.message_id))?;
+        for Delivery { message_id: id, .. } in waiting {
+            let mut history = self.history_of(&id)?;
+            // A delivery has left the blocked attempts out of its own count.
+            if history.blocked == 0 || self.is_held(&id) || self.is_handled(&id)? {
+                continue;
+            }
+            history.count = history.count.saturating_sub(history.blocked);
+            history.blocked = 0;
+            self.rely_on(&id)?;
+            self.put(self.input.group.history_key(&id), Some(value_of(&history)));
+            self.histories.insert(id, history);
+        }
+        Ok(())
+    }
+
+    /// Lets the overdue jobs of a message find its dead letter, if that has blocked attempts. Returns the letter's id then.
+    pub(super) fn note_letter_in_jobs(
+        &mut self,
+        id: &str,
+        history: &History,
+    ) -> Result<Option<String>, Need> {
+        if history.blocked == 0 {
+            return Ok(None);
+        }
+        let known = self.input.records.letter_ids.get(id);
+        let letter_id = known.ok_or_else(|| Need::LetterId(id.to_owned(), history.count))?;
+        let jobs = self.made.state.consumers.iter_mut().flat_map(|one| &mut one.overdue);
+        for job in jobs.filter(|job| is_copy_of(job, id)) {
+            job.dead_letter_id.clone_from(letter_id);
+        }
+        Ok(Some(letter_id.clone()))
+    }
+
     /// Counts the tries that a message's own copies have kept from beginning. Each takes its pause and its time-out, as if it hung.
     fn fail_blocked_tries(&mut self, id: &str) -> Result<(), Need> {
         let Some(timeout_ns) = self.blocked_try_ns(id) else { return Ok(()) };
@@ -224,6 +278,7 @@ impl Rules<'_> {
     fn fail_try(&mut self, id: &str, mut history: History, ended_ns: u64) -> Result<(), Need> {
         let began_ns = history.pause_end_ns();
         history.count += 1;
+        history.blocked += 1;
         history.failed_ns = ended_ns;
         // In a drain, neither a try nor its pause takes time.
         history.pause_ms = match ended_ns == began_ns {
@@ -245,11 +300,15 @@ impl Rules<'_> {
     /// How long a try lasts that the message's own copies keep from beginning. `None` if they leave room for it.
     fn blocked_try_ns(&self, id: &str) -> Option<u64> {
         let of_loops = self.overdue_jobs().filter(|(consumer, _)| !consumer.is_pool);
-        let copies: Vec<_> = of_loops.filter(|(_, job)| job.message_id == id).collect();
+        let copies: Vec<_> = of_loops.filter(|(_, job)| is_copy_of(job, id)).collect();
+        // A message that has come back from the dead letters waits with its attempts, until it has begun one of them.
+        if copies.iter().all(|(_, job)| job.message_id != id) {
+            return None;
+        }
         let has_all_copies = copies.len() >= COPIES_MAX;
         // The copies of several messages can fill the limit together.
         let limit = self.input.records.declaration.limit as usize;
-        let fills_limit = !copies.is_empty() && (1..=self.overdue_jobs().count()).contains(&limit);
+        let fills_limit = (1..=self.overdue_jobs().count()).contains(&limit);
         if !has_all_copies && !fills_limit {
             return None;
         }

@@ -33,6 +33,7 @@ struct Queue {
     /// The last delivery to each consumer.
     jobs: BTreeMap<String, Receipt>,
     dead_letters: Vec<DeadLetter>,
+    recalled_letters: Vec<String>,
 }
 
 /// A worker's thread with a time-out of 10 s and a lease of 1,000 s.
@@ -55,6 +56,7 @@ impl Queue {
         let mut records = Records { declaration, holders: Some(Vec::new()), ..Records::default() };
         for id in messages {
             records.payloads.insert((*id).to_owned(), Some(Bytes::new()));
+            records.letter_ids.insert((*id).to_owned(), format!("letter of {id}"));
             records
                 .progress
                 .insert((*id).to_owned(), Progress { acknowledgement: None, history: None });
@@ -68,6 +70,7 @@ impl Queue {
             conflicts: 0,
             jobs: BTreeMap::new(),
             dead_letters: Vec::new(),
+            recalled_letters: Vec::new(),
         }
     }
 
@@ -126,6 +129,7 @@ impl Queue {
         }
         self.records.state = decision.state;
         self.dead_letters.append(&mut decision.dead_letters);
+        self.recalled_letters.extend(decision.recalled_letters);
         decision.replies.remove(0)
     }
 
@@ -242,6 +246,67 @@ fn one_copy_uses_up_tries_if_all_threads_hang_and_not_behind_a_backlog() {
         }
         assert_eq!(queue.dead_letters.is_empty(), has_backlog);
     }
+}
+
+#[test]
+fn the_end_of_a_job_or_of_its_lease_recalls_a_letter_with_blocked_attempts() {
+    for is_killed in [false, true] {
+        let mut queue = Queue::new(&[PAID], 1, 3);
+        queue.take("first");
+        queue.pass(100);
+        queue.renew(worker("first"));
+        queue.take("second");
+        let [DeadLetter { history, letter_id, .. }] = &queue.dead_letters[..] else {
+            panic!("not one dead letter")
+        };
+        assert_eq!((history.count, history.blocked), (3, 2));
+        let letter_id = letter_id.clone().unwrap();
+        assert!(queue.recalled_letters.is_empty());
+        match is_killed {
+            true => queue.pass(1_000),
+            false => queue.finish("first"),
+        }
+        queue.take("second");
+        assert_eq!(queue.recalled_letters, [letter_id]);
+    }
+}
+
+#[test]
+fn a_letter_whose_attempts_have_all_begun_stays() {
+    let mut queue = Queue::new(&[PAID], 0, 2);
+    queue.hang_twice();
+    queue.renew(worker("second"));
+    queue.finish("first");
+    queue.finish("second");
+    assert_eq!((queue.dead_letters.len(), queue.recalled_letters.len()), (1, 0));
+}
+
+#[test]
+fn a_waiting_message_gets_its_blocked_attempts_back() {
+    let mut queue = Queue::new(&[PAID], 1, 9);
+    let count = |queue: &Queue| History::of(queue.records.progress[PAID].history.as_ref()).count;
+    queue.take("first");
+    queue.pass(40);
+    queue.renew(worker("first"));
+    assert_eq!(count(&queue), 3);
+    queue.finish("first");
+    assert_eq!(count(&queue), 1);
+    assert_eq!(queue.take_as(worker("first")).unwrap().deliveries, 2);
+}
+
+#[test]
+fn a_copy_from_before_a_recall_blocks_attempts_only_beside_a_new_one() {
+    const RECALLED: &str = "4~ka~i1.ka.00000000~00000000";
+    let mut queue = Queue::new(&[PAID, RECALLED], 0, 4);
+    queue.take("first");
+    queue.drop_all(&[PAID]);
+    assert_eq!(queue.take("second"), PAID, "consumers see the first id");
+    queue.pass(100);
+    queue.take("third");
+    let [DeadLetter { id, history, .. }] = &queue.dead_letters[..] else {
+        panic!("not one dead letter")
+    };
+    assert_eq!((id.as_str(), history.blocked), (RECALLED, 3));
 }
 
 #[test]

@@ -79,7 +79,12 @@ async fn follow(line: &Line, site: usize) -> Option<()> {
         ..Peek::default()
     };
     let letters = ask(line, site, Step::Peek(peek)).await?.messages;
-    line.record(|record| record.queue.hanging.lacks_dead_letter = letters.is_empty());
+    // When the jobs end, the letter goes back to its group.
+    let still_hangs = line.now() < hang_end;
+    line.record(|record| {
+        record.queue.hanging.lacks_dead_letter = still_hangs && letters.is_empty();
+        record.queue.hanging.hang_end = Some(hang_end);
+    });
     Some(())
 }
 

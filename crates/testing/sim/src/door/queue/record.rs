@@ -39,6 +39,8 @@ pub(crate) struct Hanging {
     pub(crate) jobs: Vec<Job>,
     /// Whether a peek has found no dead letter, long after the time of all tries.
     pub(crate) lacks_dead_letter: bool,
+    /// When the jobs of the first message stop hanging. `None` if an operator has dropped that message.
+    pub(crate) hang_end: Option<Duration>,
     /// Whether a worker has come to its end.
     pub(crate) has_ended: bool,
     pub(crate) has_failed_request: bool,

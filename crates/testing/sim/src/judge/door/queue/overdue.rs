@@ -18,6 +18,13 @@ impl Judge<'_> {
                 format!("{hanging:?}"),
             );
         }
+        if let Some(hang_end) = hanging.hang_end {
+            // Nobody takes the dead letter, and a job that begins after this time succeeds.
+            let runs_again = |job: &Job| job.message == 0 && job.ran.from >= hang_end;
+            if !hanging.jobs.iter().any(runs_again) {
+                self.broken("a message gets its blocked attempts back", format!("{hanging:?}"));
+            }
+        }
         if (1..HANGING_KEYS.len())
             .any(|number| hanging.jobs.iter().all(|job| job.message != number))
         {
