@@ -3,31 +3,21 @@
 import logging
 from typing import Callable, Optional
 
+from ._control import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, YIELD, Intent
 from ._errors import Abandoned, OutcomeUnknown, Refused, TemporaryError, as_plain_errors
 from ._futures import may_be_plain
 from ._history import CONFLICT
-from ._link import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, YIELD, Intent, Link
+from ._link import Link
 from ._plan import Plan
 from ._session import encode
 from ._siblings import SiblingNews
 from ._sidecar import Sidecar
 from ._transaction import Transaction
-from ._variants import Cloudburst
+from ._variants import Cloudburst, error_tuple
 
 #: The largest direct response that an announcement has, for the case that this executor dies.
 _RESPONSE_BYTES_MAX = 1 << 10
 _log = logging.getLogger("aft_cloudburst")
-
-
-def error_tuple(cloudburst: Cloudburst, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
-    """Serialize the tuple by which Cloudburst reports an error to a caller."""
-    messages = cloudburst.messages
-    for key in sorted({key for key, _ in plan.left_members}):
-        _log.warning("the set %r keeps a member of a call that has failed", key)
-    text += "; the call may have taken effect" if plan.is_in_doubt else ""
-    response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
-    result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))
-    return result
 
 
 class Answers:

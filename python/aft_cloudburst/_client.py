@@ -12,16 +12,12 @@ import sys
 import warnings
 from typing import Any
 
-from ._members import HIDDEN_SET, is_set
+from ._control import PUT_OBJECT, STORED_AT
+from ._lattices import HIDDEN_SET, is_set
 from ._repairs import repair_serializer
 from ._replicas import change_client, list_for_fill
 from ._responses import with_own_response
 from ._retries import poll
-
-#: The name of the function whose call is a put. Its arguments are the key and the value.
-PUT_OBJECT = "_aft.put_object"
-#: The response to a put has this text, and then the timestamp of the commit or an error.
-STORED_AT = "aft:"
 
 _MODULE = "cloudburst.client.client"
 #: The sidecars may have the order not to publish the key.

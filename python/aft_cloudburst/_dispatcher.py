@@ -13,7 +13,7 @@ from typing import Any, Callable, Deque, Dict, List, Optional, Set, Tuple
 
 import zmq
 
-from . import _link as link
+from . import _control as control
 from ._deaths import Deaths
 from ._duplicates import Duplicates
 from ._history import digest_of
@@ -41,7 +41,7 @@ _HEARTBEAT_MS, _HEARTBEAT_TIMEOUT_MS = 1000, 5000
 _FIRST_REPORT_S = 10.0
 #: A flood of messages must not hold up the calls that are due.
 _READ_AT_ONCE = 1000
-_QUESTIONS = link.COMMITTING, link.MERGING, link.RUNS, link.WANTS_NEWS, link.WANTS_SESSION
+_QUESTIONS = control.COMMITTING, control.MERGING, control.RUNS, control.WANTS_NEWS, control.WANTS_SESSION
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -71,7 +71,7 @@ class Dispatcher:
         self._session = Session()
         self.presence = Presence()
         self._relay = Relay(self._socket, self.presence, deadline_s)
-        is_connected = functools.partial(link.is_connected, self._socket)
+        is_connected = functools.partial(control.is_connected, self._socket)
         self._liveness = Liveness(is_connected)
         self._deaths = Deaths(is_connected)
         self._check_at = 0.0
@@ -197,13 +197,13 @@ class Dispatcher:
         poller.register(self._wakes, select.POLLIN)
         while True:
             # A send can use up the signal of a message that has arrived.
-            ready = dict(poller.poll(0 if link.has_message(self._socket) else self._patience_ms()))
+            ready = dict(poller.poll(0 if control.has_message(self._socket) else self._patience_ms()))
             try:
                 if self._wakes in ready:
                     os.read(self._wakes, 4096)
                 self._handle_arrived()
             except Exception:
-                _log.exception("cannot handle a message on the port %d", link.PORT)
+                _log.exception("cannot handle a message on the port %d", control.PORT)
             with self._lock:
                 self._check_executors()
                 self._send_due()
@@ -267,54 +267,54 @@ class Dispatcher:
 
     def _handle_arrived(self) -> None:
         # After a stall of this process, an executor whose report is still unread would count as dead.
-        for frames in itertools.islice(link.receive(self._socket), _READ_AT_ONCE):
+        for frames in itertools.islice(control.receive(self._socket), _READ_AT_ONCE):
             self._handle(*frames)
 
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         decision = b""
         with self._lock:
             needs_answer = kind in _QUESTIONS
-            if kind == link.COMMITTING:
+            if kind == control.COMMITTING:
                 self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
-                decision = self._decide(name, link.Intent.decode(more[0])) if more else b""
-            elif kind == link.COMMITTED:
+                decision = self._decide(name, control.Intent.decode(more[0])) if more else b""
+            elif kind == control.COMMITTED:
                 was_announced = self._committing.pop(name, None) or self._untold.pop(name, None)
                 needs_answer = not was_announced
                 self._note_outcome(name, *more)
-            elif kind == link.PRESENT:
+            elif kind == control.PRESENT:
                 self._note_report(name.decode(), sender)
                 self.presence.note(name.decode(), sender)
                 self._liveness.note(name.decode(), sender)
-                self.has_isolation = link.ISOLATION in more
-            elif kind == link.AWAY:
+                self.has_isolation = control.ISOLATION in more
+            elif kind == control.AWAY:
                 # The executor's main thread sends this, too, but on another socket.
-                if link.REPORT in more:
+                if control.REPORT in more:
                     self._note_report(name.decode(), sender)
                 self.presence.note(name.decode(), None)
-            elif kind == link.ENDED:
+            elif kind == control.ENDED:
                 self._end_try(name.decode())
-            elif kind == link.NEWS:
+            elif kind == control.NEWS:
                 self._tries.note_news(name.decode(), more[0])
-            elif kind == link.MERGING:
+            elif kind == control.MERGING:
                 self._tries.note_news(more[0].decode(), more[1])
-            elif kind == link.WANTS_NEWS:
+            elif kind == control.WANTS_NEWS:
                 decision = self._tries.news_of(more[0].decode()).encode()
-            elif kind == link.WANTS_SESSION:
+            elif kind == control.WANTS_SESSION:
                 decision = " ".join(self._tokens_now()).encode()
-            elif kind == link.ASIDE:
+            elif kind == control.ASIDE:
                 self._hot_keys.release(name.decode())
-            elif kind == link.BLOCKED:
+            elif kind == control.BLOCKED:
                 self._hot_keys.release_on(name.decode())
-            elif kind == link.RUNS:
+            elif kind == control.RUNS:
                 self._watched[more[0].decode()] = more[1].decode()
-            elif kind == link.TAKEN:
+            elif kind == control.TAKEN:
                 self._relay.taken(name, sender, " ".join(self._tokens_now()).encode())
-            elif kind in (link.PUT, link.PUT_IF_MISSING):
+            elif kind in (control.PUT, control.PUT_IF_MISSING):
                 self._relay.add(more[0].decode(), more[1], is_awaited=False, kind=kind)
             else:
                 self._relay.answered(kind, name, more[0].decode())
         if needs_answer:
-            link.send(self._socket, sender, link.NOTED, name, decision)
+            control.send(self._socket, sender, control.NOTED, name, decision)
 
     def _note_outcome(self, name: bytes, token: bytes, ended_try: bytes = b"") -> None:
         self._session.add(token)
@@ -326,22 +326,22 @@ class Dispatcher:
         if self._deaths.note(location, sender):
             self._rescue_calls({location})
 
-    def _decide(self, name: bytes, intent: link.Intent) -> bytes:
+    def _decide(self, name: bytes, intent: control.Intent) -> bytes:
         """Answer a sink that is about to end its call."""
         if self._tries.is_abandoned(intent.try_name):
-            return link.ABANDONED
+            return control.ABANDONED
         if intent.written and self._hot_keys.must_yield(intent.written, intent.first_lost_at):
-            return link.YIELD
+            return control.YIELD
         placed = self._tries.running.get(intent.try_name)
         # Only the scheduler of a try knows its start.
         started_at = placed.started_at if placed else float("inf")
         if intent.written and not self._recent_writes.admit(name, intent, started_at):
-            return link.YIELD
+            return control.YIELD
         if placed is None:
             return b""
         placed.commit_id = intent.commit_id
         placed.response = intent.response
-        return link.GRANTED
+        return control.GRANTED
 
     def _due(self) -> List[Try]:
         now, due, oldest = time.monotonic(), [], float("inf")

@@ -9,7 +9,7 @@ from typing import Any, Callable, List, Tuple
 
 import zmq
 
-from . import _link as link
+from . import _control as control
 from ._variants import Cloudburst
 
 #: The name of the function whose call makes the main loop run the jobs.
@@ -38,9 +38,9 @@ class MainLoop:
         """In the dispatcher's thread: wake the main loop, which waits only for its own sockets."""
         with self._lock:
             if self._is_due() and not self._is_called:
-                self._socket = self._socket or link.connect(zmq.Context.instance(), *self._address)
-                list(link.receive(self._socket))
-                self._is_called = link.send(self._socket, b"", self._call)
+                self._socket = self._socket or control.connect(zmq.Context.instance(), *self._address)
+                list(control.receive(self._socket))
+                self._is_called = control.send(self._socket, b"", self._call)
 
     def run_due(self) -> None:
         """In the main loop: run the jobs whose pause is over."""

@@ -14,9 +14,6 @@ from ._errors import Refused
 from ._history import History, MemberDigest
 from ._sidecar import Sidecar, has_value
 
-#: The warning for the put of another value under the key of a set.
-HIDDEN_SET = "{!r} has a set, which only get_object gives from now on; functions read the new value"
-
 
 class Members:
     """The lock of the transaction guards this object."""
@@ -115,11 +112,6 @@ def entry_of(key: str, members: Set[bytes]) -> Any:
         return wire.Entry(key=key)
     message, lattice_type = _set_of(members).serialize()
     return wire.Entry(key=key, lattice=lattice_type, value=message.SerializeToString())
-
-
-def is_set(lattice: Any) -> bool:
-    """Whether this is the lattice that Cloudburst makes of a ``set``."""
-    return isinstance(lattice, sys.modules["anna.lattices"].SetLattice)
 
 
 def merge_lattice(sidecar: Sidecar, key: str, lattice: Any) -> None:

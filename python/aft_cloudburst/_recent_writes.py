@@ -8,7 +8,7 @@ import time
 from collections import OrderedDict
 from typing import Dict, FrozenSet, Iterable, NamedTuple
 
-from ._link import Intent
+from ._control import Intent
 
 #: The executor of a commit may be dead, so a commit without an outcome counts as made after this time.
 _UNDER_WAY_S = 5.0

@@ -10,10 +10,10 @@ import time
 import uuid
 from typing import Any, Dict, Optional
 
-from . import _link as link
+from . import _control as control
 from ._errors import Refused
 from ._presence import Presence
-from ._sidecar import OUTCOME_S
+from ._retries import OUTCOME_S
 
 #: How long a value waits for a sidecar: if the scheduler's main loop waits, too, and if it does not.
 _AWAITED_S, _UNAWAITED_S = 10.0, 60.0
@@ -59,7 +59,7 @@ class Relay:
         """Whether `send_due` has something to do later."""
         return bool(self._jobs)
 
-    def add(self, key: str, value: bytes, is_awaited: bool, kind: bytes = link.PUT) -> Job:
+    def add(self, key: str, value: bytes, is_awaited: bool, kind: bytes = control.PUT) -> Job:
         """Add a value."""
         name = uuid.uuid4().bytes
         job = Job(key, value, _AWAITED_S if is_awaited else self._unawaited_s, kind)
@@ -84,7 +84,7 @@ class Relay:
         job = self._jobs.get(name)
         if job is None or job.taker is not None:
             return
-        if link.send(self._socket, sender, job.kind, name, job.key.encode(), job.value, session):
+        if control.send(self._socket, sender, job.kind, name, job.key.encode(), job.value, session):
             job.taker = sender
             job.taken_until = time.monotonic() + OUTCOME_S
             job.why = "the executor has not answered; the value may have been written"
@@ -92,14 +92,14 @@ class Relay:
     def _is_at_work(self, job: Job, now: float) -> bool:
         if job.taker is None or now >= job.taken_until:
             return False
-        return link.is_connected(self._socket, job.taker)
+        return control.is_connected(self._socket, job.taker)
 
     def _offer(self, name: bytes, job: Job) -> None:
         present = self._presence.present()
         turn = job.offers % max(len(present), 1)
         job.offers += 1
         for executor, sender in present[turn:] + present[:turn]:
-            if link.send(self._socket, sender, link.OFFER, name):
+            if control.send(self._socket, sender, control.OFFER, name):
                 return
             self._presence.forget(executor)
 
@@ -108,11 +108,11 @@ class Relay:
         job = self._jobs.get(name)
         if job is None:
             return
-        if kind == link.STORED:
+        if kind == control.STORED:
             job.timestamp = int(text)
         job.taker = None
         job.due, job.why = time.monotonic() + _PAUSE_S, text
-        if kind != link.NOT_STORED:
+        if kind != control.NOT_STORED:
             self._end(name)
 
     def _end(self, name: bytes) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Callable, Dict, Iterable, List, Optional
 
 import zmq
 
-from ._members import is_set
+from ._lattices import is_set
 
 #: The scheduler can do without the caches' reports, so it waits this long for one.
 _REPORT_WAITS_S = (0.1,)

@@ -1,4 +1,4 @@
-"""Pauses between tries."""
+"""Pauses between tries, and the time that one request may take."""
 
 import random
 import time
@@ -13,6 +13,8 @@ _PAUSE_MAX_S = 3.0
 _DOUBLINGS_MAX = 8
 #: The pause between two looks for something that is missing.
 POLL_S = 0.005
+#: The sidecar answers within 4 s, and a commit within 10 s. A replay may take 4 s more.
+ANSWER_S, OUTCOME_S = 9.0, 15.0
 # Functions may seed the module's generator. All executors would then pause alike.
 _random = random.SystemRandom()
 

@@ -10,14 +10,12 @@ from typing import Any, Dict, Optional, Union
 
 from . import _futures
 from . import _messages as wire
-from ._answers import error_tuple
 from ._calls import DagCall, SingleCall, Tools
-from ._client import PUT_OBJECT, STORED_AT
 from ._continuations import Unregistered, check_continuations
+from ._control import PORT, PUT_OBJECT, STORED_AT
 from ._deployments import Deployments
 from ._dispatcher import Dispatcher
 from ._errors import Refused
-from ._link import PORT
 from ._main_loop import RUN_JOBS, MainLoop
 from ._placement import avoiding
 from ._plan import Note, Plan, transaction_id
@@ -25,9 +23,8 @@ from ._repairs import repair_policy
 from ._replicas import change_scheduler
 from ._session import encode
 from ._shapes import Shape, with_branches
-from ._store import Store
 from ._tries import Try
-from ._variants import Cloudburst
+from ._variants import Cloudburst, error_tuple
 
 _Call = Union[DagCall, SingleCall]
 #: How often a continuation looks for its DAG.
@@ -35,7 +32,7 @@ _REGISTRATION_POLL_S = 0.25
 _log = logging.getLogger("aft_cloudburst")
 
 
-def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
+def serve(cloudburst: Cloudburst, store: Any, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's scheduler."""
     repair_policy()
     server, own = cloudburst.server, conf["scheduler"]

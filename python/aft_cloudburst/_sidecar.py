@@ -9,12 +9,11 @@ from ._connection import Connection, Meanwhile
 from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from ._futures import add_change
 from ._history import MemberDigest
+from ._retries import ANSWER_S, OUTCOME_S
 from ._session import UNTOLD, decode
 from ._siblings import SiblingNews
 
 _PUT, _TRANSACT = 3, 8
-#: The sidecar answers within 4 s, and a commit within 10 s. A replay may take 4 s more.
-ANSWER_S, OUTCOME_S = 9.0, 15.0
 #: The end of an attempt without effect only frees memory, so its answer is not worth a long wait.
 END_S = 1.0
 #: Commits have at least this version. Cloudburst's own writes have smaller ones.

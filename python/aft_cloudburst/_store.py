@@ -24,8 +24,9 @@ from typing import (
 from . import _messages as wire
 from ._errors import MissingReferences, Refused, TemporaryError, as_plain_errors
 from ._futures import is_generated
+from ._lattices import HIDDEN_SET, is_set
 from ._link import ChildLink
-from ._members import HIDDEN_SET, is_set, merge_lattice
+from ._members import merge_lattice
 from ._polling import Polling, Repeats
 from ._replicas import list_for_fill
 from ._retries import retry

@@ -26,13 +26,12 @@ from ._futures import add_change
 from ._history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
 from ._plain_values import PlainValues
 from ._plan import RUNNING, Handover, Plan
+from ._retries import ANSWER_S, OUTCOME_S
 from ._session import UNTOLD, Session, decode
 from ._sets import Sets
 from ._sidecar import (
-    ANSWER_S,
     COMMITS_BEGIN,
     END_S,
-    OUTCOME_S,
     Sidecar,
     add_get,
     add_seal,

@@ -1,12 +1,14 @@
 """Imports Cloudburst, and recognises its variant by the version and by signatures."""
 
 import inspect
+import logging
 import re
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Dict, NamedTuple, Optional
 
 from ._errors import UnknownCloudburst
+from ._plan import Plan
 from ._repairs import repair_serializer
 
 MASTER, AFT_SUPPORT = "master", "aft-support"
@@ -14,6 +16,7 @@ _VERSION = "0.1.0"
 _KNOWN = (
     f"aft knows Cloudburst {_VERSION} on the branches {MASTER} (07905ae) and {AFT_SUPPORT} (689b0fa)"
 )
+_log = logging.getLogger("aft_cloudburst")
 
 #: The parameters of each function that this package calls or replaces, below ``cloudburst.server``.
 Signatures = Dict[str, str]
@@ -64,6 +67,17 @@ class Cloudburst(NamedTuple):
     utils: Any
     messages: Any
     serializer: Any
+
+
+def error_tuple(cloudburst: Cloudburst, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
+    """Serialize the tuple by which Cloudburst reports an error to a caller."""
+    messages = cloudburst.messages
+    for key in sorted({key for key, _ in plan.left_members}):
+        _log.warning("the set %r keeps a member of a call that has failed", key)
+    text += "; the call may have taken effect" if plan.is_in_doubt else ""
+    response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
+    result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))
+    return result
 
 
 def load(role: str) -> Cloudburst:

@@ -11,7 +11,7 @@ from typing import Any, Sequence
 
 import zmq
 
-from . import _link as link
+from . import _control as control
 from . import _messages as wire
 from ._errors import Refused, TemporaryError
 from ._sidecar import Sidecar
@@ -41,7 +41,7 @@ class Watcher:
 
     def _run(self) -> None:
         poller = zmq.Poller()
-        sockets = [link.connect(zmq.Context.instance(), ip) for ip in self._schedulers]
+        sockets = [control.connect(zmq.Context.instance(), ip) for ip in self._schedulers]
         for socket in sockets:
             poller.register(socket, zmq.POLLIN)
         due = 0.0
@@ -56,17 +56,19 @@ class Watcher:
                     self._keep_alive()
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
                     kind, *frames = socket.recv_multipart()
-                    if kind == link.OFFER:
-                        link.send(socket, link.TAKEN, *frames)
-                    elif kind in (link.PUT, link.PUT_IF_MISSING):
-                        self._put(socket, sockets, kind == link.PUT, *frames)
+                    if kind == control.OFFER:
+                        control.send(socket, control.TAKEN, *frames)
+                    elif kind in (control.PUT, control.PUT_IF_MISSING):
+                        self._put(socket, sockets, kind == control.PUT, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")
 
     def _report(self, schedulers: Sequence[Any]) -> None:
-        marks = [link.REPORT, link.ISOLATION] if self._has_isolation else [link.REPORT]
+        marks = [control.REPORT, control.ISOLATION] if self._has_isolation else [control.REPORT]
         for scheduler in schedulers:
-            link.send(scheduler, link.AWAY if self.is_away else link.PRESENT, self._location, *marks)
+            control.send(
+                scheduler, control.AWAY if self.is_away else control.PRESENT, self._location, *marks
+            )
 
     def _look(self) -> None:
         was_away, request = self.is_away, wire.TransactRequest(wants_limits=True)
@@ -106,9 +108,9 @@ class Watcher:
         try:
             response = self._sidecar.put(key.decode(), value, after.decode().split(), replaces)
         except (TemporaryError, Refused) as error:
-            kind = link.REFUSED if isinstance(error, Refused) else link.NOT_STORED
-            link.send(socket, kind, name, str(error).encode())
+            kind = control.REFUSED if isinstance(error, Refused) else control.NOT_STORED
+            control.send(socket, kind, name, str(error).encode())
         else:
             for scheduler in schedulers:
-                link.send(scheduler, link.COMMITTED, name, response.token)
-            link.send(socket, link.STORED, name, str(response.timestamp_ns).encode())
+                control.send(scheduler, control.COMMITTED, name, response.token)
+            control.send(socket, control.STORED, name, str(response.timestamp_ns).encode())
