@@ -8,9 +8,9 @@ Cloudburst's images have Python 3.6 and protobuf 3.6.1. So this package imports 
 uses no newer syntax. docs/cloudburst.md describes its behaviour.
 """
 
-from . import _client
-from ._repairs import repair_serializer
+from ._client.put_object import install as _install
+from ._upstream.compat import repair_serializer
 
 __all__ = ["repair_serializer"]
 
-_client.install()
+_install()

@@ -6,13 +6,15 @@ import runpy
 import sys
 from importlib import import_module
 
-from . import _executor, _responses, _scheduler
-from ._errors import UnknownCloudburst
-from ._sidecar import Sidecar
-from ._store import Outside, Store, replace_ipc_client
-from ._variants import load
+from ._client.responses import set_default_timeout
+from ._executor.kvs_client import Outside, Store, replace_ipc_client
+from ._executor.serve import serve as serve_executor
+from ._protocol.errors import UnknownCloudburst
+from ._scheduler.serve import serve as serve_scheduler
+from ._sidecar.requests import Sidecar
+from ._upstream.variants import load
 
-_ROLES = {"executor": _executor.serve, "scheduler": _scheduler.serve}
+_ROLES = {"executor": serve_executor, "scheduler": serve_scheduler}
 _DEADLINE_MAX_S = 3600
 _LIFETIME_MAX_S = 366 * 24 * 3600
 
@@ -61,7 +63,7 @@ def _run_client(program: str) -> None:
     if not sys.argv or not os.path.isfile(sys.argv[0]):
         sys.exit(parser.format_usage().strip())
     if options.response_timeout:
-        _responses.set_default_timeout(options.response_timeout)
+        set_default_timeout(options.response_timeout)
     sys.path.insert(0, os.path.dirname(os.path.abspath(sys.argv[0])))
     runpy.run_path(sys.argv[0], run_name="__main__")
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from aft_cloudburst._batch_size import BatchSize
+from aft_cloudburst._upstream.batch_size import BatchSize
 
 PLAIN, CONDITIONAL = 0, 1
 

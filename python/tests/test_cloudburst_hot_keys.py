@@ -1,8 +1,8 @@
 """In which order a scheduler runs the calls that have lost a conflict."""
 
-from aft_cloudburst._hot_keys import HotKeys
-from aft_cloudburst._plan import Plan
-from aft_cloudburst._tries import Try
+from aft_cloudburst._protocol.plan import Plan
+from aft_cloudburst._scheduler.key_reservations import HotKeys
+from aft_cloudburst._scheduler.tries import Try
 
 
 def with_losers(turn_s=3600, **keys_by_name):

@@ -4,11 +4,11 @@ import functools
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
-from aft_cloudburst import _link
-from aft_cloudburst._dispatcher import Dispatcher
-from aft_cloudburst._plan import Plan
-from aft_cloudburst._siblings import SiblingNews
-from aft_cloudburst._tries import Tries, Try
+from aft_cloudburst._executor import scheduler_link as _link
+from aft_cloudburst._protocol.branch_status import SiblingNews
+from aft_cloudburst._protocol.plan import Plan
+from aft_cloudburst._scheduler.dispatcher import Dispatcher
+from aft_cloudburst._scheduler.tries import Tries, Try
 
 
 def test_a_successor_learns_of_a_member_that_an_abandoned_try_adds_late():

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import zmq
 
-from aft_cloudburst._deployments import Deployments
+from aft_cloudburst._scheduler.pins.deployments import Deployments
 
 FIRST, SECOND = "127.0.0.1", "127.0.0.2"
 
@@ -55,7 +55,7 @@ def listener():
 
 
 def test_another_scheduler_drops_the_dag_and_ends_no_executor(listener, caplog, monkeypatch):
-    monkeypatch.setattr("aft_cloudburst._peers._ANSWER_MS", 60_000)
+    monkeypatch.setattr("aft_cloudburst._scheduler.pins.peers._ANSWER_MS", 60_000)
     socket, port = listener
     first, second = Scheduler(FIRST, port), Scheduler(SECOND, port)
     with ThreadPoolExecutor(1) as thread:
@@ -72,9 +72,9 @@ def test_another_scheduler_drops_the_dag_and_ends_no_executor(listener, caplog, 
 
 @pytest.mark.parametrize("cause", ["stale report", "late report", "registration"])
 def test_only_a_stale_report_cannot_bring_a_dag_back(listener, monkeypatch, cause):
-    monkeypatch.setattr("aft_cloudburst._peers._ANSWER_MS", 10)
+    monkeypatch.setattr("aft_cloudburst._scheduler.pins.peers._ANSWER_MS", 10)
     barred_s = 0 if cause == "late report" else 600
-    monkeypatch.setattr("aft_cloudburst._deployments._STALE_REPORTS_S", barred_s)
+    monkeypatch.setattr("aft_cloudburst._scheduler.pins.deployments._STALE_REPORTS_S", barred_s)
     scheduler = Scheduler(FIRST, listener[1])
     before = dict(scheduler.dags)
     scheduler.delete("shop")
@@ -86,6 +86,6 @@ def test_only_a_stale_report_cannot_bring_a_dag_back(listener, monkeypatch, caus
 
 
 def test_a_silent_scheduler_gets_a_warning(listener, caplog, monkeypatch):
-    monkeypatch.setattr("aft_cloudburst._peers._ANSWER_MS", 10)
+    monkeypatch.setattr("aft_cloudburst._scheduler.pins.peers._ANSWER_MS", 10)
     assert Scheduler(FIRST, listener[1]).delete("shop") == [b"ok"]
     assert f"the scheduler {SECOND} may keep the DAG 'shop'" in caplog.text

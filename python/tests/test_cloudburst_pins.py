@@ -9,14 +9,14 @@ from types import SimpleNamespace
 import pytest
 import zmq
 
-from aft_cloudburst._deployments import Deployments
-from aft_cloudburst._loading import surviving_errors
-from aft_cloudburst._peers import FORWARDED
-from aft_cloudburst._pin_labels import LOADING, PIN, Label, label_of, new_pin_id
-from aft_cloudburst._pinning import Pinning
-from aft_cloudburst._placement import avoiding, pin_elsewhere
-from aft_cloudburst._presence import Presence
-from aft_cloudburst._repairs import warning_of_lost_objects
+from aft_cloudburst._executor.loading import surviving_errors
+from aft_cloudburst._executor.pins import Pinning
+from aft_cloudburst._protocol.pin_labels import LOADING, PIN, Label, label_of, new_pin_id
+from aft_cloudburst._scheduler.pins.deployments import Deployments
+from aft_cloudburst._scheduler.pins.peers import FORWARDED
+from aft_cloudburst._scheduler.pins.placement import avoiding, pin_elsewhere
+from aft_cloudburst._scheduler.presence import Presence
+from aft_cloudburst._upstream.compat import warning_of_lost_objects
 
 EXECUTOR = ("127.0.0.1", 0)
 
@@ -193,7 +193,7 @@ def test_a_pin_that_comes_again_runs_no_second_constructor():
 
 
 def test_an_executor_reports_while_it_loads(monkeypatch):
-    monkeypatch.setattr("aft_cloudburst._pinning._PAUSE_S", 0.01)
+    monkeypatch.setattr("aft_cloudburst._executor.pins._PAUSE_S", 0.01)
     label, heard = Label(PIN, new_pin_id()), []
     with zmq.Context.instance().socket(zmq.PULL) as scheduler:
         scheduler.rcvtimeo = 60_000

@@ -4,7 +4,8 @@ import types
 
 import pytest
 
-from aft_cloudburst import _duplicates, _liveness
+from aft_cloudburst._scheduler import duplicates as _duplicates
+from aft_cloudburst._scheduler import liveness as _liveness
 
 DEADLINE_S = 60
 

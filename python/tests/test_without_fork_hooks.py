@@ -17,7 +17,7 @@ import pytest
 import aft
 import aft.aio
 from aft import dag
-from aft_cloudburst._sidecar import Sidecar as CloudburstSidecar
+from aft_cloudburst._sidecar.requests import Sidecar as CloudburstSidecar
 from tests.sidecar import BINARY, Sidecar
 
 pytestmark = pytest.mark.skipif(BINARY is None, reason="the daemon is not built")

@@ -7,10 +7,10 @@ import aft
 import aft.aio
 import pytest
 from aft import dag
-from aft_cloudburst._errors import AlreadyCommitted, TemporaryError
-from aft_cloudburst._plan import Handover, Plan
-from aft_cloudburst._sidecar import Sidecar
-from aft_cloudburst._transaction import Transaction
+from aft_cloudburst._protocol.errors import AlreadyCommitted, TemporaryError
+from aft_cloudburst._protocol.plan import Handover, Plan
+from aft_cloudburst._sidecar.requests import Sidecar
+from aft_cloudburst._transaction.transaction import Transaction
 
 
 @pytest.fixture

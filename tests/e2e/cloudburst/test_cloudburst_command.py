@@ -28,7 +28,7 @@ from daemon import until
 def test_an_empty_receive_searches_no_module(tmp_path: Path) -> None:
     program = """
 import contextlib, sys, types, zmq
-from aft_cloudburst._repairs import repair_empty_receives
+from aft_cloudburst._upstream.compat import repair_empty_receives
 sys.meta_path.insert(0, types.SimpleNamespace(find_spec=lambda name, *_: print("search", name)))
 for repair in (print, repair_empty_receives):
     repair()

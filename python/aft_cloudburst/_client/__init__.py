@@ -1,0 +1,1 @@
+"""What changes in a client program that imports the adapter."""

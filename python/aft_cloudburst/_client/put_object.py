@@ -1,0 +1,98 @@
+"""Makes ``put_object`` of a client program a commit, and gives each call its own direct response.
+
+Cloudburst's client writes to Anna itself, with timestamps that are far smaller than those of commits.
+So its write would be lost after any function has written the key. A client has no sidecar, so the value
+travels through its scheduler.
+"""
+
+import functools
+import importlib.abc
+import importlib.machinery
+import sys
+import warnings
+from typing import Any
+
+from .._protocol.backoff import poll
+from .._protocol.control import PUT_OBJECT, STORED_AT
+from .._protocol.lattices import HIDDEN_SET, is_set
+from .._upstream.anna_failover import change_client, list_for_fill
+from .._upstream.compat import repair_serializer
+from .responses import with_own_response
+
+_MODULE = "cloudburst.client.client"
+#: The sidecars may have the order not to publish the key.
+_PUBLISHED_S = 5.0
+
+
+def install() -> None:
+    """Change Cloudburst's client now, or when the program imports it."""
+    if _MODULE in sys.modules:
+        _change(sys.modules[_MODULE])
+    else:
+        sys.meta_path.insert(0, _Finder())
+
+
+class _Finder(importlib.abc.MetaPathFinder):
+    def find_spec(self, name: str, path: Any, target: Any = None) -> Any:
+        spec = importlib.machinery.PathFinder.find_spec(name, path, target) if name == _MODULE else None
+        if spec is not None and spec.origin is not None:
+            spec.loader = _Loader(name, spec.origin)
+        return spec
+
+
+class _Loader(importlib.machinery.SourceFileLoader):
+    def exec_module(self, module: Any) -> None:
+        repair_serializer()
+        super().exec_module(module)
+        _change(module)
+
+
+def _change(module: Any) -> None:
+    original = module.CloudburstConnection.put_object
+
+    @functools.wraps(original)
+    def put_object(connection: Any, key: str, value: Any) -> Any:
+        if isinstance(value, set):
+            _list_once(connection, key)
+        # Anna merges sets, so none of their writes is lost.
+        if isinstance(value, set) or not _commit(module, connection, key, value):
+            return original(connection, key, value)
+        return {key: True}
+
+    module.CloudburstConnection.put_object = put_object
+    module.CloudburstConnection.call_dag = with_own_response(module)
+    change_client(module)
+
+
+def _list_once(connection: Any, key: str) -> None:
+    listed = vars(connection).setdefault("_aft_listed_sets", set())
+    if key not in listed:
+        stored = connection.kvs_client.get(key)[key]
+        # Anna would acknowledge the set, and drop it.
+        if stored is not None and not is_set(stored):
+            raise RuntimeError(f"cannot write a set to {key!r}, which has another kind of value")
+        list_for_fill(connection.kvs_client.put, key)
+        listed.add(key)
+
+
+def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
+    """Return when ``get_object`` finds the value, or ``False`` if the scheduler lacks the command."""
+    call = module.FunctionCall(name=PUT_OBJECT)
+    for body in (key.encode(), module.serializer.dump(value)):
+        call.arguments.values.add(body=body)
+    connection.func_call_sock.send(call.SerializeToString())
+    response = module.GenericResponse.FromString(connection.func_call_sock.recv())
+    if not response.response_id.startswith(STORED_AT):
+        return False
+    answer = response.response_id[len(STORED_AT) :]
+    if not response.success:
+        raise RuntimeError(f"cannot write {key!r}: {answer}")
+
+    def is_published() -> bool:
+        stored = connection.kvs_client.get(key)[key]
+        if is_set(stored):
+            warnings.warn(HIDDEN_SET.format(key), RuntimeWarning, stacklevel=1)
+        return is_set(stored) or getattr(stored, "ts", 0) >= int(answer)
+
+    poll(is_published, _PUBLISHED_S)
+    return True

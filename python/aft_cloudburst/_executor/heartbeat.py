@@ -1,0 +1,115 @@
+"""A thread of the executor for all that must go on while a function runs.
+
+It keeps the attempt of a long function alive, tells the schedulers whether there is a sidecar, and
+commits values for them.
+"""
+
+import logging
+import threading
+import time
+from typing import Any, Sequence
+
+import zmq
+
+from .._protocol import control, wire
+from .._protocol.errors import Refused, TemporaryError
+from .._sidecar.requests import Sidecar
+from .kvs_client import Store
+
+#: The time between two looks at the sidecar: while it is there, and while it is away.
+_PRESENT_S, _AWAY_S = 0.7, 0.1
+#: An attempt gets this many requests within the sidecar's time-out.
+_SIGNS_OF_LIFE = 4
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Watcher:
+    """Has a connection to the sidecar and sockets of its own."""
+
+    def __init__(self, sidecar: Sidecar, store: Store, schedulers: Sequence[str], location: str) -> None:
+        self._sidecar, self._store = sidecar, store
+        self._schedulers, self._location = schedulers, location.encode()
+        #: May be set by any thread.
+        self.is_away = False
+        self._has_isolation = False
+        #: The time between two requests for an attempt.
+        self._keep_alive_s = _PRESENT_S
+        #: The transactions that ran at the last look.
+        self._seen: Sequence[Any] = ()
+        threading.Thread(target=self._run, name="aft watcher", daemon=True).start()
+
+    def _run(self) -> None:
+        poller = zmq.Poller()
+        sockets = [control.connect(zmq.Context.instance(), ip) for ip in self._schedulers]
+        for socket in sockets:
+            poller.register(socket, zmq.POLLIN)
+        due = 0.0
+        while True:
+            try:
+                if time.monotonic() >= due:
+                    due = time.monotonic() + (
+                        _AWAY_S if self.is_away else min(_PRESENT_S, self._keep_alive_s)
+                    )
+                    self._look()
+                    self._report(sockets)
+                    self._keep_alive()
+                for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
+                    kind, *frames = socket.recv_multipart()
+                    if kind == control.OFFER:
+                        control.send(socket, control.TAKEN, *frames)
+                    elif kind in (control.PUT, control.PUT_IF_MISSING):
+                        self._put(socket, sockets, kind == control.PUT, *frames)
+            except Exception:
+                _log.exception("the executor's background work has failed")
+
+    def _report(self, schedulers: Sequence[Any]) -> None:
+        marks = [control.REPORT, control.ISOLATION] if self._has_isolation else [control.REPORT]
+        for scheduler in schedulers:
+            control.send(
+                scheduler, control.AWAY if self.is_away else control.PRESENT, self._location, *marks
+            )
+
+    def _look(self) -> None:
+        was_away, request = self.is_away, wire.TransactRequest(wants_limits=True)
+        if was_away:
+            # A sidecar that drains refuses only a beginning.
+            request.begin.SetInParent()
+            request.commit.SetInParent()
+        try:
+            limits = self._sidecar.ask(request).limits
+        except (TemporaryError, Refused) as error:
+            if not was_away:
+                _log.warning("this executor takes no work until it has a sidecar: %s", error)
+            self.is_away = True
+        else:
+            self._keep_alive_s = limits.idle_ms / 1000 / _SIGNS_OF_LIFE
+            self._has_isolation = limits.isolation >= wire.ISOLATION_UPDATE_ATOMIC
+            self._store.sidecar.note_limits(limits)
+            if was_away:
+                self.is_away = False
+
+    def _keep_alive(self) -> None:
+        """Serve a function that ran at the last look, too. A short one needs no attempt."""
+        seen, self._seen = self._seen, self._store.running()
+        for transaction in self._seen if self._seen is seen else ():
+            transaction.keep_alive()
+
+    def _put(
+        self,
+        socket: Any,
+        schedulers: Sequence[Any],
+        replaces: bool,
+        name: bytes,
+        key: bytes,
+        value: bytes,
+        after: bytes,
+    ) -> None:
+        try:
+            response = self._sidecar.put(key.decode(), value, after.decode().split(), replaces)
+        except (TemporaryError, Refused) as error:
+            kind = control.REFUSED if isinstance(error, Refused) else control.NOT_STORED
+            control.send(socket, kind, name, str(error).encode())
+        else:
+            for scheduler in schedulers:
+                control.send(scheduler, control.COMMITTED, name, response.token)
+            control.send(socket, control.STORED, name, str(response.timestamp_ns).encode())

@@ -1,0 +1,399 @@
+"""The key-value store as Cloudburst's code sees it."""
+
+import contextlib
+import logging
+import os
+import sys
+import time
+import types
+import uuid
+from importlib import import_module
+from typing import (
+    Any,
+    Callable,
+    Dict,
+    Iterator,
+    List,
+    NamedTuple,
+    Optional,
+    Sequence,
+    Tuple,
+    TypeVar,
+)
+
+from .._protocol import wire
+from .._protocol.backoff import retry
+from .._protocol.errors import MissingReferences, Refused, TemporaryError, as_plain_errors
+from .._protocol.future_keys import is_generated
+from .._protocol.lattices import HIDDEN_SET, is_set
+from .._sidecar.requests import Sidecar, has_value
+from .._transaction.sets.members import merge_lattice
+from .._transaction.transaction import Transaction
+from .._upstream.anna_failover import list_for_fill
+from .polling import Polling, Repeats
+from .scheduler_link import ChildLink
+
+T = TypeVar("T")
+
+#: The scheduler reads such keys every few seconds, and can do without them.
+_ANNAS_OWN = "ANNA_METADATA"
+#: Among the keys for which a function may wait, this stands for its messages. No key is empty.
+_INBOX = ""
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Outside(NamedTuple):
+    """What works outside of transactions."""
+
+    functions: Sequence[str] = ()
+    prefixes: Tuple[str, ...] = ()
+
+
+class _Run:
+    """One run of a function."""
+
+    def __init__(self, name: str, transactions: Sequence[Transaction], polling: Polling) -> None:
+        self.name = name
+        #: The calls that the function serves. A batch has several.
+        self.transactions = transactions
+        self.polling = polling
+        self.repeats = Repeats()
+        #: These count on beside puts, since a function that waits for a sibling may show that it lives.
+        self.repeats_in_branch = Repeats()
+        self.began_at = time.monotonic()
+        self.is_in_child = False
+        #: The first error after which the call must not commit.
+        self.failure: Optional[Exception] = None
+
+
+class NeedsOwnRun(Exception):
+    """A function of a batch uses the store, and so must run once for each call."""
+
+
+class Store:
+    """Replaces Cloudburst's ``AnnaIpcClient``.
+
+    An executor runs one function at a time. While a function runs, its gets and puts belong to its
+    transaction. At other times, each get or put is a transaction of its own.
+    """
+
+    def __init__(self, sidecar: Sidecar, deadline_s: float, outside: Outside) -> None:
+        self.sidecar = sidecar
+        self.deadline_s = deadline_s
+        self._outside = outside
+        #: Called with the session token of each put that a function makes outside of its transaction.
+        self.on_commit: Callable[[bytes], None] = lambda _: None
+        #: Gives the session tokens that such a put must follow.
+        self.session: Callable[[], Sequence[str]] = tuple
+        #: At update-atomic: called from time to time while a function waits for another one.
+        self.on_wait: Callable[[], None] = lambda: None
+        self._run: Optional[_Run] = None
+        #: The ``txn_id`` of the last get that failed outside of a function.
+        self._unread: Optional[str] = None
+
+    def run_inside(self, name: str, transactions: Sequence[Transaction], work: Callable[[], T]) -> T:
+        """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
+        run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
+        try:
+            with as_plain_errors():
+                result = work()
+            if run.is_in_child:
+                sys.exit(0)
+            return result
+        except MissingReferences:
+            raise
+        except (Exception, SystemExit) as error:
+            if run.is_in_child:
+                _end_child(error)
+            # Members stay after an error, unless the function runs again.
+            if len(transactions) == 1 and not isinstance(run.failure, TemporaryError):
+                transactions[0].sets.after_error()
+            raise
+        finally:
+            self._run = None
+            if run.failure is not None:
+                raise run.failure
+
+    def running(self) -> Sequence[Transaction]:
+        """List the transactions of the function that runs now."""
+        run = self._run
+        return run.transactions if run else ()
+
+    def get(self, keys: Any, txn_id: Optional[str] = None) -> Dict[str, Any]:
+        """Read one key or a list of keys. ``None`` stands for a missing key."""
+        wanted = _as_list(keys)
+        if self._run is not None:
+            return self._in_run(TemporaryError, lambda run: self._get_inside(run, wanted))
+        try:
+            deadline_s = 0 if all(key.startswith(_ANNAS_OWN) for key in wanted) else self.deadline_s
+            return {
+                one.key: lattice_of(one) for one in retry(lambda: self.sidecar.get(wanted), deadline_s)
+            }
+        except (TemporaryError, Refused) as error:
+            # An exception would end the process. Cloudburst's own client returns None, too.
+            _log.error("cannot read %s: %s", wanted, error)
+            self._unread = txn_id
+            return dict.fromkeys(wanted)
+
+    def entries(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        """Read keys for the function that runs. An entry of the version in ``known`` has no value."""
+        return self._in_run(TemporaryError, lambda run: self._read(run, keys, known))
+
+    def references(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        """Like `entries`, before the function has begun."""
+        entries = self.entries(keys, known)
+        transaction = self._in_run(TemporaryError, _only)
+        if not transaction.is_behind(entries):
+            return entries
+        # A moment earlier, the function would have waited for this value. It reads as if it had.
+        transaction.start_over()
+        transaction.catch_up()
+        return self.entries(keys, known)
+
+    def put(self, keys: Any, values: Any, txn_id: Optional[str] = None) -> Dict[str, bool]:
+        """Write one lattice value or a list of them. The result says which keys were written."""
+        names, lattices = _as_list(keys), _as_list(values)
+        if self._run is not None:
+            self._in_run(Exception, lambda run: self._write(run, names, lattices))
+            return dict.fromkeys(names, True)
+        try:
+            # A scheduler would replace its list of functions after it has failed to read the list.
+            if txn_id is not None and txn_id == self._unread:
+                raise Refused("the read before this write has failed")
+            for key, lattice in _pairs(names, lattices):
+                self._put_alone(key, lattice)
+        except (TemporaryError, Refused) as error:
+            _log.error("cannot write %s: %s", names, error)
+            return dict.fromkeys(names, False)
+        return dict.fromkeys(names, True)
+
+    def start(self) -> Any:
+        """Give a tag to the branch aft-support. Its own transactions do not reach the sidecar."""
+        return wire.TransactionTag(id=uuid.uuid4().hex)
+
+    def commit(self, tag: Any) -> None:
+        """Do nothing, because each put outside of a function has committed by itself."""
+
+    def follow_messages(self, library_class: Any) -> None:
+        """Note the messages of functions. In a row, a function would wait for a later one for ever."""
+        original = library_class.send
+
+        def send(library: Any, *given: Any, **named: Any) -> Any:
+            for transaction in self.running():
+                transaction.has_side_effects = True
+                if transaction.sets.held:
+                    self._in_run(Exception, _merge_members)
+            return original(library, *given, **named)
+
+        def recv(library: Any) -> Any:
+            messages = original_recv(library)
+            if not messages and any(transaction.plan.follows_waits for transaction in self.running()):
+                self._note_questions([_INBOX])
+            return messages
+
+        library_class.send = send
+        if hasattr(library_class, "recv"):
+            original_recv = library_class.recv
+            library_class.recv = recv
+
+    def follow_forks(self, schedulers: Sequence[str]) -> None:
+        """Let the children of functions use their library. Python 3.6 has no hook for a fork."""
+        original = os.fork
+
+        def fork() -> int:
+            run = self._run
+            # The function learns of a failure at its end. A child may need no library at all.
+            with contextlib.suppress(Exception):
+                self._in_run(Exception, lambda run: _only(run).before_fork())
+            pid = original()
+            if pid == 0 and run is not None:
+                run.is_in_child = True
+                run.transactions[0].in_child()
+                # The sockets to the schedulers belong to the parent.
+                self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
+                self.on_wait = lambda: None
+                link = ChildLink(schedulers)
+                self.session = link.ask_for_session
+                self.sidecar.news_of = link.ask_for_news
+                self.sidecar.on_merge = link.tell_merge
+            return pid
+
+        os.fork = fork
+
+    def _in_run(self, fatal: type, action: Callable[[_Run], T]) -> T:
+        run = self._run
+        if run is None:
+            raise Refused("the function has ended")
+        if run.failure is not None:
+            raise run.failure
+        try:
+            return action(run)
+        except Exception as error:
+            if isinstance(error, (fatal, NeedsOwnRun)):
+                run.failure = error
+            raise
+
+    def _get_inside(self, run: _Run, keys: Sequence[str]) -> Dict[str, Any]:
+        entries = self._read(run, keys, {})
+        transaction = run.transactions[0]
+        if transaction.plan.has_branches:
+            transaction.follow_new_keys(entries)
+        found = {key: lattice_of(entries[key]) for key in keys}
+        missing = [key for key in keys if found[key] is None]
+        if missing or run.polling.has_misses:
+            self._follow_polling(run, missing, [key for key in keys if found[key] is not None])
+        if transaction.plan.follows_waits:
+            self._note_questions([key for key in keys if self._can_change(run, key, found[key])])
+        return found
+
+    def _follow_polling(self, run: _Run, missing: Sequence[str], present: Sequence[str]) -> None:
+        if run.polling.has_missed(present):
+            _only(run).catch_up()
+        run.polling.note(missing, present)
+        run.polling.check([key for key in missing if not self._is_outside(run, key)])
+
+    def _can_change(self, run: _Run, key: str, lattice: Any) -> bool:
+        """Whether a later get of the same try can give another answer."""
+        return not _is_last_writer_wins(lattice) or self._is_outside(run, key)
+
+    def _note_questions(self, subjects: Sequence[str]) -> None:
+        """Let a function that waits withhold nothing that the awaited function may need."""
+        run = self._run
+        if run is None:
+            return
+        plan = run.transactions[0].plan
+        if plan.has_branches and run.repeats_in_branch.seems_to_wait(subjects, plan.losses):
+            self._in_run(Exception, lambda run: self._wait_for_siblings(run, subjects))
+        if plan.asks_first and run.repeats.seems_to_wait(subjects, plan.losses):
+            self._in_run(Exception, _merge_members)
+            self.on_wait()
+
+    def _wait_for_siblings(self, run: _Run, keys: Sequence[str]) -> None:
+        transaction = run.transactions[0]
+        # A conditional branch may give the result although another one has failed.
+        may_go_on = transaction.plan.conditional and time.monotonic() < run.began_at + self.deadline_s
+        if transaction.is_branch and transaction.sets.wait_for_siblings(keys) and not may_go_on:
+            raise TemporaryError("a parallel branch has failed")
+
+    def _exists(self, key: str) -> bool:
+        return has_value(self.sidecar.get([key])[0])
+
+    def _is_outside(self, run: _Run, key: str) -> bool:
+        return run.name in self._outside.functions or key.startswith(self._outside.prefixes)
+
+    def _read(self, run: _Run, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        transaction = _only(run)
+        # A branch prefers the versions from the start of its try. But the call of a future may have
+        # ended since then. Before a later try, it has.
+        plan = transaction.plan
+        if plan.has_branches and not plan.failures and any(map(is_generated, keys)):
+            transaction.catch_up()
+        outside = [key for key in keys if self._is_outside(run, key)] if any(self._outside) else []
+        if not outside:
+            return transaction.get(keys, known)
+        found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
+        versions = [known.get(key, 0) for key in outside]
+        is_fresh = run.polling.is_eager(outside)
+        entries = retry(
+            lambda: self.sidecar.get(outside, transaction.after, versions, is_fresh), self.deadline_s
+        )
+        found.update(zip(outside, entries))
+        return found
+
+    def _write(self, run: _Run, keys: List[str], lattices: List[Any]) -> None:
+        transaction = _only(run)
+        for key, lattice in _pairs(keys, lattices):
+            is_outside = self._is_outside(run, key)
+            if is_outside:
+                # A reader of this put may expect the earlier puts.
+                transaction.merge_members()
+            if is_set(lattice):
+                self._prepare_set(transaction, key, lattice)
+            elif transaction.has_read_set(key) and _is_last_writer_wins(lattice):
+                # A get gives a set as a list, so a function easily puts a list back.
+                _log.warning("%s", HIDDEN_SET.format(key))
+            is_inside_set = is_set(lattice) and not is_outside
+            if is_inside_set and self.sidecar.has_isolation():
+                if transaction.sets.put(key, lattice.reveal()):
+                    run.repeats.note_progress()
+            elif is_inside_set:
+                transaction.sets.note_merge(key, lattice.reveal())
+                merge_lattice(self.sidecar, key, lattice)
+            elif not _is_last_writer_wins(lattice):
+                transaction.has_side_effects = True
+                merge_lattice(self.sidecar, key, lattice)
+            elif is_outside:
+                transaction.has_side_effects = True
+                transaction.must_read(self._put_alone(key, lattice))
+            else:
+                transaction.put(key, lattice.reveal())
+        # A function that reads its own put has not waited for the key.
+        run.polling.note((), keys)
+
+    def _prepare_set(self, transaction: Transaction, key: str, lattice: Any) -> None:
+        # The commit would hide the set from functions, and Anna would hide the commit from clients.
+        if transaction.has_just_put(key):
+            raise Refused(f"cannot write a set to {key!r}, which has another kind of value")
+        # Only the list tells an empty set from a missing key.
+        if not lattice.reveal():
+            list_for_fill(self._put_alone, key)
+
+    def _put_alone(self, key: str, lattice: Any) -> bytes:
+        """Write a key at once, and return the session token."""
+        if not _is_last_writer_wins(lattice):
+            retry(lambda: merge_lattice(self.sidecar, key, lattice), self.deadline_s)
+            return b""
+        value = lattice.reveal()
+        token: bytes = retry(lambda: self.sidecar.put(key, value, self.session()), self.deadline_s).token
+        self.on_commit(token)
+        return token
+
+
+def replace_ipc_client(store: Store) -> None:
+    """Make Cloudburst import ``store`` as its client. In aft-support, its own file does not parse."""
+    module = types.ModuleType("cloudburst.shared.anna_ipc_client")
+    vars(module)["AnnaIpcClient"] = lambda *_: store
+    sys.modules[module.__name__] = module
+
+
+def lattice_of(entry: Any) -> Any:
+    """Make Anna's lattice of an ``Entry``. Returns ``None`` for an entry without a value."""
+    if not entry.HasField("value"):
+        return None
+    if not entry.lattice:
+        return sys.modules["anna.lattices"].LWWPairLattice(entry.timestamp_ns, entry.value)
+    stored = wire.KeyTuple(lattice_type=entry.lattice, payload=entry.value)
+    return import_module("anna.base_client").BaseAnnaClient._deserialize(None, stored)
+
+
+def _end_child(error: BaseException) -> None:
+    """End a forked child that has left the function. It would go on as a second executor."""
+    if isinstance(error, SystemExit) and isinstance(error.code or 0, int):
+        os._exit(int(error.code or 0))
+    _log.error("the child of a function has failed", exc_info=error)
+    os._exit(1)
+
+
+def _only(run: _Run) -> Transaction:
+    if len(run.transactions) > 1:
+        raise NeedsOwnRun
+    return run.transactions[0]
+
+
+def _merge_members(run: _Run) -> None:
+    for transaction in run.transactions:
+        transaction.merge_members()
+
+
+def _as_list(one_or_many: Any) -> List[Any]:
+    return one_or_many if isinstance(one_or_many, list) else [one_or_many]
+
+
+def _pairs(keys: List[str], lattices: List[Any]) -> Iterator[Tuple[str, Any]]:
+    if len(keys) != len(lattices):
+        raise Refused(f"a put has {len(keys)} keys and {len(lattices)} values")
+    return zip(keys, lattices)
+
+
+def _is_last_writer_wins(lattice: Any) -> bool:
+    return isinstance(lattice, sys.modules["anna.lattices"].LWWPairLattice)

@@ -1,0 +1,226 @@
+"""The end of a DAG: the last sink commits, answers the caller, or lets the DAG run again.
+
+Each failure travels to the last sink. So one executor decides, after the whole try has ended.
+"""
+
+import logging
+from typing import Any, NamedTuple, Sequence, Set
+
+from .._protocol import wire
+from .._protocol.errors import Abandoned, Refused, TemporaryError
+from .._protocol.history import CONFLICT, History
+from .._protocol.plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
+from .._protocol.session_tokens import decode
+from .._sidecar.requests import ID_REUSED, has_value
+from .._transaction.sets.members import members_in
+from .._transaction.transaction import Transaction, large_result
+from .._upstream.anna_failover import FILL_LIST
+from .._upstream.variants import Cloudburst
+from .commit import Answers
+from .kvs_client import Store
+
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Step(NamedTuple):
+    """One function in one try of a DAG, with what Cloudburst's main loop provides for it."""
+
+    schedule: Any
+    plan: Plan
+    pushers: Any
+    schedulers: Sequence[str]
+
+    @property
+    def call_id(self) -> str:
+        """The schedule id of the first try."""
+        return self.plan.call_id or self.schedule.id
+
+    @property
+    def output_key(self) -> str:
+        """The key of the caller's future."""
+        return self.schedule.output_key or self.call_id
+
+    @property
+    def has_future(self) -> bool:
+        """Whether the result belongs under the output key, and not into a message."""
+        return not (self.schedule.continuation.name or self.schedule.response_address)
+
+    @property
+    def has_chosen_key(self) -> bool:
+        """Whether the result belongs under a key that other calls may use, too."""
+        return self.has_future and self.output_key != self.call_id
+
+    @property
+    def may_have_result(self) -> bool:
+        """Whether a value under the output key counts as the result of a commit that is in doubt."""
+        if self.plan.fingerprint:
+            # A refused call has not asked for its id.
+            return self.plan.is_in_doubt or bool(self.plan.refusal)
+        return self.plan.is_in_doubt and not self.has_chosen_key
+
+    def respond(self, result: bytes) -> None:
+        """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
+        note = wire.Note(text=self.call_id).SerializeToString()
+        self.pushers.get(self.schedule.response_address).send(result + note)
+
+
+class Sink:
+    """The last sinks of DAGs on one executor."""
+
+    def __init__(self, cloudburst: Cloudburst, store: Store, answers: Answers) -> None:
+        self._cloudburst = cloudburst
+        self._store = store
+        self._answers = answers
+
+    def join_stored_set(self, step: Step, transaction: Transaction, result: Set[Any]) -> None:
+        """Add a result to the set under the output key, if there is one. A put would hide that set."""
+        key = step.output_key
+        if step.has_chosen_key and (
+            key in transaction.sets.held or self._has_set(key, transaction.after)
+        ):
+            transaction.has_result_in_set = True
+            if result:
+                transaction.sets.put(key, self._cloudburst.serializer.dump_lattice(result).reveal())
+
+    def _has_set(self, key: str, after: Sequence[str] = ()) -> bool:
+        sidecar = self._store.sidecar
+        (entry,) = sidecar.get([key], after)
+        if has_value(entry):
+            return bool(members_in(entry))
+        # Anna shows an empty set as missing, but its put has listed it.
+        return key.encode() in members_in(sidecar.get([FILL_LIST])[0])
+
+    def _would_hide_set(self, step: Step) -> bool:
+        """Whether an error must stay out of the output key. In doubt, the caller needs its answer."""
+        try:
+            return step.has_chosen_key and self._has_set(step.output_key)
+        except (TemporaryError, Refused):
+            return False
+
+    def commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
+        """Commit the call, and answer it."""
+        try:
+            self._commit(step, transaction, result)
+        except Abandoned as error:
+            _log.warning("a try of the DAG %s gives no answer: %s", step.schedule.dag.name, error)
+            transaction.end("abort")
+
+    def _commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
+        transaction.check_members()
+        if step.has_future:
+            key = step.output_key
+            is_new = key == step.call_id
+            self._answers.commit_future(transaction, key, result, is_new)
+        elif transaction.has_written or step.plan.transaction_id:
+            self._answers.commit_for_message(transaction, result, lambda: self._send(step, result))
+        else:
+            transaction.merge_members()
+            # The reads were atomic when they were made, so the caller need not wait.
+            self._send(step, result)
+            transaction.end("commit")
+            self._answers.tell_end(step.plan)
+
+    def conclude(self, step: Step, handover: Handover) -> None:
+        """End a try that has not committed."""
+        step = step._replace(plan=step.plan.leaving(handover.history.merged_members))
+        try:
+            if handover.state == COMMITTED:
+                self._replay(step, handover)
+                self._answers.tell_end(step.plan)
+            elif handover.state == RETRY:
+                self._retry(step, str(handover.text), handover.history)
+            elif handover.state == SKIPPED:
+                self._fail(step, "no branch has led to a valid result")
+            else:
+                self._fail(step, str(handover.text))
+        except TemporaryError as error:
+            self._retry(
+                step, f"the call has taken effect, but its result cannot be read: {error}", History()
+            )
+        except Refused as error:
+            self._fail(step, str(error))
+
+    def _send(self, step: Step, result: bytes) -> None:
+        """Send a result to the continuation, or to a caller that waits for a message."""
+        try:
+            if step.schedule.continuation.name:
+                self._continue(step, result)
+            else:
+                step.respond(result)
+        except Exception:
+            # An example is a response address that ZeroMQ refuses.
+            _log.exception("the caller of the DAG %s gets no answer", step.schedule.dag.name)
+
+    def _continue(self, step: Step, result: bytes) -> None:
+        continuation = step.schedule.continuation
+        continuation.id, continuation.result = step.call_id, result
+        if step.plan.fingerprint and not continuation.call.client_id:
+            # A replay sends the continuation again, and that DAG must take effect once, too.
+            continuation.call.client_id = step.plan.name
+        scheduler = self._cloudburst.executor_utils.get_continuation_address(step.schedulers)
+        step.pushers.get(scheduler).send(continuation.SerializeToString())
+
+    def _replay(self, step: Step, handover: Handover) -> None:
+        """Answer with the result of the try that has committed."""
+        sidecar, plan = self._store.sidecar, step.plan
+        for token in handover.after:
+            self._answers.tell_replay(decode(token))
+        # Without a caller's id, the commit has written this very future. With one, a value under the
+        # key is this result, or that of a later call, which must stay.
+        if step.has_future and (
+            not plan.fingerprint or sidecar.get([step.output_key], handover.after)[0].HasField("value")
+        ):
+            return
+        result = (
+            large_result(sidecar, plan, handover.after)
+            if handover.text is None
+            else decode(handover.text)
+        )
+        if result is None and plan.unsent_result is not None:
+            result = decode(plan.unsent_result)
+        if result is None:
+            fate = "has expired" if plan.fingerprint else "was lost with its executor"
+            raise Refused(f"the call has taken effect before, and its result {fate}")
+        if step.has_future:
+            self._answers.put(plan, step.output_key, result)
+        else:
+            self._send(step, result)
+
+    def _retry(self, step: Step, why: str, history: History) -> None:
+        schedule = step.schedule
+        plan = step.plan.after_failure(history, self._store.deadline_s)
+        if plan is not None:
+            _log.warning("try %d of the DAG %s has failed: %s", plan.failures, schedule.dag.name, why)
+            functions = [function.name for function in schedule.dag.functions]
+            call = self._cloudburst.messages.DagCall(
+                name=schedule.dag.name,
+                response_address=schedule.response_address,
+                output_key=schedule.output_key or (step.call_id if step.has_future else ""),
+                client_id=plan._replace(call_id=step.call_id, functions=functions).encode(),
+                continuation=schedule.continuation,
+            )
+            for name in schedule.arguments:
+                call.function_args[name].CopyFrom(schedule.arguments[name])
+            if self._answers.call_again(
+                plan, self._cloudburst.ports.DAG_CALL_PORT, call.SerializeToString()
+            ):
+                return
+            why += "; the scheduler has refused the next try: register the DAG, and repeat the call"
+        # Only a conflict shows that no earlier call has committed under the caller's id.
+        if step.plan.fingerprint and CONFLICT not in history.causes:
+            step = step._replace(plan=step.plan._replace(is_in_doubt=True))
+        self._fail(step, step.plan.giving_up(why))
+
+    def _fail(self, step: Step, why: str) -> None:
+        _log.error("the DAG %s has failed: %s", step.schedule.dag.name, why)
+        result = self._answers.error(step.plan, why)
+        if result is None:
+            return
+        try:
+            if step.schedule.response_address:
+                step.respond(result)
+            elif not self._would_hide_set(step):
+                may_have_result = step.may_have_result or ID_REUSED in why
+                self._answers.put(step.plan, step.output_key, result, replaces=not may_have_result)
+        finally:
+            self._answers.tell_end(step.plan)

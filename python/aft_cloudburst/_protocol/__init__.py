@@ -1,0 +1,1 @@
+"""What all processes share: messages, the state of a call, and errors. Imports no other package."""

@@ -1,0 +1,138 @@
+"""The tries that a scheduler has placed, and under which id each may run again if its executor dies.
+
+ALGORITHM.md has the argument in "Calls of Cloudburst".
+"""
+
+import time
+from collections import OrderedDict
+from typing import Any, Dict, List, Mapping, Optional, Set
+
+from .._protocol.branch_status import SiblingNews
+from .._protocol.history import MemberDigest
+from .._protocol.plan import Plan
+
+#: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
+_ABANDONED_MAX = 100_000
+#: Most calls and ids without a commit whose members are remembered.
+_UNFINISHED_MAX = 10_000
+
+
+class Try:
+    """One try of a call, from its placement to its answer."""
+
+    def __init__(self, call: Any, plan: Plan, locations: Mapping[str, str], last_sink: str) -> None:
+        #: The ``DagCall`` or ``SingleCall`` that can place the next try, and answer the caller.
+        self.call = call
+        self.plan = plan
+        #: The executor of each function, and that of the function which commits.
+        self.locations = locations
+        self.sink_location = locations[last_sink]
+        self.placed_at = time.monotonic()
+        #: The message that starts the try, without its session tokens.
+        self.endpoint = ""
+        self.message = b""
+        self.is_started = False
+        self.started_at = float("inf")
+        #: Whether the try may be the cause of the last death among its executors.
+        self.is_suspect = False
+        self.is_abandoned = False
+        #: The id of the commit that the sink has announced. Empty if the sink has announced an error.
+        self.commit_id: Optional[str] = None
+        #: The direct response of that commit, if the announcement had it.
+        self.response: Optional[str] = None
+        self.news = SiblingNews()
+
+    @property
+    def work(self) -> str:
+        """The name that all tries of the call have, and all calls with its caller's id."""
+        return self.plan.transaction_id if self.plan.fingerprint else str(self.call.call_id)
+
+    def start(self) -> None:
+        """Take note that the try has got its session tokens."""
+        self.is_started = True
+        self.started_at = time.monotonic()
+
+    def plan_of_successor(self) -> Optional[Plan]:
+        """Plan a try that cannot take effect beside this one. ``None`` if there is no such plan."""
+        plan = self.plan
+        if not self.is_started:
+            return plan
+        # The caller may have got an error, which says that the call has no effect.
+        if self.commit_id == "":
+            return None
+        # The continuation may have started, and only a caller's id keeps it from starting twice.
+        if self.call.has_continuation and not plan.fingerprint:
+            return None
+        commit_id = plan.transaction_id or self.commit_id
+        # This sink does not wait for the scheduler, so its commit may have outrun its announcement.
+        if not (commit_id or self.call.has_future or plan.asks_first):
+            return None
+        return plan.leaving(self.news.merged)._replace(
+            transaction_id=commit_id or plan.successor_id,
+            is_in_doubt=plan.is_in_doubt or bool(commit_id),
+            unsent_result=plan.unsent_result or self.response,
+            deaths=plan.deaths + int(self.is_suspect),
+            doubted_future=self.call.own_future,
+        )
+
+
+class Tries:
+    """The dispatcher's lock guards this object."""
+
+    def __init__(self) -> None:
+        self.running: Dict[str, Try] = {}
+        #: The `Try.work` of each abandoned try.
+        self._abandoned: Dict[str, str] = OrderedDict()
+        self._members_of_work: Dict[str, Set[MemberDigest]] = OrderedDict()
+
+    def on(self, locations: Set[str]) -> List[Try]:
+        """List the tries that need one of these executors."""
+        tries = self.running.values()
+        return [placed for placed in tries if not locations.isdisjoint(placed.locations.values())]
+
+    def abandon(self, placed: Try) -> None:
+        """Take the call away from a try. The try may still be alive, behind a broken network."""
+        placed.is_abandoned = True
+        del self.running[placed.plan.try_name]
+        self._abandoned[placed.plan.try_name] = placed.work
+        if len(self._abandoned) > _ABANDONED_MAX:
+            del self._abandoned[next(iter(self._abandoned))]
+
+    def note_news(self, try_name: str, frame: bytes) -> None:
+        """Keep the news of a function, if this scheduler has placed its try."""
+        placed = self.running.get(try_name)
+        merged = (placed.news if placed else SiblingNews()).add(frame)
+        work = placed.work if placed else self._abandoned.get(try_name)
+        if merged and work:
+            self._members_of_work.setdefault(work, set()).update(merged)
+            if len(self._members_of_work) > _UNFINISHED_MAX:
+                del self._members_of_work[next(iter(self._members_of_work))]
+
+    def news_of(self, try_name: str) -> SiblingNews:
+        """Answer a function that asks about its siblings, and about other tries."""
+        placed = self.running.get(try_name)
+        if placed is None:
+            return SiblingNews(has_failed=self.is_abandoned(try_name))
+        placed.news.left = self._members_of_work.get(placed.work, set()) - placed.news.merged
+        return placed.news
+
+    def end(self, try_name: str, has_committed: bool) -> Optional[Try]:
+        """Forget a try that has answered. After an error, its caller may use the id again."""
+        placed = self.running.pop(try_name, None)
+        if placed is not None and (has_committed or not placed.plan.fingerprint):
+            self._members_of_work.pop(placed.work, None)
+        return placed
+
+    def is_abandoned(self, try_name: str) -> bool:
+        """Whether a try must neither commit nor answer."""
+        return try_name in self._abandoned
+
+    def hand_back(self, plan: Plan) -> Optional[Plan]:
+        """End the try that asks for the next one with this plan. ``None`` if it has a successor."""
+        if self.is_abandoned(plan.try_name):
+            return None
+        failed = self.running.pop(plan.try_name, None)
+        if failed is None:
+            # Before its restart, this scheduler may have given the try a successor.
+            return plan._replace(transaction_id=plan.transaction_id or plan.successor_id)
+        return plan.leaving(failed.news.merged)

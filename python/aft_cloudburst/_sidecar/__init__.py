@@ -1,0 +1,1 @@
+"""The requests to the sidecar, and their transports."""

@@ -1,0 +1,191 @@
+"""The requests to the sidecar, and the meaning of their failures."""
+
+import os
+import time
+from typing import Any, Callable, Iterable, List, Sequence
+
+from .._protocol import wire
+from .._protocol.backoff import ANSWER_S, OUTCOME_S
+from .._protocol.branch_status import SiblingNews
+from .._protocol.errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from .._protocol.future_keys import add_change
+from .._protocol.history import MemberDigest
+from .._protocol.session_tokens import UNTOLD, decode
+from .connection import Connection, Meanwhile
+
+_PUT, _TRANSACT = 3, 8
+#: The end of an attempt without effect only frees memory, so its answer is not worth a long wait.
+END_S = 1.0
+#: Commits have at least this version. Cloudburst's own writes have smaller ones.
+COMMITS_BEGIN = 10**18
+#: The sidecar keeps the id that it hands out for longer than this, also with short time-outs.
+_ID_KEPT_S = 1.0
+#: How long the store's highest level counts as known. The watcher renews it before.
+_LIMITS_KEPT_S = 1.0
+#: A trigger takes a long token. What does not fit would need a key, which Anna keeps for good.
+_TOKEN_CHARS_MAX = 4 << 20
+#: Anna's numbers for a value that the store will never take.
+_ANNA_REFUSALS = (4, 17)
+_BY_CODE = {
+    "ABORTED": TemporaryError,
+    # The beginning of the next attempt gets the result of that commit.
+    "ALREADY_COMMITTED": TemporaryError,
+    "CONFLICT": TemporaryError,
+    "OUTCOME_UNKNOWN": OutcomeUnknown,
+    "OVERLOADED": TemporaryError,
+    "SIDECAR_UNAVAILABLE": SidecarAway,
+    "STORE_TIMEOUT": TemporaryError,
+    "STORE_UNAVAILABLE": TemporaryError,
+}
+#: Anna may have lost the secret of a token. The next try makes a new one.
+_BY_REASON = {"lifetime": Refused, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
+#: Begins the error of a call whose id has the result of another one. It travels as a text.
+ID_REUSED = "a call with other arguments has taken effect under this client_id"
+#: Only these words tell the store's lasting refusals of a commit from those that pass.
+_HOPELESS, _OF_FUTURE = "a retry cannot succeed: ", " is the key of a future"
+
+
+class Sidecar:
+    """The sidecar of this machine."""
+
+    def __init__(self, ipc_dir: str) -> None:
+        self._connection = Connection(os.path.join(ipc_dir, "call"))
+        #: Called when a request finds that the sidecar is away.
+        self.on_away: Callable[[], None] = lambda: None
+        #: Called with the name of a try, before members that concern a later try go to the store.
+        self.on_merge: Callable[[str, Iterable[MemberDigest]], None] = lambda *_: None
+        #: Gives the news of a try, among them what its other functions have merged.
+        self.news_of: Callable[[str], SiblingNews] = lambda _: SiblingNews()
+        self._next_id, self._next_id_until = "", 0.0
+        self._level = 0
+        self._level_until = 0.0
+
+    def ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
+        """Send a ``TransactRequest``. Returns the response, or raises its failure."""
+        try:
+            answer = self._connection.ask(_TRANSACT, request.SerializeToString(), timeout_s, meanwhile)
+            response = wire.TransactResponse.FromString(answer)
+            if response.HasField("error"):
+                raise _error_of(response.error)
+        except SidecarAway:
+            self.on_away()
+            raise
+        if request.wants_id:
+            self._next_id, self._next_id_until = response.next_id, time.monotonic() + _ID_KEPT_S
+        return response
+
+    def has_isolation(self) -> bool:
+        """Whether the store has update-atomic. That can change while the executor runs."""
+        if time.monotonic() >= self._level_until:
+            self.note_limits(self.ask(wire.TransactRequest(wants_limits=True)).limits)
+        return self._level >= wire.ISOLATION_UPDATE_ATOMIC
+
+    def note_limits(self, limits: Any) -> None:
+        """Take note of the limits that the sidecar has just named."""
+        self._level = limits.isolation
+        self._level_until = time.monotonic() + _LIMITS_KEPT_S
+
+    def take_id(self) -> str:
+        """Give a new transaction id whose commit needs no look at the store. Empty if there is none."""
+        if time.monotonic() >= self._next_id_until:
+            self.ask(wire.TransactRequest(wants_id=True))
+        self._next_id_until = 0.0
+        return self._next_id
+
+    def get(
+        self,
+        keys: Sequence[str],
+        after: Sequence[str] = (),
+        known: Sequence[int] = (),
+        is_fresh: bool = False,
+    ) -> List[Any]:
+        """Read keys in a transaction that sees the commits of ``after``, or all if ``is_fresh``."""
+        request = request_after(after)
+        if is_fresh:
+            request.fresh = True
+        add_get(request, keys, known)
+        return list(self.ask(request).results[0].entries)
+
+    def put(self, key: str, value: bytes, after: Sequence[str], replaces: bool = True) -> Any:
+        """Write a key in a transaction of its own that follows ``after``. Returns the response."""
+        if not replaces and has_value(self.get([key], is_fresh=True)[0]):
+            return wire.TransactResponse()
+        # A node with a slow clock would date the write below a commit that it has not heard of.
+        request = request_after(after)
+        add_change(request.steps.add().put.changes, key, value)
+        return self.ask(request, OUTCOME_S)
+
+    def put_future(self, key: str, value: bytes) -> bytes:
+        """Write the future of a call without writes. The session token is empty on Anna."""
+        request = wire.TransactRequest(is_future=True)
+        request.steps.add().put.changes.add(key=key, value=value)
+        token: bytes = self.ask(request, OUTCOME_S).token
+        return token
+
+    def merge(self, key: str, lattice_type: int, payload: bytes) -> None:
+        """Let the store merge a value, such as a set. The batched request has no step for this."""
+        request = wire.KeyRequest()
+        request.tuples.add(key=key, lattice_type=lattice_type, payload=payload)
+        answer = self._connection.ask(_PUT, request.SerializeToString(), ANSWER_S)
+        reply = wire.KeyResponse.FromString(answer)
+        for error in filter(None, [reply.error, *(one.error for one in reply.tuples)]):
+            raise (Refused if error in _ANNA_REFUSALS else TemporaryError)(reply.detail)
+
+
+def request_after(after: Sequence[str]) -> Any:
+    """Make a request whose reads see the commits of these session tokens."""
+    request = wire.TransactRequest(after=[decode(token) for token in after if token != UNTOLD])
+    if UNTOLD in after:
+        request.fresh = True
+    return request
+
+
+def has_value(entry: Any) -> bool:
+    """Whether a key exists. An ``Entry`` of a known version comes without its value."""
+    return bool(entry.timestamp_ns or entry.HasField("value"))
+
+
+def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:
+    """Add a step that reads keys. An entry of a version in ``known`` comes without its value."""
+    get = request.steps.add().get
+    get.keys.extend(keys)
+    get.known_versions.extend(known)
+
+
+def add_seal(request: Any) -> None:
+    """Let a request end its attempt in a token. All executors take tokens, also beside older clients."""
+    request.hand_on.SetInParent()
+    request.seal.chars_max, request.seal.insists = _TOKEN_CHARS_MAX, True
+
+
+def token_in(response: Any) -> str:
+    """Give the token in the response to a request with a seal."""
+    if not response.next_token:
+        raise TemporaryError("the sidecar is older than this executor, and makes no tokens")
+    token: str = response.next_token
+    return token
+
+
+def _lasting_refusal(detail: str) -> Refused:
+    key, is_future, _ = detail.partition(_HOPELESS)[2].partition(_OF_FUTURE)
+    if not is_future:
+        return Refused(detail)
+    return Refused(
+        f"the call reads and writes {key!r}, the key of a future, which --anna-isolation cannot guard; "
+        "put the new value under another key, or give the call that makes the future an output_key"
+    )
+
+
+def _error_of(failure: Any) -> Exception:
+    if failure.code == "ID_REUSED":
+        return Refused(
+            f"{ID_REUSED}; equal arguments can differ when serialized; "
+            "unless this call repeats that one, "
+            "give each call an id of its own, or start the schedulers with --client-id client"
+        )
+    if failure.reason == "not_stored" and _HOPELESS in failure.detail:
+        return _lasting_refusal(failure.detail)
+    kind = _BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused)
+    details = (failure.reason, failure.key) if kind is TemporaryError else ()
+    error: Exception = kind(failure.detail, *details)
+    return error

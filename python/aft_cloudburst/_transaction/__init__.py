@@ -1,0 +1,1 @@
+"""The part that one function has in the transaction of its call."""

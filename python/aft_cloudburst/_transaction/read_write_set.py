@@ -1,0 +1,51 @@
+"""The keys that a try has read and written, as digests. The schedulers judge conflicts by them."""
+
+from typing import FrozenSet, List, Sequence, Set
+
+from .._protocol.history import UNKNOWN_KEYS, History, digest_of
+
+#: A loser reserves at most this many keys for each function.
+_DIGESTS_MAX = 10_000
+#: Among the reads of a try, this says that it has read too many keys to list them.
+_ANY_KEY = -2
+
+
+class Footprint:
+    """The lock of the transaction guards this object."""
+
+    def __init__(self, before: History) -> None:
+        self._before = before
+        self._read: Set[int] = set()
+        self._written: Set[int] = set()
+
+    @property
+    def read(self) -> FrozenSet[int]:
+        """The reads of this function and of those before it."""
+        return self._before.read | self._read
+
+    @property
+    def written(self) -> FrozenSet[int]:
+        """The writes of this function and of those before it."""
+        return self._before.written | self._written
+
+    def note_reads(self, keys: Sequence[str]) -> None:
+        has_room = len(self._read) + len(keys) <= _DIGESTS_MAX
+        self._read.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS, _ANY_KEY])
+
+    def note_write(self, key: str) -> None:
+        self._written.add(digest_of(key) if len(self._written) < _DIGESTS_MAX else UNKNOWN_KEYS)
+
+    def note_update(self, digest: int) -> None:
+        self._read.add(digest)
+        self._written.add(digest)
+
+    def has_read(self, key: str) -> bool:
+        digests = {digest_of(key), _ANY_KEY}
+        return bool(digests & self._read or digests & self._before.read)
+
+    def unwritten(self, keys: Sequence[str]) -> List[str]:
+        """List the keys that the call has certainly not put."""
+        written = self.written
+        if UNKNOWN_KEYS in written:
+            return []
+        return [key for key in keys if digest_of(key) not in written]

@@ -1,0 +1,1 @@
+"""Sets, which Anna merges outside of transactions."""

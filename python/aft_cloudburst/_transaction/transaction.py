@@ -1,0 +1,509 @@
+"""The part of one function in a transaction.
+
+The triggers of a call have its tokens. A function that reads or writes goes on from them in an attempt
+of its own, which ends in the next token or in the commit. No sidecar holds anything between functions.
+"""
+
+import contextlib
+import threading
+import time
+from typing import Any, Dict, List, Optional, Sequence
+
+from .._protocol import wire
+from .._protocol.backoff import ANSWER_S, OUTCOME_S
+from .._protocol.errors import (
+    Abandoned,
+    AlreadyCommitted,
+    OtherLattice,
+    OutcomeUnknown,
+    Refused,
+    SidecarAway,
+    TemporaryError,
+)
+from .._protocol.future_keys import add_change
+from .._protocol.history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
+from .._protocol.plan import RUNNING, Handover, Plan
+from .._protocol.session_tokens import UNTOLD, Session, decode
+from .._sidecar.connection import Meanwhile
+from .._sidecar.read_cache import Copies, versions_after
+from .._sidecar.requests import (
+    COMMITS_BEGIN,
+    END_S,
+    Sidecar,
+    add_get,
+    add_seal,
+    has_value,
+    request_after,
+    token_in,
+)
+from .read_write_set import Footprint
+from .repeatable_reads import PlainValues
+from .sets.sets import Sets
+
+#: The sidecar publishes the key that this one names after the commit's other keys. Without a name, it
+#: publishes all keys before it acknowledges the commit.
+_ANSWER_KEY = "_aft.cloudburst/answer"
+#: The request of a commit may write such keys, and a function may not.
+_RESERVED = "_aft"
+#: The largest result that the sidecar stores with a commit. A larger one gets a key.
+_RESULT_BYTES_MAX = 1 << 20
+#: Twice the sidecar's default retry window.
+_RESULT_TTL_MS = 4 * 3600 * 1000
+#: Writes wait in the executor up to these limits.
+_WAITING_BYTES_MAX, _WAITING_KEYS_MAX = 1 << 20, 64
+#: A sidecar before 0.6.0 would ignore tokens. It refuses a request that also names this attempt.
+_NO_ATTEMPT = "tokens"
+#: The start of a stored result that only names another transaction id. No value of Cloudburst starts so.
+_FORWARD = b"\0aft forward "
+#: The name of a step has at most 200 bytes, and a character at most 4.
+_NAME_CHARACTERS_MAX = 45
+
+
+class Transaction:
+    """All methods may be called by threads of the function, and `keep_alive` by any thread."""
+
+    def __init__(
+        self,
+        sidecar: Sidecar,
+        plan: Plan,
+        before: Handover,
+        copies: Optional[Copies] = None,
+        is_last: bool = True,
+        function: str = "",
+    ) -> None:
+        self._function = function
+        #: When the scheduler placed the try, in seconds on its wall clock. Only a DAG knows that.
+        self.placed_at = float("inf")
+        self._sidecar, self._before, self._is_last = sidecar, before, is_last
+        self._copies = copies if plan.may_use_copies and UNTOLD not in before.after else None
+        self.plan = plan
+        #: The session tokens of the commits that the call must read.
+        self.after = before.after
+        #: The commits that this function has made outside of the transaction.
+        self._outside: Optional[Session] = None
+        self._tokens, self._versions = before.tokens, before.versions
+        self.has_written = before.has_written
+        self._attempt = ""
+        self._is_over = False
+        self._waiting: Dict[str, bytes] = {}
+        self._waiting_bytes = 0
+        self._is_forked = False
+        self._footprint = Footprint(before.history)
+        self.has_side_effects = before.history.has_side_effects
+        self._has_waited = before.history.has_waited
+        self._began_at = before.history.began_at
+        self._plain = self._inherited_values()
+        #: Whether the result of the call is among the members, and so needs no put.
+        self.has_result_in_set = False
+        #: The id of the commit, from `prepare` on.
+        self._commit_id = ""
+        self._lock = threading.RLock()
+        self._sets: Optional[Sets] = None
+        if before.history.has_sets or plan.left_members:
+            self._sets = self.sets
+
+    @property
+    def sets(self) -> Sets:
+        """Is made at its first use, since most calls have no set."""
+        with self._lock:
+            self._sets = self._sets or Sets(
+                self._sidecar,
+                self.plan,
+                self._before.history,
+                self._function,
+                self._footprint,
+                self._lock,
+            )
+            return self._sets
+
+    def history(self, error: Optional[BaseException] = None) -> History:
+        """Say what the try has done so far, and why it has failed."""
+        before = self._before.history
+        history = History(
+            written=self._footprint.written,
+            read=self._footprint.read,
+            has_side_effects=self.has_side_effects,
+            has_waited=self._has_waited,
+            plain_values=dict(self._plain.serialized) if self._plain else {},
+            causes=error.causes if isinstance(error, TemporaryError) else before.causes,
+            began_at=self._began_at,
+        )
+        return self._sets.added_to(history) if self._sets else history
+
+    @property
+    def is_branch(self) -> bool:
+        """Whether another function of the call may run beside this one."""
+        return self.plan.has_branches and not self._is_last
+
+    def has_put(self, key: str) -> bool:
+        """Whether the try may have written a key."""
+        return not self._footprint.unwritten([key])
+
+    def is_behind(self, entries: Dict[str, Any]) -> bool:
+        """Whether this function prefers old versions, but has got one that is younger than its try."""
+        return self._has_version_after(self.placed_at, entries)
+
+    def follow_new_keys(self, entries: Dict[str, Any]) -> None:
+        """Let a branch read on as if it had polled a key, if the key has appeared during the try."""
+        if self._before.history.began_at and self._has_version_after(self._began_at, entries):
+            self.catch_up()
+
+    def _has_version_after(self, moment: float, entries: Dict[str, Any]) -> bool:
+        # After a disagreement, the branches must stay with the same versions.
+        if not self.is_branch or self._has_waited or self.plan.unstable_keys:
+            return False
+        unwritten = self._footprint.unwritten(list(entries))
+        return any(entries[key].timestamp_ns > moment * 1e9 for key in unwritten)
+
+    def catch_up(self) -> None:
+        """Let this function and the later ones read all that was committed until now."""
+        with self._lock:
+            # An attempt chooses its versions in one way. The child of a fork needs it to stay.
+            if self._attempt and not self._is_forked:
+                self._seal()
+            self._has_waited = True
+            self._copies = None
+
+    def must_read(self, token: bytes) -> None:
+        """Let the later functions of the call read a commit of this function."""
+        with self._lock:
+            self._outside = self._outside or Session()
+            self._outside.add(token)
+            self.after = [*self._before.after, *self._outside.tokens()]
+
+    def open(self) -> None:
+        """Begin the attempt, and so join the branches. Raises ``AlreadyCommitted`` for a replay."""
+        with self._lock:
+            if not self._attempt:
+                is_first = not self._tokens
+                response = self._ask(self._request())
+                if is_first and self.plan.fingerprint and response.id != self.plan.transaction_id:
+                    self._look_for_released_commit()
+                if is_first and self.plan.doubted_future:
+                    self._look_for_future()
+
+    def read_unstable_keys(self) -> None:
+        """Before the first function runs: read the keys about which the branches have disagreed."""
+        self.get(self.plan.unstable_keys, {})
+
+    def share(self) -> Handover:
+        """Before the first function runs: make the token from which all sources go on."""
+        with self._lock:
+            self._seal()
+            self._before = self._handover()
+            return self._before
+
+    def get(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
+        with self._lock:
+            found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
+            if self.plan.asks_first:
+                self._footprint.note_reads([key for key in keys if key not in found])
+            if self._sets:
+                found.update(self._sets.read_held([key for key in keys if key not in found]))
+            if self._plain is not None:
+                found.update(self._plain.read(self._footprint.unwritten(keys)))
+                # Other executors may lack the value that this one knows.
+                known = {key: version for key, version in known.items() if version >= COMMITS_BEGIN}
+            wanted = [key for key in keys if key not in found]
+            try:
+                found.update(self._read(wanted, known))
+            except OtherLattice:
+                found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
+                found.update(self._read([key for key in wanted if key not in found], known))
+            # A missing key may become a set.
+            sets = {key: entry for key, entry in found.items() if entry.lattice or not has_value(entry)}
+            if sets:
+                found.update(self.sets.follow_get(sets))
+            return found
+
+    def put(self, key: str, value: bytes) -> None:
+        """Write a key."""
+        with self._lock:
+            # From now on, gets of the key must give this value.
+            if self._sets and key in self._sets.held:
+                self._sets.merge()
+            if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
+                self.flush()
+            self._waiting[key] = value
+            self._waiting_bytes += len(value)
+            self.has_written = True
+            self._footprint.note_write(key)
+            is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
+            if is_full or self._is_forked:
+                self.flush()
+
+    def has_just_put(self, key: str) -> bool:
+        """Whether a value of this key waits in the executor."""
+        return key in self._waiting
+
+    def has_read_set(self, key: str) -> bool:
+        """Whether this function has found a set under a key."""
+        return self._sets is not None and key in self._sets.seen
+
+    def at_stake(self) -> List[int]:
+        """List the digests on which the schedulers judge a try with members. The store guards no set."""
+        return list(self.history().updated) if self._sets and self._sets.has_members else []
+
+    def merge_members(self) -> None:
+        """See `Sets.merge`."""
+        if self._sets:
+            self._sets.merge()
+
+    def check_members(self) -> None:
+        """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
+        if self._sets:
+            self._sets.check_left_members()
+        # Only a commit asks the schedulers whether another call has joined a set that this one has read.
+        if self.at_stake():
+            self.has_written = True
+
+    def flush(self) -> None:
+        """Hand the waiting writes to the sidecar."""
+        with self._lock:
+            if self._waiting:
+                self._ask(self._with_waiting(self._request()))
+                self._waiting, self._waiting_bytes = {}, 0
+
+    def start_over(self) -> bool:
+        """Before the function has run: drop its reads. Returns whether the call has no others."""
+        with self._lock:
+            self.end("abort")
+            self._tokens, self._versions = self._before.tokens, self._before.versions
+            self._attempt, self._is_over = "", False
+            self._plain = self._inherited_values()
+            return not self._tokens
+
+    def prepare(self) -> str:
+        """Send all that cannot travel with the commit, and return the id of the commit."""
+        with self._lock:
+            if any(key.startswith(_RESERVED) for key in self._waiting):
+                self.flush()
+            # The reply to the commit may be lost, so the id must be known before.
+            new_id = "" if self._attempt or self.plan.transaction_id else self._sidecar.take_id()
+            if not new_id:
+                self.open()
+            self._commit_id = self.plan.transaction_id or new_id or self._attempt.partition(".")[0]
+            return self._commit_id
+
+    def forward_successor(self) -> None:
+        """Make a successor of this try use the id of its commit, which the scheduler may not know."""
+        forward = Transaction(self._sidecar, Plan(transaction_id=self.plan.successor_id), Handover())
+        try:
+            forward.prepare()
+            forward.commit(
+                _FORWARD + self._commit_id.encode(), "", has_other_writes=False, is_guarded=False
+            )
+        except AlreadyCommitted:
+            raise Abandoned from None
+
+    def before_fork(self) -> None:
+        """Let a child of the function use the attempt. Neither process sees the other's memory."""
+        with self._lock:
+            self.open()
+            self.flush()
+            self.sets.before_fork()
+            self._is_forked = self.has_written = True
+            self._versions = None
+            self._footprint.note_update(UNKNOWN_KEYS)
+
+    def in_child(self) -> None:
+        """Replace the lock, which a thread of the parent may have held."""
+        self._lock = threading.RLock()
+        self.sets.lock = self._lock
+
+    def keep_alive(self) -> None:
+        """Let the sidecars keep the versions of a long function. It meets any failure again itself."""
+        with self._lock, contextlib.suppress(TemporaryError, Refused, AlreadyCommitted):
+            is_ending = self._is_over or self._commit_id
+            if (self._attempt or self._tokens) and not is_ending:
+                self._ask(self._request())
+            elif not (is_ending or self.has_written or self.history().updated):
+                # A long function may report its progress in a set. So far, nothing can make it lose.
+                self.merge_members()
+
+    def hand_over(self) -> Handover:
+        """End this part, and say how the next function goes on."""
+        with self._lock:
+            if self._sets:
+                self._sets.before_handover(self.has_written)
+            # Branches can be joined only if they go on from one token.
+            needs_token = self.plan.has_branches or self.plan.transaction_id
+            if self._attempt or self._waiting or (needs_token and not self._tokens):
+                self._seal()
+            self._is_over = True
+            return self._handover()
+
+    def commit(
+        self,
+        result: bytes,
+        future_key: str,
+        has_other_writes: bool,
+        is_guarded: bool,
+        meanwhile: Meanwhile = None,
+    ) -> bytes:
+        """Commit after `prepare`, and return the session token. Only an id stores ``result``."""
+        with self._lock:
+            request = self._commit_request(result)
+            if is_guarded:
+                request.isolation = wire.ISOLATION_UPDATE_ATOMIC
+            self._is_over = True
+            if not self._attempt:
+                request.once.id = self._commit_id
+                request.once.is_generated = request.wants_id = True
+            if has_other_writes:
+                request.steps.add().put.changes.add(key=_ANSWER_KEY, value=future_key.encode())
+            try:
+                token: bytes = self._ask(request, OUTCOME_S, meanwhile).token
+            except (OutcomeUnknown, SidecarAway) as error:
+                self.plan = self.plan._replace(transaction_id=self._commit_id, is_in_doubt=True)
+                raise OutcomeUnknown(str(error)) from None
+            except Refused:
+                self._is_over = False
+                raise
+            return token
+
+    def end(self, how: str) -> None:
+        """End the attempt without effect, by ``commit`` or ``abort``, if the sidecar answers."""
+        with self._lock, contextlib.suppress(TemporaryError, Refused):
+            was_over, self._is_over = self._is_over, True
+            if self._attempt and not was_over:
+                # The last sink decides about the call, so parallel functions go on.
+                request = wire.TransactRequest(attempt=self._attempt, keep_open=how == "abort")
+                getattr(request, how).SetInParent()
+                self._sidecar.ask(request, END_S)
+
+    def _handover(self) -> Handover:
+        return Handover(
+            RUNNING, self.after, self._tokens, self.has_written, None, self._versions, self.history()
+        )
+
+    def _inherited_values(self) -> Optional[PlainValues]:
+        if not self.plan.unstable_keys:
+            return None
+        # The patience grows, so that also a long function with many reads of a key gets through.
+        return PlainValues(self._before.history.plain_values, patience_s=self.plan.failures**2)
+
+    def _seal(self) -> None:
+        request = self._with_waiting(self._request())
+        add_seal(request)
+        self._tokens = (token_in(self._ask(request, OUTCOME_S)),)
+        self._attempt, self._waiting, self._waiting_bytes = "", {}, 0
+
+    def _read(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        if not keys:
+            return {}
+        copies, versions = self._copies, self._versions
+        if copies is not None and versions is not None and not self._attempt:
+            found = copies.read(keys, known, self.after, versions)
+            if found:
+                # The token of the copies has all reads of the call.
+                self._tokens, self._versions = (copies.token,), versions_after(versions, found.values())
+                return found
+        request = self._request()
+        add_get(request, keys, [known.get(key, 0) for key in keys] if known else ())
+        entries = list(self._ask(request).results[0].entries)
+        # No copy can serve a get after a write.
+        if copies is not None and versions is not None:
+            copies.note(entries)
+            self._versions = versions_after(versions, entries)
+        if self._plain is not None:
+            self._plain.keep(entries)
+        return dict(zip(keys, entries))
+
+    def _with_waiting(self, request: Any) -> Any:
+        if self._waiting:
+            self._versions, changes = None, request.steps.add().put.changes
+            for key, value in self._waiting.items():
+                add_change(changes, key, value)
+        return request
+
+    def _request(self) -> Any:
+        if self._attempt:
+            return wire.TransactRequest(attempt=self._attempt)
+        request = request_after(self.after)
+        if self._tokens:
+            # The token tells whether the call must read the store's log.
+            request.attempt, request.fresh = _NO_ATTEMPT, False
+            request.resume.tokens.extend(self._tokens)
+            request.resume.is_alone = self._is_last or self._has_waited or not self.plan.has_branches
+            # A join refuses overlapping updates only if their functions have names.
+            if self.is_branch:
+                request.function.name = _step_name(self._function)
+                request.function.has_siblings = not self._has_waited
+        if self._has_waited:
+            # The call that was waited for may have read commits which this node has not heard of.
+            request.fresh = True
+        # Under a new id, the commit needs no look at the store. And many calls have the token of copies.
+        if not self._tokens or (self._is_last and not self.plan.transaction_id):
+            request.begin.SetInParent()
+            self._name(request)
+        return request
+
+    def _name(self, request: Any) -> None:
+        if self.plan.transaction_id:
+            request.once.id, request.once.fingerprint = (
+                self.plan.transaction_id,
+                decode(self.plan.fingerprint),
+            )
+
+    def _commit_request(self, result: bytes) -> Any:
+        request = self._with_waiting(self._request())
+        request.reserved = True
+        request.commit.SetInParent()
+        self._name(request)
+        stored = request.commit.result
+        if self.plan.transaction_id and len(result) <= _RESULT_BYTES_MAX:
+            stored.format, stored.value = wire.RESULT_FORMAT_BYTES, result
+        elif self.plan.transaction_id:
+            stored.format = wire.RESULT_FORMAT_NOT_STORED
+            request.steps.add().put.changes.add(
+                key=_result_key(self.plan), value=result, ttl_ms=_RESULT_TTL_MS
+            )
+        return request
+
+    def _ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
+        response = self._sidecar.ask(request, timeout_s, meanwhile)
+        if self.plan.has_branches and not self._began_at:
+            self._began_at = time.time()
+        if response.replayed:
+            if response.result.value.startswith(_FORWARD):
+                other_id = response.result.value[len(_FORWARD) :].decode()
+                raise TemporaryError("an earlier try may commit under another id", OTHER_ID, other_id)
+            has_result = response.result.format == wire.RESULT_FORMAT_BYTES
+            raise AlreadyCommitted(response.token, response.result.value if has_result else None)
+        if not (self._attempt or request.HasField("commit")):
+            self._attempt = response.attempt
+        return response
+
+    def _look_for_future(self) -> None:
+        """End a call that has its answer. A call without writes leaves no outcome under its id."""
+        if has_value(self._sidecar.get([self.plan.doubted_future], is_fresh=True)[0]):
+            raise AlreadyCommitted(b"", None)
+
+    def _look_for_released_commit(self) -> None:
+        """Release 0.2.0 had other successors of an aborted id. Only its result tells of its commit."""
+        # Inside of the attempt, the read would become a guard, which Anna refuses for this key.
+        result = large_result(self._sidecar, self.plan, self.after)
+        if result is not None:
+            raise AlreadyCommitted(b"", result)
+
+
+def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional[bytes]:
+    """Read a result that has a key of its own. Release 0.2.0 has stored all results in that way."""
+    request = request_after(after)
+    request.reserved = True
+    add_get(request, [_result_key(plan)], ())
+    entry = sidecar.ask(request).results[0].entries[0]
+    return entry.value if entry.HasField("value") else None
+
+
+def _step_name(function: str) -> str:
+    """Give a name that fits the sidecar's limit, and differs for each function."""
+    if len(function) <= _NAME_CHARACTERS_MAX:
+        return function
+    return f"{function[:_NAME_CHARACTERS_MAX]}~{digest_of(function):x}"
+
+
+def _result_key(plan: Plan) -> str:
+    return f"_aft.cloudburst/{plan.name}"

@@ -1,0 +1,251 @@
+"""Keeps a scheduler or a client from waiting for ever for a dead storage node.
+
+Anna's own client asks one replica, and has no time-out. A scheduler uses that client in its main loop.
+"""
+
+import itertools
+import logging
+import random
+import time
+import types
+import weakref
+from importlib import import_module
+from typing import Any, Callable, Dict, Iterable, List, Optional
+
+import zmq
+
+from .._protocol.lattices import is_set
+
+#: The scheduler can do without the caches' reports, so it waits this long for one.
+_REPORT_WAITS_S = (0.1,)
+#: After an unanswered report, the scheduler asks for no report for this long. So one round waits once.
+_REPORTS_PAUSE_S = 1.0
+#: The tries of a registration or of a list of the functions. No call starts meanwhile.
+_REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
+#: How long a silent replica comes last, and how long an unanswered report is not asked for.
+_AVOIDED_S = 30.0
+#: Cloudburst polls for a future without a pause, and keeps Anna from the commit that it waits for.
+_POLL_PAUSE_S = 0.001
+_FUNCTIONS = "funcs/index-allfuncs"
+#: The set in which `aft anna-fill` finds the keys that no sidecar has seen: DAGs, and uploaded sets.
+FILL_LIST = "aft-cloudburst/dags"
+#: Cloudburst's error for a request that it cannot serve now.
+_NO_RESOURCES = 5
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Unanswered(Exception):
+    """Anna has not answered any try."""
+
+
+def _for_ever() -> Iterable[float]:
+    # The waits grow, because a large value takes long.
+    return itertools.chain((1.0, 2.0, 4.0, 8.0, 16.0, 32.0), itertools.repeat(64.0))
+
+
+def _listed(given: Any) -> List[Any]:
+    return given if isinstance(given, list) else [given]
+
+
+class Replicas:
+    """Wraps Anna's client. A request goes to another replica if one is silent, or lacks the key."""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+        self._choose = client._get_worker_address
+        # If the client is freed as part of a cycle, pyzmq 17 waits for ever for its sockets to close.
+        client._get_worker_address = types.MethodType(Replicas._address, weakref.proxy(self))
+        #: When each storage thread last left a request unanswered.
+        self._silent_at: Dict[str, float] = {}
+        #: For each key of the running request: the replicas to ask, the current one first.
+        self._asking: Dict[str, List[str]] = {}
+        #: The keys of the last get, if it has found none of them.
+        self._missed: Any = None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._client, name)
+
+    def get(self, keys: Any) -> Dict[str, Any]:
+        """Read one key or a list of keys. ``None`` stands for a key that no living replica has."""
+        if keys == self._missed:
+            time.sleep(_POLL_PAUSE_S)
+        found = self._get(keys, _for_ever())
+        self._missed = keys if all(value is None for value in found.values()) else None
+        return found
+
+    def put(self, keys: Any, values: Any) -> Any:
+        """Write one lattice value or a list of them."""
+        return self._try(lambda: self._put_everywhere(keys, values), _for_ever())
+
+    def _put_everywhere(self, keys: Any, values: Any) -> Any:
+        written = self._client.put(keys, values)
+        # Anna's gossip takes seconds, and the restart of the one replica would lose the value meanwhile.
+        for key, value in zip(_listed(keys), _listed(values)):
+            while len(self._asking.get(key, ())) > 1:
+                del self._asking[key][0]
+                self._client.put(key, value)
+        return written
+
+    def _get(self, keys: Any, waits_s: Iterable[float]) -> Dict[str, Any]:
+        found: Dict[str, Any] = self._try(lambda: self._get_anywhere(keys), waits_s)
+        return found
+
+    def _get_anywhere(self, keys: Any) -> Dict[str, Any]:
+        found: Dict[str, Any] = self._client.get(keys)
+        # A replica that has restarted lacks most keys, and has only the newest members of a set.
+        for key in list(found):
+            while (found[key] is None or is_set(found[key])) and len(self._asking.get(key, ())) > 1:
+                del self._asking[key][0]
+                other = self._client.get(key)[key]
+                if found[key] is None:
+                    found[key] = other
+                elif is_set(other):
+                    found[key] = type(other)(found[key].reveal() | other.reveal())
+        return found
+
+    def _try(self, request: Callable[[], Any], waits_s: Iterable[float]) -> Any:
+        for wait_s in waits_s:
+            self._set_timeout(round(wait_s * 1000))
+            try:
+                return request()
+            except zmq.Again:
+                self._note_silence()
+            finally:
+                self._asking.clear()
+                self._set_timeout(-1)
+        raise Unanswered("Anna does not answer; one of its storage nodes may be dead")
+
+    def _set_timeout(self, timeout_ms: int) -> None:
+        self._client.response_puller.setsockopt(zmq.RCVTIMEO, timeout_ms)
+        self._client.key_address_puller.setsockopt(zmq.RCVTIMEO, timeout_ms)
+
+    def _address(self, key: str, pick: bool = True) -> Any:
+        if not pick:
+            return self._choose(key, False)
+        if key not in self._asking:
+            self._asking[key] = self._in_order(key)
+        return next(iter(self._asking[key]), None)
+
+    def _in_order(self, key: str) -> List[str]:
+        """List the living replicas, or else the one that has been silent for longest."""
+        replicas = self._replicas(key)
+        if not replicas:
+            return []
+        since = time.monotonic() - _AVOIDED_S
+        living = [one for one in replicas if self._silent_at.get(one, since) <= since]
+        return living or [min(replicas, key=self._silent_at.__getitem__)]
+
+    def _replicas(self, key: str) -> List[str]:
+        """List the replicas in a random order, which spreads the load as Anna's client does."""
+        replicas = list(self._choose(key, False) or ())
+        random.shuffle(replicas)
+        return replicas
+
+    def _note_silence(self) -> None:
+        for key, replicas in self._asking.items():
+            # The key may have moved.
+            self._client.address_cache.pop(key, None)
+            for replica in replicas[:1]:
+                self._silent_at[replica] = time.monotonic()
+                # A socket with 1,000 waiting requests would block.
+                pusher = self._client.pusher_cache._cache.pop(replica, None)
+                if pusher is not None:
+                    pusher.close(linger=0)
+
+
+class _SchedulersReplicas(Replicas):
+    """Gives up, so that calls go on. A report or the list of functions is then as it was read last."""
+
+    def __init__(self, client: Any) -> None:
+        super().__init__(client)
+        self._last: Dict[str, Any] = {}
+        #: When each report may be asked for again. The key ``None`` stands for all reports.
+        self._due_at: Dict[Optional[str], float] = {}
+
+    def get(self, keys: Any) -> Dict[str, Any]:
+        # Cloudburst ends if it finds no value for the DAG of another scheduler.
+        if keys != _FUNCTIONS:
+            return super().get(keys)
+        self._refresh(keys, _REGISTRATION_WAITS_S)
+        return {keys: self._last.get(keys)}
+
+    def put(self, keys: Any, values: Any) -> Any:
+        # Cloudburst stores only functions and DAGs. The name comes first, so no DAG is unlisted.
+        if not keys.startswith("funcs/"):
+            list_for_fill(self.put_unlisted, keys)
+        return self.put_unlisted(keys, values)
+
+    def put_unlisted(self, key: str, value: Any) -> Any:
+        """Write a value that is no DAG."""
+        return self._try(lambda: self._put_everywhere(key, value), _REGISTRATION_WAITS_S)
+
+    def report(self, key: str, txn_id: Optional[str] = None) -> Dict[str, Any]:
+        """Read the report of a cache. The branch aft-support names a transaction."""
+        now = time.monotonic()
+        is_due = all(self._due_at.get(one, now) <= now for one in (key, None))
+        if is_due and not self._refresh(key, _REPORT_WAITS_S):
+            self._due_at.update({key: now + _AVOIDED_S, None: now + _REPORTS_PAUSE_S})
+        return {key: self._last.get(key)}
+
+    def _replicas(self, key: str) -> List[str]:
+        # With a fixed order, the scheduler reads its own registrations before Anna's gossip.
+        return list(self._choose(key, False) or ())
+
+    def _refresh(self, key: str, waits_s: Iterable[float]) -> bool:
+        try:
+            self._last.update(self._get(key, waits_s))
+        except Unanswered as error:
+            _log.warning("the scheduler keeps its last value of %s: %s", key, error)
+            return False
+        return True
+
+
+def list_for_fill(put: Callable[[str, Any], Any], key: str) -> None:
+    """Let `aft anna-fill` find a key that is written to Anna directly."""
+    put(FILL_LIST, import_module("anna.lattices").SetLattice({key.encode()}))
+
+
+def change_client(module: Any) -> None:
+    """Wrap each client of Anna that Cloudburst's client makes."""
+    if hasattr(module, "AnnaTcpClient"):
+        original = module.AnnaTcpClient
+        module.AnnaTcpClient = lambda *given, **named: Replicas(original(*given, **named))
+
+
+def change_scheduler(server: Any, messages: Any, store: Any) -> Any:
+    """Wrap the scheduler's client of Anna, and let the policy read the reports with that client.
+
+    The ``put`` of the result writes to Anna, once the scheduler runs.
+    """
+    if not hasattr(server, "AnnaTcpClient"):
+        return store
+    writer = types.SimpleNamespace()
+    client_class, policy_class = server.AnnaTcpClient, server.DefaultCloudburstSchedulerPolicy
+    # The branch aft-support would wait for its sidecar, and would do so in a transaction.
+    reports = types.SimpleNamespace(start=store.start, commit=store.commit)
+
+    def client(*given: Any, **named: Any) -> Replicas:
+        replicas = _SchedulersReplicas(client_class(*given, **named))
+        reports.get = replicas.report
+        writer.put = replicas.put_unlisted
+        return replicas
+
+    def policy(pin_socket: Any, pushers: Any, _client: Any, *given: Any, **named: Any) -> Any:
+        return policy_class(pin_socket, pushers, reports, *given, **named)
+
+    server.AnnaTcpClient, server.DefaultCloudburstSchedulerPolicy = client, policy
+    refusal = messages.GenericResponse(success=False, error=_NO_RESOURCES).SerializeToString()
+    server.create_function = _refusing(server.create_function, refusal)
+    server.create_dag = _refusing(server.create_dag, refusal)
+    return writer
+
+
+def _refusing(register: Callable[..., None], refusal: bytes) -> Callable[..., None]:
+    def register_or_refuse(socket: Any, *more: Any) -> None:
+        try:
+            register(socket, *more)
+        except Unanswered as error:
+            _log.error("cannot store a function or a DAG: %s", error)
+            socket.send(refusal)
+
+    return register_or_refuse
