@@ -3,13 +3,13 @@
 import logging
 from typing import Callable, Optional
 
-from .._protocol.branch_status import SiblingNews
+from .._protocol.branch_status import BranchStatus
+from .._protocol.call_context import CallContext
 from .._protocol.control import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, YIELD, Intent
 from .._protocol.errors import Abandoned, OutcomeUnknown, Refused, TemporaryError, as_plain_errors
 from .._protocol.future_keys import may_be_plain
-from .._protocol.history import CONFLICT
-from .._protocol.plan import Plan
 from .._protocol.session_tokens import encode
+from .._protocol.try_summary import CONFLICT
 from .._sidecar.requests import Sidecar
 from .._transaction.transaction import Transaction
 from .._upstream.variants import Cloudburst, error_tuple
@@ -31,12 +31,12 @@ class Answers:
     def commit_future(self, transaction: Transaction, key: str, result: bytes, is_new: bool) -> None:
         """End a call with the value of its future. ``is_new``: no other call can have this key."""
         has_other_writes = transaction.has_written
-        needs_commit = has_other_writes or transaction.plan.transaction_id
+        needs_commit = has_other_writes or transaction.context.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
             transaction.merge_members()
-            self._put_alone(transaction.plan, key, result)
+            self._put_alone(transaction.context, key, result)
             transaction.end("commit")
-            self.tell_end(transaction.plan)
+            self.tell_end(transaction.context)
             return
         # The call may have read a key that its caller has chosen for the result.
         is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
@@ -52,61 +52,63 @@ class Answers:
             self._wait_for_permission(transaction, name)
             transaction.merge_members()
             # Only a caller who repeats the call can ask for the result under another key.
-            stored = result if transaction.plan.fingerprint else b""
+            stored = result if transaction.context.fingerprint else b""
             token = transaction.commit(stored, key, has_other_writes, is_guarded)
-            ended_try = transaction.plan.try_name
+            ended_try = transaction.context.try_name
         finally:
             self._link.tell_outcome(name, token, ended_try)
 
     def _announce(
         self, transaction: Transaction, commit_id: str, takes_turns: bool, response: Optional[str] = None
     ) -> bytes:
-        plan = transaction.plan
-        written = list(transaction.history().written) if takes_turns else []
-        at_stake = transaction.at_stake()
+        context = transaction.context
+        written = list(transaction.summary().written) if takes_turns else []
+        conflict_keys = transaction.conflict_keys()
         return self._link.announce(
             Intent(
-                plan.try_name,
+                context.try_name,
                 commit_id,
                 written,
-                plan.first_lost_at,
+                context.first_conflict_at,
                 response,
-                at_stake,
+                conflict_keys,
             )
         )
 
     def _wait_for_permission(self, transaction: Transaction, name: bytes) -> None:
         """Return when no other try of the call can take effect beside this commit."""
-        plan = transaction.plan
+        context = transaction.context
         decisions = self._link.wait_until_noted(name)
         if ABANDONED in decisions:
             raise Abandoned
         if YIELD in decisions:
             raise TemporaryError("another call updates one of the same keys", CONFLICT)
-        is_id_known = GRANTED in decisions or plan.transaction_id
-        if plan.scheduler and not is_id_known:
+        is_id_known = GRANTED in decisions or context.transaction_id
+        if context.scheduler and not is_id_known:
             transaction.forward_successor()
 
-    def _put_alone(self, plan: Plan, key: str, result: bytes) -> None:
+    def _put_alone(self, context: CallContext, key: str, result: bytes) -> None:
         """Write the future of a call without writes. A new try could give it a second value."""
         try:
             self._link.tell_commit(self._sidecar.put_future(key, result))
         except TemporaryError as error:
-            self._put_elsewhere(plan, key, result, error)
+            self._put_elsewhere(context, key, result, error)
 
     def _put_elsewhere(
-        self, plan: Plan, key: str, value: bytes, error: Exception, kind: bytes = PUT
+        self, context: CallContext, key: str, value: bytes, error: Exception, kind: bytes = PUT
     ) -> None:
-        if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value, kind):
+        if isinstance(error, Refused) or not self._link.put_elsewhere(
+            context.scheduler, key, value, kind
+        ):
             _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 
     def commit_for_message(
         self, transaction: Transaction, result: bytes, send: Callable[[], None]
     ) -> None:
         """End a call whose result goes into a message."""
-        is_stored = bool(transaction.plan.transaction_id)
+        is_stored = bool(transaction.context.transaction_id)
         is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
-        asks_first = transaction.plan.asks_first
+        needs_commit_permission = transaction.context.needs_commit_permission
         is_guarded = transaction.has_written and self._sidecar.has_isolation()
         commit_id = transaction.prepare()
         name = b""
@@ -116,76 +118,78 @@ class Answers:
         def announce() -> None:
             nonlocal name
             response = encode(result) if is_announced else None
-            name = self._announce(transaction, commit_id, is_guarded and asks_first, response)
+            name = self._announce(
+                transaction, commit_id, is_guarded and needs_commit_permission, response
+            )
 
         try:
-            if asks_first:
+            if needs_commit_permission:
                 announce()
                 self._wait_for_permission(transaction, name)
             transaction.merge_members()
             # A commit that needs no permission is announced while the sidecar works, which saves a trip.
-            meanwhile = None if asks_first else announce
+            meanwhile = None if needs_commit_permission else announce
             token = transaction.commit(result, "", transaction.has_written, is_guarded, meanwhile)
-            if not asks_first and ABANDONED in self._link.wait_until_noted(name):
+            if not needs_commit_permission and ABANDONED in self._link.wait_until_noted(name):
                 raise Abandoned
             # The answer may overtake the token, since the announcement makes new calls wait for that.
             send()
-            ended_try = transaction.plan.try_name
+            ended_try = transaction.context.try_name
         except OutcomeUnknown:
             if not is_stored:
-                transaction.plan = transaction.plan._replace(unsent_result=encode(result))
+                transaction.context = transaction.context._replace(unsent_result=encode(result))
             raise
         finally:
             if name:
                 self._link.tell_outcome(name, token, ended_try)
 
-    def put(self, plan: Plan, key: str, value: bytes, replaces: bool = True) -> None:
+    def put(self, context: CallContext, key: str, value: bytes, replaces: bool = True) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
         try:
             after = self._link.ask_for_session()
             self._link.tell_commit(self._sidecar.put(key, value, after, replaces).token)
         except (TemporaryError, Refused) as error:
-            self._put_elsewhere(plan, key, value, error, PUT if replaces else PUT_IF_MISSING)
+            self._put_elsewhere(context, key, value, error, PUT if replaces else PUT_IF_MISSING)
 
-    def error(self, plan: Plan, text: str, code: Optional[int] = None) -> Optional[bytes]:
+    def error(self, context: CallContext, text: str, code: Optional[int] = None) -> Optional[bytes]:
         """Keep the call from running again, and give its error tuple. ``None`` if that is too late."""
-        name = self._link.announce(Intent(plan.try_name))
+        name = self._link.announce(Intent(context.try_name))
         self._link.tell_outcome(name, b"")
         if ABANDONED in self._link.wait_until_noted(name):
             return None
         # A scheduler that this executor cannot reach may give the call to another one.
-        if self._link.is_silent(plan.scheduler):
-            plan = plan._replace(is_in_doubt=True)
-        return error_tuple(self._cloudburst, plan, text, code)
+        if self._link.is_silent(context.scheduler):
+            context = context._replace(is_in_doubt=True)
+        return error_tuple(self._cloudburst, context, text, code)
 
-    def call_again(self, plan: Plan, port: int, call: bytes) -> bool:
+    def call_again(self, context: CallContext, port: int, call: bytes) -> bool:
         """Let the scheduler place the next try. Returns whether it has not refused."""
-        if not plan.scheduler:
+        if not context.scheduler:
             return False
-        response = self._link.call_again(plan.scheduler, port, call)
+        response = self._link.call_again(context.scheduler, port, call)
         return not response or bool(
             self._cloudburst.messages.GenericResponse.FromString(response).success
         )
 
-    def tell_end(self, plan: Plan) -> None:
+    def tell_end(self, context: CallContext) -> None:
         """Let the scheduler forget a call that has its answer, and start those that wait for it."""
-        self._link.tell_end(plan.try_name)
+        self._link.tell_end(context.try_name)
 
-    def step_aside(self, transaction: Transaction) -> None:
+    def suspend(self, transaction: Transaction) -> None:
         """Before a wait for a reference: withhold nothing that its producer may need."""
         transaction.merge_members()
-        if transaction.plan.hot_keys:
-            self._link.tell_aside(transaction.plan.try_name)
+        if transaction.context.hot_keys:
+            self._link.tell_suspended(transaction.context.try_name)
 
-    def tell_siblings(self, plan: Plan, news: SiblingNews) -> None:
-        """After a function: leave news for a parallel one that may wait for it."""
-        if plan.has_branches:
-            self._link.tell_news(plan.try_name, news)
+    def tell_siblings(self, context: CallContext, status: BranchStatus) -> None:
+        """After a function: leave its status for a parallel one that may wait for it."""
+        if context.has_branches:
+            self._link.tell_branch_status(context.try_name, status)
 
-    def run_watched(self, plan: Plan, work: Callable[..., None], *arguments: object) -> None:
+    def run_watched(self, context: CallContext, work: Callable[..., None], *arguments: object) -> None:
         """After a death, let the schedulers know whether this try runs at the next one."""
-        if plan.deaths:
-            self._link.tell_running(plan.try_name)
+        if context.deaths:
+            self._link.tell_running(context.try_name)
         is_dying = False
         try:
             # The user's code also runs while its values are encoded.
@@ -195,7 +199,7 @@ class Answers:
             is_dying = True
             raise
         finally:
-            if plan.deaths and not is_dying:
+            if context.deaths and not is_dying:
                 self._link.tell_running("")
 
     def tell_replay(self, token: bytes) -> None:

@@ -5,22 +5,22 @@ A run has only the token of its own predecessor. So a branch whose result is not
 
 from typing import Any, List, Optional, Sequence, Set
 
-from .._protocol.plan import SKIPPED, STATES, Handover
-from .sink import Step
+from .._protocol.call_context import SKIPPED, STATES, Handover
+from .sink import Invocation
 
 
-def is_invalid(step: Step, dumped_result: bytes) -> bool:
+def is_invalid(invocation: Invocation, dumped_result: bytes) -> bool:
     """Whether the result of a conditional function is one of those that end its branch."""
-    name = step.schedule.target_function
-    members = (one for one in step.schedule.dag.functions if one.name == name)
+    name = invocation.schedule.target_function
+    members = (one for one in invocation.schedule.dag.functions if one.name == name)
     return any(dumped_result in member.invalid_results for member in members)
 
 
 class Choice:
     """The runs of one function in one try of a DAG with conditional branches."""
 
-    def __init__(self, step: Step) -> None:
-        self._step = step
+    def __init__(self, invocation: Invocation) -> None:
+        self._invocation = invocation
         #: The predecessors whose triggers need no further run.
         self._settled: Set[str] = set()
         #: Whether the next functions have their trigger.
@@ -33,18 +33,18 @@ class Choice:
     @property
     def is_complete(self) -> bool:
         """Whether no further trigger comes."""
-        return len(self._settled) >= len(self._step.schedule.triggers)
+        return len(self._settled) >= len(self._invocation.schedule.triggers)
 
     def candidates(self, triggers: Sequence[Any]) -> List[List[Any]]:
         """List the triggers of each further run, in the order of their arrival."""
-        plan, name = self._step.plan, self._step.schedule.target_function
-        own = [one for one in triggers if one.source not in plan.earlier_sinks]
-        sinks = [one for one in triggers if one.source in plan.earlier_sinks]
+        context, name = self._invocation.context, self._invocation.schedule.target_function
+        own = [one for one in triggers if one.source not in context.earlier_sinks]
+        sinks = [one for one in triggers if one.source in context.earlier_sinks]
         self.of_sinks = [one for one in sinks if Handover.of(one).state != SKIPPED]
         if not own:
             # This sink is a source, too. So it runs even if all other sinks were skipped.
             return [self.of_sinks or [_running(sinks[0])]]
-        if name not in plan.conditional:
+        if name not in context.conditional:
             return [own + self.of_sinks]
         return [[one, *self.of_sinks] for one in own if one.source not in self._settled]
 

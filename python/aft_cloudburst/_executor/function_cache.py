@@ -41,8 +41,8 @@ class RegisteredCode:
         if known is not None and mark in known.marks and time.monotonic() < known.trusted_until:
             return known.function
         read_at = time.monotonic()
-        patience_s = min(_FUNCTION_ARRIVES_S, self._store.deadline_s)
-        code = poll(lambda: self._read(name, known, library), patience_s)
+        timeout_s = min(_FUNCTION_ARRIVES_S, self._store.deadline_s)
+        code = poll(lambda: self._read(name, known, library), timeout_s)
         if code is None:
             return None
         self._loaded[name] = code._replace(marks=code.marks | {mark}, trusted_until=read_at + _TRUSTED_S)

@@ -175,19 +175,19 @@ class Store:
         """Do nothing, because each put outside of a function has committed by itself."""
 
     def follow_messages(self, library_class: Any) -> None:
-        """Note the messages of functions. In a row, a function would wait for a later one for ever."""
+        """Note the messages of functions, since a serial run would wait for them for ever."""
         original = library_class.send
 
         def send(library: Any, *given: Any, **named: Any) -> Any:
             for transaction in self.running():
                 transaction.has_side_effects = True
-                if transaction.sets.held:
+                if transaction.sets.buffered:
                     self._in_run(Exception, _merge_members)
             return original(library, *given, **named)
 
         def recv(library: Any) -> Any:
             messages = original_recv(library)
-            if not messages and any(transaction.plan.follows_waits for transaction in self.running()):
+            if not messages and any(transaction.context.follows_waits for transaction in self.running()):
                 self._note_questions([_INBOX])
             return messages
 
@@ -214,7 +214,7 @@ class Store:
                 self.on_wait = lambda: None
                 link = ChildLink(schedulers)
                 self.session = link.ask_for_session
-                self.sidecar.news_of = link.ask_for_news
+                self.sidecar.branch_status = link.branch_status
                 self.sidecar.on_merge = link.tell_merge
             return pid
 
@@ -236,13 +236,13 @@ class Store:
     def _get_inside(self, run: _Run, keys: Sequence[str]) -> Dict[str, Any]:
         entries = self._read(run, keys, {})
         transaction = run.transactions[0]
-        if transaction.plan.has_branches:
+        if transaction.context.has_branches:
             transaction.follow_new_keys(entries)
         found = {key: lattice_of(entries[key]) for key in keys}
         missing = [key for key in keys if found[key] is None]
         if missing or run.polling.has_misses:
             self._follow_polling(run, missing, [key for key in keys if found[key] is not None])
-        if transaction.plan.follows_waits:
+        if transaction.context.follows_waits:
             self._note_questions([key for key in keys if self._can_change(run, key, found[key])])
         return found
 
@@ -261,17 +261,17 @@ class Store:
         run = self._run
         if run is None:
             return
-        plan = run.transactions[0].plan
-        if plan.has_branches and run.repeats_in_branch.seems_to_wait(subjects, plan.losses):
+        context = run.transactions[0].context
+        if context.has_branches and run.repeats_in_branch.seems_to_wait(subjects, context.conflicts):
             self._in_run(Exception, lambda run: self._wait_for_siblings(run, subjects))
-        if plan.asks_first and run.repeats.seems_to_wait(subjects, plan.losses):
+        if context.needs_commit_permission and run.repeats.seems_to_wait(subjects, context.conflicts):
             self._in_run(Exception, _merge_members)
             self.on_wait()
 
     def _wait_for_siblings(self, run: _Run, keys: Sequence[str]) -> None:
         transaction = run.transactions[0]
         # A conditional branch may give the result although another one has failed.
-        may_go_on = transaction.plan.conditional and time.monotonic() < run.began_at + self.deadline_s
+        may_go_on = transaction.context.conditional and time.monotonic() < run.began_at + self.deadline_s
         if transaction.is_branch and transaction.sets.wait_for_siblings(keys) and not may_go_on:
             raise TemporaryError("a parallel branch has failed")
 
@@ -285,8 +285,8 @@ class Store:
         transaction = _only(run)
         # A branch prefers the versions from the start of its try. But the call of a future may have
         # ended since then. Before a later try, it has.
-        plan = transaction.plan
-        if plan.has_branches and not plan.failures and any(map(is_generated, keys)):
+        context = transaction.context
+        if context.has_branches and not context.failures and any(map(is_generated, keys)):
             transaction.catch_up()
         outside = [key for key in keys if self._is_outside(run, key)] if any(self._outside) else []
         if not outside:

@@ -21,7 +21,7 @@ _LOGGED_AFTER_S = 2.0
 _PAUSE_S = 0.001
 _KEYS_MAX = 4096
 #: A function seems to wait if it has asked for one thing this often, and for this long.
-_REPEATS_MIN, _PATIENCE_S = 3, 0.25
+_REPEATS_MIN, _REPEATED_S = 3, 0.25
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -36,17 +36,17 @@ class Repeats:
         """Begin the count again, because the function has done something new."""
         self._asked.clear()
 
-    def seems_to_wait(self, subjects: Sequence[str], losses: int) -> bool:
+    def seems_to_wait(self, subjects: Sequence[str], conflicts: int) -> bool:
         """Count questions whose answers can change. After ``True``, the count begins again."""
         now = time.monotonic()
         # The patience grows, so that a slow function that only repeats a get keeps its turn in the end.
-        patience_s = _PATIENCE_S * (1 + losses)
+        timeout_s = _REPEATED_S * (1 + conflicts)
         if len(self._asked) > _KEYS_MAX + len(subjects):
             self._asked.clear()
         for subject in subjects:
             count, since = self._asked.get(subject, (0, now))
             self._asked[subject] = count + 1, since
-            if count + 1 >= _REPEATS_MIN and now >= since + patience_s:
+            if count + 1 >= _REPEATS_MIN and now >= since + timeout_s:
                 self._asked.clear()
                 return True
         return False

@@ -8,27 +8,27 @@ from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
 
 import zmq
 
-from .._protocol.branch_status import SiblingNews
+from .._protocol.branch_status import BranchStatus
 from .._protocol.control import (
-    ASIDE,
     AWAY,
     BLOCKED,
+    BRANCH_STATUS,
     COMMITTED,
     COMMITTING,
     ENDED,
     MERGING,
-    NEWS,
     PORT,
     RUNS,
-    WANTS_NEWS,
+    SUSPENDED,
+    WANTS_BRANCH_STATUS,
     WANTS_SESSION,
     Intent,
     connect,
     receive,
     send,
 )
-from .._protocol.history import MemberDigest
 from .._protocol.session_tokens import UNTOLD, united
+from .._protocol.try_summary import MemberDigest
 
 #: How long an executor waits for a scheduler.
 _ANSWER_S = 1.0
@@ -107,30 +107,30 @@ class Link:
         """Tell the schedulers that a try has answered its caller."""
         self._tell(ENDED, try_name.encode())
 
-    def tell_aside(self, try_name: str) -> None:
+    def tell_suspended(self, try_name: str) -> None:
         """Tell the schedulers that a try waits for a reference."""
-        self._tell(ASIDE, try_name.encode())
+        self._tell(SUSPENDED, try_name.encode())
 
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
         """Return when the schedulers know these members. A crash would drop an unsent message."""
         with self._lock:
             name = self._next_name()
-            self._ask(MERGING, name, try_name.encode(), SiblingNews(merged=members).encode())
+            self._ask(MERGING, name, try_name.encode(), BranchStatus(merged=members).encode())
             self.wait_until_noted(name)
 
-    def tell_news(self, try_name: str, news: SiblingNews) -> None:
-        """Leave news with the schedulers, for a sibling that waits."""
-        self._tell(NEWS, try_name.encode(), news.encode())
+    def tell_branch_status(self, try_name: str, status: BranchStatus) -> None:
+        """Leave a status with the schedulers, for a sibling that waits."""
+        self._tell(BRANCH_STATUS, try_name.encode(), status.encode())
 
-    def ask_for_news(self, try_name: str) -> SiblingNews:
+    def branch_status(self, try_name: str) -> BranchStatus:
         """Give what all functions of a try have told so far."""
-        news = SiblingNews()
+        status = BranchStatus()
         with self._lock:
             name = self._next_name()
-            self._ask(WANTS_NEWS, name, try_name.encode())
+            self._ask(WANTS_BRANCH_STATUS, name, try_name.encode())
             for decision in self.wait_until_noted(name):
-                news.add(decision)
-        return news
+                status.add(decision)
+        return status
 
     def ask_for_session(self) -> List[str]:
         """Give the session tokens of all calls that have answered."""
@@ -194,9 +194,9 @@ class ChildLink:
         self._schedulers = schedulers
         self._link: Optional[Link] = None
 
-    def ask_for_news(self, try_name: str) -> SiblingNews:
-        """See `Link.ask_for_news`."""
-        return self._connected().ask_for_news(try_name)
+    def branch_status(self, try_name: str) -> BranchStatus:
+        """See `Link.branch_status`."""
+        return self._connected().branch_status(try_name)
 
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
         """See `Link.tell_merge`."""

@@ -43,7 +43,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     sidecar.on_away, store.on_commit = on_away, link.tell_commit
     store.session = link.ask_for_session
     store.on_wait = link.tell_blocked
-    sidecar.news_of = link.ask_for_news
+    sidecar.branch_status = link.branch_status
     sidecar.on_merge = link.tell_merge
     store.follow_forks(schedulers)
     if hasattr(server, "CloudburstUserLibrary"):

@@ -7,10 +7,10 @@ import logging
 from typing import Any, NamedTuple, Sequence, Set
 
 from .._protocol import wire
+from .._protocol.call_context import COMMITTED, RETRY, SKIPPED, CallContext, Handover
 from .._protocol.errors import Abandoned, Refused, TemporaryError
-from .._protocol.history import CONFLICT, History
-from .._protocol.plan import COMMITTED, RETRY, SKIPPED, Handover, Plan
 from .._protocol.session_tokens import decode
+from .._protocol.try_summary import CONFLICT, TrySummary
 from .._sidecar.requests import ID_REUSED, has_value
 from .._transaction.sets.members import members_in
 from .._transaction.transaction import Transaction, large_result
@@ -22,18 +22,18 @@ from .kvs_client import Store
 _log = logging.getLogger("aft_cloudburst")
 
 
-class Step(NamedTuple):
+class Invocation(NamedTuple):
     """One function in one try of a DAG, with what Cloudburst's main loop provides for it."""
 
     schedule: Any
-    plan: Plan
+    context: CallContext
     pushers: Any
     schedulers: Sequence[str]
 
     @property
     def call_id(self) -> str:
         """The schedule id of the first try."""
-        return self.plan.call_id or self.schedule.id
+        return self.context.call_id or self.schedule.id
 
     @property
     def output_key(self) -> str:
@@ -53,10 +53,10 @@ class Step(NamedTuple):
     @property
     def may_have_result(self) -> bool:
         """Whether a value under the output key counts as the result of a commit that is in doubt."""
-        if self.plan.fingerprint:
+        if self.context.fingerprint:
             # A refused call has not asked for its id.
-            return self.plan.is_in_doubt or bool(self.plan.refusal)
-        return self.plan.is_in_doubt and not self.has_chosen_key
+            return self.context.is_in_doubt or bool(self.context.refusal)
+        return self.context.is_in_doubt and not self.has_chosen_key
 
     def respond(self, result: bytes) -> None:
         """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
@@ -72,11 +72,13 @@ class Sink:
         self._store = store
         self._answers = answers
 
-    def join_stored_set(self, step: Step, transaction: Transaction, result: Set[Any]) -> None:
+    def join_stored_set(
+        self, invocation: Invocation, transaction: Transaction, result: Set[Any]
+    ) -> None:
         """Add a result to the set under the output key, if there is one. A put would hide that set."""
-        key = step.output_key
-        if step.has_chosen_key and (
-            key in transaction.sets.held or self._has_set(key, transaction.after)
+        key = invocation.output_key
+        if invocation.has_chosen_key and (
+            key in transaction.sets.buffered or self._has_set(key, transaction.after)
         ):
             transaction.has_result_in_set = True
             if result:
@@ -90,137 +92,144 @@ class Sink:
         # Anna shows an empty set as missing, but its put has listed it.
         return key.encode() in members_in(sidecar.get([FILL_LIST])[0])
 
-    def _would_hide_set(self, step: Step) -> bool:
+    def _would_hide_set(self, invocation: Invocation) -> bool:
         """Whether an error must stay out of the output key. In doubt, the caller needs its answer."""
         try:
-            return step.has_chosen_key and self._has_set(step.output_key)
+            return invocation.has_chosen_key and self._has_set(invocation.output_key)
         except (TemporaryError, Refused):
             return False
 
-    def commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
+    def commit(self, invocation: Invocation, transaction: Transaction, result: bytes) -> None:
         """Commit the call, and answer it."""
         try:
-            self._commit(step, transaction, result)
+            self._commit(invocation, transaction, result)
         except Abandoned as error:
-            _log.warning("a try of the DAG %s gives no answer: %s", step.schedule.dag.name, error)
+            _log.warning("a try of the DAG %s gives no answer: %s", invocation.schedule.dag.name, error)
             transaction.end("abort")
 
-    def _commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
+    def _commit(self, invocation: Invocation, transaction: Transaction, result: bytes) -> None:
         transaction.check_members()
-        if step.has_future:
-            key = step.output_key
-            is_new = key == step.call_id
+        if invocation.has_future:
+            key = invocation.output_key
+            is_new = key == invocation.call_id
             self._answers.commit_future(transaction, key, result, is_new)
-        elif transaction.has_written or step.plan.transaction_id:
-            self._answers.commit_for_message(transaction, result, lambda: self._send(step, result))
+        elif transaction.has_written or invocation.context.transaction_id:
+            self._answers.commit_for_message(transaction, result, lambda: self._send(invocation, result))
         else:
             transaction.merge_members()
             # The reads were atomic when they were made, so the caller need not wait.
-            self._send(step, result)
+            self._send(invocation, result)
             transaction.end("commit")
-            self._answers.tell_end(step.plan)
+            self._answers.tell_end(invocation.context)
 
-    def conclude(self, step: Step, handover: Handover) -> None:
+    def conclude(self, invocation: Invocation, handover: Handover) -> None:
         """End a try that has not committed."""
-        step = step._replace(plan=step.plan.leaving(handover.history.merged_members))
+        invocation = invocation._replace(
+            context=invocation.context.with_orphaned(handover.summary.merged_members)
+        )
         try:
             if handover.state == COMMITTED:
-                self._replay(step, handover)
-                self._answers.tell_end(step.plan)
+                self._replay(invocation, handover)
+                self._answers.tell_end(invocation.context)
             elif handover.state == RETRY:
-                self._retry(step, str(handover.text), handover.history)
+                self._retry(invocation, str(handover.text), handover.summary)
             elif handover.state == SKIPPED:
-                self._fail(step, "no branch has led to a valid result")
+                self._fail(invocation, "no branch has led to a valid result")
             else:
-                self._fail(step, str(handover.text))
+                self._fail(invocation, str(handover.text))
         except TemporaryError as error:
             self._retry(
-                step, f"the call has taken effect, but its result cannot be read: {error}", History()
+                invocation,
+                f"the call has taken effect, but its result cannot be read: {error}",
+                TrySummary(),
             )
         except Refused as error:
-            self._fail(step, str(error))
+            self._fail(invocation, str(error))
 
-    def _send(self, step: Step, result: bytes) -> None:
+    def _send(self, invocation: Invocation, result: bytes) -> None:
         """Send a result to the continuation, or to a caller that waits for a message."""
         try:
-            if step.schedule.continuation.name:
-                self._continue(step, result)
+            if invocation.schedule.continuation.name:
+                self._continue(invocation, result)
             else:
-                step.respond(result)
+                invocation.respond(result)
         except Exception:
             # An example is a response address that ZeroMQ refuses.
-            _log.exception("the caller of the DAG %s gets no answer", step.schedule.dag.name)
+            _log.exception("the caller of the DAG %s gets no answer", invocation.schedule.dag.name)
 
-    def _continue(self, step: Step, result: bytes) -> None:
-        continuation = step.schedule.continuation
-        continuation.id, continuation.result = step.call_id, result
-        if step.plan.fingerprint and not continuation.call.client_id:
+    def _continue(self, invocation: Invocation, result: bytes) -> None:
+        continuation = invocation.schedule.continuation
+        continuation.id, continuation.result = invocation.call_id, result
+        if invocation.context.fingerprint and not continuation.call.client_id:
             # A replay sends the continuation again, and that DAG must take effect once, too.
-            continuation.call.client_id = step.plan.name
-        scheduler = self._cloudburst.executor_utils.get_continuation_address(step.schedulers)
-        step.pushers.get(scheduler).send(continuation.SerializeToString())
+            continuation.call.client_id = invocation.context.name
+        scheduler = self._cloudburst.executor_utils.get_continuation_address(invocation.schedulers)
+        invocation.pushers.get(scheduler).send(continuation.SerializeToString())
 
-    def _replay(self, step: Step, handover: Handover) -> None:
+    def _replay(self, invocation: Invocation, handover: Handover) -> None:
         """Answer with the result of the try that has committed."""
-        sidecar, plan = self._store.sidecar, step.plan
+        sidecar, context = self._store.sidecar, invocation.context
         for token in handover.after:
             self._answers.tell_replay(decode(token))
         # Without a caller's id, the commit has written this very future. With one, a value under the
         # key is this result, or that of a later call, which must stay.
-        if step.has_future and (
-            not plan.fingerprint or sidecar.get([step.output_key], handover.after)[0].HasField("value")
+        if invocation.has_future and (
+            not context.fingerprint
+            or sidecar.get([invocation.output_key], handover.after)[0].HasField("value")
         ):
             return
         result = (
-            large_result(sidecar, plan, handover.after)
+            large_result(sidecar, context, handover.after)
             if handover.text is None
             else decode(handover.text)
         )
-        if result is None and plan.unsent_result is not None:
-            result = decode(plan.unsent_result)
+        if result is None and context.unsent_result is not None:
+            result = decode(context.unsent_result)
         if result is None:
-            fate = "has expired" if plan.fingerprint else "was lost with its executor"
+            fate = "has expired" if context.fingerprint else "was lost with its executor"
             raise Refused(f"the call has taken effect before, and its result {fate}")
-        if step.has_future:
-            self._answers.put(plan, step.output_key, result)
+        if invocation.has_future:
+            self._answers.put(context, invocation.output_key, result)
         else:
-            self._send(step, result)
+            self._send(invocation, result)
 
-    def _retry(self, step: Step, why: str, history: History) -> None:
-        schedule = step.schedule
-        plan = step.plan.after_failure(history, self._store.deadline_s)
-        if plan is not None:
-            _log.warning("try %d of the DAG %s has failed: %s", plan.failures, schedule.dag.name, why)
+    def _retry(self, invocation: Invocation, why: str, summary: TrySummary) -> None:
+        schedule = invocation.schedule
+        context = invocation.context.after_failure(summary, self._store.deadline_s)
+        if context is not None:
+            _log.warning("try %d of the DAG %s has failed: %s", context.failures, schedule.dag.name, why)
             functions = [function.name for function in schedule.dag.functions]
             call = self._cloudburst.messages.DagCall(
                 name=schedule.dag.name,
                 response_address=schedule.response_address,
-                output_key=schedule.output_key or (step.call_id if step.has_future else ""),
-                client_id=plan._replace(call_id=step.call_id, functions=functions).encode(),
+                output_key=schedule.output_key or (invocation.call_id if invocation.has_future else ""),
+                client_id=context._replace(call_id=invocation.call_id, functions=functions).encode(),
                 continuation=schedule.continuation,
             )
             for name in schedule.arguments:
                 call.function_args[name].CopyFrom(schedule.arguments[name])
             if self._answers.call_again(
-                plan, self._cloudburst.ports.DAG_CALL_PORT, call.SerializeToString()
+                context, self._cloudburst.ports.DAG_CALL_PORT, call.SerializeToString()
             ):
                 return
             why += "; the scheduler has refused the next try: register the DAG, and repeat the call"
         # Only a conflict shows that no earlier call has committed under the caller's id.
-        if step.plan.fingerprint and CONFLICT not in history.causes:
-            step = step._replace(plan=step.plan._replace(is_in_doubt=True))
-        self._fail(step, step.plan.giving_up(why))
+        if invocation.context.fingerprint and CONFLICT not in summary.causes:
+            invocation = invocation._replace(context=invocation.context._replace(is_in_doubt=True))
+        self._fail(invocation, invocation.context.giving_up(why))
 
-    def _fail(self, step: Step, why: str) -> None:
-        _log.error("the DAG %s has failed: %s", step.schedule.dag.name, why)
-        result = self._answers.error(step.plan, why)
+    def _fail(self, invocation: Invocation, why: str) -> None:
+        _log.error("the DAG %s has failed: %s", invocation.schedule.dag.name, why)
+        result = self._answers.error(invocation.context, why)
         if result is None:
             return
         try:
-            if step.schedule.response_address:
-                step.respond(result)
-            elif not self._would_hide_set(step):
-                may_have_result = step.may_have_result or ID_REUSED in why
-                self._answers.put(step.plan, step.output_key, result, replaces=not may_have_result)
+            if invocation.schedule.response_address:
+                invocation.respond(result)
+            elif not self._would_hide_set(invocation):
+                may_have_result = invocation.may_have_result or ID_REUSED in why
+                self._answers.put(
+                    invocation.context, invocation.output_key, result, replaces=not may_have_result
+                )
         finally:
-            self._answers.tell_end(step.plan)
+            self._answers.tell_end(invocation.context)

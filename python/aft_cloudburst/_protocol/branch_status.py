@@ -3,38 +3,38 @@
 import json
 from typing import Iterable, List, Set, Tuple
 
-from .history import MemberDigest
 from .session_tokens import decode, encode
+from .try_summary import MemberDigest
 
 
-class SiblingNews:
-    """A branch sends its own news. The scheduler keeps the sum, and sends that to a branch that asks."""
+class BranchStatus:
+    """A branch sends its own status. The scheduler keeps the sum, and sends that to a branch that asks."""
 
     def __init__(
         self,
-        held: Iterable[Tuple[str, bytes]] = (),
+        buffered: Iterable[Tuple[str, bytes]] = (),
         merged: Iterable[MemberDigest] = (),
         has_failed: bool = False,
     ) -> None:
-        #: The members that ended functions hold back until the commit.
-        self.held: Set[Tuple[str, bytes]] = set(held)
-        #: The members that the store may have. The try's own history dies with an executor.
+        #: The members that ended functions have buffered for the commit.
+        self.buffered: Set[Tuple[str, bytes]] = set(buffered)
+        #: The members that the store may have. The try's own summary dies with an executor.
         self.merged: Set[MemberDigest] = set(merged)
         #: Whether a branch has failed, so that a wait for it would have no end.
         self.has_failed = has_failed
         #: From a scheduler: what the other tries of the call or its id have merged. Some may still run.
-        self.left: Set[MemberDigest] = set()
+        self.orphaned: Set[MemberDigest] = set()
 
     def encode(self) -> bytes:
-        held = [(key, encode(member)) for key, member in self.held]
-        return json.dumps([held, list(self.merged), self.has_failed, list(self.left)]).encode()
+        buffered = [(key, encode(member)) for key, member in self.buffered]
+        return json.dumps([buffered, list(self.merged), self.has_failed, list(self.orphaned)]).encode()
 
     def add(self, frame: bytes) -> List[MemberDigest]:
-        """Add encoded news. Returns their merged members."""
-        held, pairs, has_failed, left = json.loads(frame)
+        """Add an encoded status. Returns its merged members."""
+        buffered, pairs, has_failed, orphaned = json.loads(frame)
         merged = [(key, digest) for key, digest in pairs]
-        self.held.update((key, decode(member)) for key, member in held)
+        self.buffered.update((key, decode(member)) for key, member in buffered)
         self.merged.update(merged)
         self.has_failed = self.has_failed or has_failed
-        self.left.update((key, digest) for key, digest in left)
+        self.orphaned.update((key, digest) for key, digest in orphaned)
         return merged

@@ -27,16 +27,16 @@ NOTED = b"noted"
 GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
 #: To a scheduler, with the name of a try: the caller has its answer.
 ENDED = b"ended"
-#: To a scheduler, with the name of a try and `SiblingNews`.
-NEWS = b"news"
-#: To a scheduler, with a name, that of a try, and `SiblingNews`. The merge waits for the answer.
+#: To a scheduler, with the name of a try and `BranchStatus`.
+BRANCH_STATUS = b"news"
+#: To a scheduler, with a name, that of a try, and `BranchStatus`. The merge waits for the answer.
 MERGING = b"merging"
-#: To a scheduler, with a name and that of a try. The decision has all `SiblingNews` of that try.
-WANTS_NEWS = b"wants news"
+#: To a scheduler, with a name and that of a try. The decision has all `BranchStatus` of that try.
+WANTS_BRANCH_STATUS = b"wants news"
 #: To a scheduler, with a name. The decision has the session tokens of all calls that have answered.
 WANTS_SESSION = b"wants session"
 #: To a scheduler, with the name of a try: it waits for a reference.
-ASIDE = b"aside"
+SUSPENDED = b"aside"
 #: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
 BLOCKED = b"blocked"
 #: To a scheduler, with a name, ``ip:thread``, and the try that runs there now or an empty frame.
@@ -64,11 +64,11 @@ class Intent(NamedTuple):
     commit_id: str = ""
     #: At update-atomic: the digests of the written keys, and when the call first lost a conflict.
     written: Sequence[int] = ()
-    first_lost_at: float = 0.0
+    first_conflict_at: float = 0.0
     #: A direct response that the store will not have.
     response: Optional[str] = None
     #: If the sink merges sets before the commit: the digests on which that commit must not lose.
-    at_stake: Sequence[int] = ()
+    conflict_keys: Sequence[int] = ()
 
     def encode(self) -> bytes:
         return json.dumps(self).encode()

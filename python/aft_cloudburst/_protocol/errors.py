@@ -13,7 +13,7 @@ class TemporaryError(Exception):
 
     def __init__(self, text: str, reason: str = "", subject: str = "") -> None:
         super().__init__(text)
-        #: An entry for `History.causes`, if the error has a reason.
+        #: An entry for `TrySummary.causes`, if the error has a reason.
         self.causes = {reason: subject} if reason else {}
 
 

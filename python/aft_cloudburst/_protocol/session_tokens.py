@@ -17,7 +17,7 @@ UNTOLD = "untold"
 
 
 def encode(data: bytes) -> str:
-    """Make text of bytes, for a plan or a handover."""
+    """Make text of bytes, for a context or a handover."""
     return binascii.b2a_base64(data, newline=False).decode()
 
 

@@ -123,6 +123,6 @@ KeyValuePair = _CLASSES["KeyValuePair"]
 TransactionTag = _CLASSES["TransactionTag"]
 TransactRequest = _CLASSES["TransactRequest"]
 TransactResponse = _CLASSES["TransactResponse"]
-#: A field that Cloudburst's messages lack. It carries the plan of a ``FunctionCall``, and names the
+#: A field that Cloudburst's messages lack. It carries the context of a ``FunctionCall``, and names the
 #: call in a direct response.
 Note = _classes("aft_cloudburst_note", {"Note": [("text", 2000, "string")]})["Note"]

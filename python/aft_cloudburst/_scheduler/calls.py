@@ -5,10 +5,10 @@ import types
 import uuid
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set, Tuple
 
-from .._protocol.history import EXECUTOR_DIED, History
-from .._protocol.plan import BEGIN, RETRY, Handover, Note, Plan
+from .._protocol.call_context import BEGIN, RETRY, CallContext, Handover, Note
+from .._protocol.try_summary import EXECUTOR_DIED, TrySummary
 from .._upstream.variants import Cloudburst
-from .dag_rewrite import Shape, in_a_row
+from .dag_rewrite import RewrittenDag, serial
 from .pins.placement import pin_elsewhere
 from .presence import Presence
 from .tries import Try
@@ -17,7 +17,7 @@ from .tries import Try
 Message = Tuple[str, bytes]
 
 
-class Tools(NamedTuple):
+class PlacementContext(NamedTuple):
     """What a placement needs."""
 
     cloudburst: Cloudburst
@@ -64,10 +64,10 @@ class _Recorder:
     def send(self, message: bytes) -> None:
         self.messages.append((self._endpoint, message))
 
-    def placement(self, response: Any, call: Any, plan: Plan, last_sink: str) -> Placement:
+    def placement(self, response: Any, call: Any, context: CallContext, last_sink: str) -> Placement:
         if not self.messages:
             return Placement(response)
-        placed = Try(call, plan, self.locations, last_sink)
+        placed = Try(call, context, self.locations, last_sink)
         placed.endpoint, placed.message = self.messages[-1]
         return Placement(response, placed, self.messages[:-1])
 
@@ -79,25 +79,27 @@ class SingleCall:
     has_continuation = False
     response_address = ""
 
-    def __init__(self, tools: Tools, request: bytes, output_key: str, is_new_key: bool) -> None:
-        self.tools = tools
+    def __init__(
+        self, placement_context: PlacementContext, request: bytes, output_key: str, is_new_key: bool
+    ) -> None:
+        self.placement_context = placement_context
         self._request = request
         self.call_id = self.output_key = output_key
         #: The key of the future, if no other call can write it.
         self.own_future = output_key if is_new_key else ""
 
-    def place(self, plan: Plan) -> Placement:
+    def place(self, context: CallContext) -> Placement:
         """Choose the executor of a try."""
         responses: List[bytes] = []
         socket = types.SimpleNamespace(recv=lambda: self._request, send=responses.append)
-        recorder = _Recorder(self.tools.policy)
-        self.tools.place(socket, recorder, recorder)
-        response = self.tools.cloudburst.messages.GenericResponse.FromString(responses[0])
-        return recorder.placement(response, self, plan._replace(try_name=uuid.uuid4().hex), "")
+        recorder = _Recorder(self.placement_context.policy)
+        self.placement_context.place(socket, recorder, recorder)
+        response = self.placement_context.cloudburst.messages.GenericResponse.FromString(responses[0])
+        return recorder.placement(response, self, context._replace(try_name=uuid.uuid4().hex), "")
 
     def start_message(self, placed: Try, after: Sequence[str]) -> bytes:
         """Give the message that starts a try with these session tokens."""
-        return placed.message + Note(placed.plan, after).encode()
+        return placed.message + Note(placed.context, after).encode()
 
     def bypass(self, placed: Try, dead: Set[str]) -> List[Message]:
         """Give no messages, since no other function waits for this one."""
@@ -107,10 +109,12 @@ class SingleCall:
 class DagCall:
     """The call of a DAG."""
 
-    def __init__(self, tools: Tools, request: Any, shape: Shape, call_id: str) -> None:
-        self.tools = tools
+    def __init__(
+        self, placement_context: PlacementContext, request: Any, rewritten: RewrittenDag, call_id: str
+    ) -> None:
+        self.placement_context = placement_context
         self._request = request
-        self._shape = shape
+        self._rewritten = rewritten
         self.name: str = request.name
         self.call_id = call_id
         self.response_address: str = request.response_address
@@ -120,67 +124,73 @@ class DagCall:
         #: The key of the future, if no other call can write it.
         self.own_future = call_id if self.has_future and self.output_key == call_id else ""
 
-    def is_of(self, dags: Dict[str, Any], plan: Plan) -> bool:
+    def is_of(self, dags: Dict[str, Any], context: CallContext) -> bool:
         """Whether the registration that this call has used is among these."""
-        # After a restart of the scheduler, only the plan knows anything of that registration.
-        if plan.functions and set(plan.functions) != {
-            function.name for function in self._shape.dag.functions
+        # After a restart of the scheduler, only the context knows anything of that registration.
+        if context.functions and set(context.functions) != {
+            function.name for function in self._rewritten.dag.functions
         }:
             return False
-        return dags.get(self.name, (None,))[0] is self._shape.registered
+        return dags.get(self.name, (None,))[0] is self._rewritten.registered
 
-    def place(self, plan: Plan) -> Placement:
+    def place(self, context: CallContext) -> Placement:
         """Choose the executors of a try."""
-        tools = self.tools
+        placement_context = self.placement_context
         request = self._request
-        if plan.is_in_a_row:
-            self._shape, plan = in_a_row(self._shape, plan)
-        if plan.failures:
-            plan = plan._replace(call_id=self.call_id, try_name=uuid.uuid4().hex)
-        shape = self._shape
-        request.client_id = shape.encoded_plan if plan is shape.plan else plan.encode()
-        pin_elsewhere(tools.policy, tools.presence, shape.dag)
-        recorder = _Recorder(tools.policy)
-        dags = {request.name: (shape.dag, [shape.first_source])}
-        schedule_id = self._schedule_id(plan)
-        response = tools.place(request, recorder, dags, recorder, schedule_id)
-        return recorder.placement(response, self, plan.named(schedule_id), shape.last_sink)
+        if context.is_serial:
+            self._rewritten, context = serial(self._rewritten, context)
+        if context.failures:
+            context = context._replace(call_id=self.call_id, try_name=uuid.uuid4().hex)
+        rewritten = self._rewritten
+        request.client_id = (
+            rewritten.encoded_context if context is rewritten.context else context.encode()
+        )
+        pin_elsewhere(placement_context.policy, placement_context.presence, rewritten.dag)
+        recorder = _Recorder(placement_context.policy)
+        dags = {request.name: (rewritten.dag, [rewritten.first_source])}
+        schedule_id = self._schedule_id(context)
+        response = placement_context.place(request, recorder, dags, recorder, schedule_id)
+        return recorder.placement(response, self, context.named(schedule_id), rewritten.last_sink)
 
     def start_message(self, placed: Try, after: Sequence[str]) -> bytes:
         """Give the message that starts a try with these session tokens."""
-        return placed.message + _first_handover(self.tools.cloudburst.messages.DagTrigger, *after)
+        return placed.message + _first_handover(
+            self.placement_context.cloudburst.messages.DagTrigger, *after
+        )
 
     def bypass(self, placed: Try, dead: Set[str]) -> List[Message]:
         """Make the triggers by which the functions of dead executors would report a failure.
 
         Each function runs once in a try. So it takes either this trigger, or the real one.
         """
-        first = self._shape.first_source
+        first = self._rewritten.first_source
         lost = {name for name, location in placed.locations.items() if location in dead}
-        links = [(link.source, link.sink) for link in self._shape.dag.connections if link.source in lost]
+        links = [
+            (link.source, link.sink) for link in self._rewritten.dag.connections if link.source in lost
+        ]
         if first in lost:
-            links += [(BEGIN, source) for source in placed.plan.later_sources]
+            links += [(BEGIN, source) for source in placed.context.later_sources]
         elif not placed.is_started:
             links.append((BEGIN, first))
         failure = Handover(
             RETRY,
             text=f"{min(lost)}: its executor has died",
-            history=History(causes={EXECUTOR_DIED: min(lost)} if placed.is_suspect else {}),
+            summary=TrySummary(causes={EXECUTOR_DIED: min(lost)} if placed.is_suspect else {}),
         )
         return [self._trigger(placed, *link, failure) for link in links if link[1] not in lost]
 
     def _trigger(self, placed: Try, source: str, target: str, handover: Handover) -> Message:
-        cloudburst = self.tools.cloudburst
+        cloudburst = self.placement_context.cloudburst
         trigger = cloudburst.messages.DagTrigger(
-            id=self._schedule_id(placed.plan), source=source, target_function=target
+            id=self._schedule_id(placed.context), source=source, target_function=target
         )
         handover.append_to(trigger)
         endpoint = cloudburst.utils.get_dag_trigger_address(placed.locations[target])
         return endpoint, trigger.SerializeToString()
 
-    def _schedule_id(self, plan: Plan) -> str:
+    def _schedule_id(self, context: CallContext) -> str:
         # Executors match triggers by the schedule id, so each try needs its own.
-        return f"{self.call_id}#{plan.try_name}" if plan.failures else self.call_id
+        return f"{self.call_id}#{context.try_name}" if context.failures else self.call_id
 
 
 @functools.lru_cache(maxsize=1)

@@ -2,22 +2,22 @@
 
 from typing import Any, List, NamedTuple, Tuple
 
-from .._protocol.plan import Plan
+from .._protocol.call_context import CallContext
 
 
-class Shape(NamedTuple):
+class RewrittenDag(NamedTuple):
     """A DAG as the executors run it."""
 
     registered: Any
     dag: Any
     first_source: str
     last_sink: str
-    plan: Plan
-    #: Most calls run with this very plan.
-    encoded_plan: str
+    context: CallContext
+    #: Most calls run with this very context.
+    encoded_context: str
 
 
-def with_branches(messages: Any, registered: Any, scheduler: str) -> Shape:
+def with_branches(messages: Any, registered: Any, scheduler: str) -> RewrittenDag:
     """Give the shape in which a call runs first."""
     dag = messages.Dag()
     dag.CopyFrom(registered)
@@ -33,27 +33,27 @@ def with_branches(messages: Any, registered: Any, scheduler: str) -> Shape:
         if function.batching or (len(sinks) > 1 and function.name == sinks[-1]):
             function.ClearField("type")
     sources = [name for name in names if not _predecessors(dag, name)]
-    plan = Plan(
+    context = CallContext(
         scheduler=scheduler,
         has_branches=len({link.sink for link in dag.connections}) < len(dag.connections),
         later_sources=tuple(sources[1:]),
         earlier_sinks=tuple(sinks[:-1]),
         conditional=tuple(function.name for function in conditional),
     )
-    return Shape(registered, dag, sources[0], sinks[-1], plan, plan.encode())
+    return RewrittenDag(registered, dag, sources[0], sinks[-1], context, context.encode())
 
 
-def in_a_row(shape: Shape, plan: Plan) -> Tuple[Shape, Plan]:
-    """Give a line of the same functions, and a plan that says whose results each of them takes."""
-    order = _in_order(shape.dag)
-    line = type(shape.dag)()
-    line.CopyFrom(shape.dag)
+def serial(rewritten: RewrittenDag, context: CallContext) -> Tuple[RewrittenDag, CallContext]:
+    """Give a line of the same functions, and a context that says whose results each of them takes."""
+    order = _in_order(rewritten.dag)
+    line = type(rewritten.dag)()
+    line.CopyFrom(rewritten.dag)
     line.ClearField("connections")
     for source, sink in zip(order, order[1:]):
         line.connections.add(source=source, sink=sink)
-    row = [(name, _predecessors(shape.registered, name)) for name in order]
-    row_plan = plan._replace(row=row, has_branches=False, later_sources=())
-    return shape._replace(dag=line, first_source=order[0]), row_plan
+    row = [(name, _predecessors(rewritten.registered, name)) for name in order]
+    serial_context = context._replace(serial_order=row, has_branches=False, later_sources=())
+    return rewritten._replace(dag=line, first_source=order[0]), serial_context
 
 
 def _in_order(dag: Any) -> List[str]:

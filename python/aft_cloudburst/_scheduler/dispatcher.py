@@ -14,9 +14,9 @@ from typing import Any, Callable, Deque, Dict, List, Optional, Set, Tuple
 import zmq
 
 from .._protocol import control
-from .._protocol.history import digest_of
-from .._protocol.plan import Plan
+from .._protocol.call_context import CallContext
 from .._protocol.session_tokens import UNTOLD, Session
+from .._protocol.try_summary import digest_of
 from .deaths import Deaths
 from .deferred_jobs import MainLoop
 from .duplicates import Duplicates
@@ -41,7 +41,13 @@ _HEARTBEAT_MS, _HEARTBEAT_TIMEOUT_MS = 1000, 5000
 _FIRST_REPORT_S = 10.0
 #: A flood of messages must not hold up the calls that are due.
 _READ_AT_ONCE = 1000
-_QUESTIONS = control.COMMITTING, control.MERGING, control.RUNS, control.WANTS_NEWS, control.WANTS_SESSION
+_QUESTIONS = (
+    control.COMMITTING,
+    control.MERGING,
+    control.RUNS,
+    control.WANTS_BRANCH_STATUS,
+    control.WANTS_SESSION,
+)
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -98,17 +104,17 @@ class Dispatcher:
         with self._lock:
             if not self._deaths.dead.isdisjoint(placed.locations.values()):
                 return False
-            self._tries.running[placed.plan.try_name] = placed
+            self._tries.running[placed.context.try_name] = placed
             return True
 
     def start(self, placed: Try) -> None:
         """Start a try in its turn. It reads the writes of all calls that have answered."""
-        plan = placed.plan
+        context = placed.context
         with self._lock:
-            if plan.fingerprint and not self._admit(placed):
+            if context.fingerprint and not self._admit(placed):
                 self._wake_up()
                 return
-            may_wait = plan.failures or self._committing or self._held
+            may_wait = context.failures or self._committing or self._held
             if may_wait or placed.is_abandoned:
                 self._line_up(placed)
                 return
@@ -116,17 +122,17 @@ class Dispatcher:
             message = placed.call.start_message(placed, self._tokens())
         try:
             # The thread of Cloudburst's own sockets is awake, since it has sent the schedules.
-            placed.call.tools.pushers.get(placed.endpoint).send(message, zmq.DONTWAIT)
+            placed.call.placement_context.pushers.get(placed.endpoint).send(message, zmq.DONTWAIT)
         except zmq.Again:
             # The queue of a dead executor is full.
             with self._lock:
                 self._send(placed.endpoint, message)
 
-    def hand_back(self, plan: Plan) -> Optional[Plan]:
-        """End a try that has failed, and give the plan of the next one. ``None`` if there is none."""
+    def hand_back(self, context: CallContext) -> Optional[CallContext]:
+        """End a try that has failed, and give the context of the next one. ``None`` if there is none."""
         with self._lock:
-            self._hot_keys.release(plan.try_name)
-            return self._tries.hand_back(plan)
+            self._hot_keys.release(context.try_name)
+            return self._tries.hand_back(context)
 
     def call_of(self, try_name: str) -> Any:
         """Give the call of a running try. ``None`` if this scheduler has not placed it."""
@@ -147,18 +153,20 @@ class Dispatcher:
     def _admit(self, placed: Try) -> bool:
         """Whether no other call with the same id runs."""
         locations = list(placed.locations.values())
-        copy = self._duplicates.copy(placed.plan.transaction_id, placed.call.call_id, locations, placed)
+        copy = self._duplicates.copy(
+            placed.context.transaction_id, placed.call.call_id, locations, placed
+        )
         return self._duplicates.admit(copy)
 
     def _line_up(self, placed: Try) -> None:
-        if placed.plan.hot_keys:
+        if placed.context.hot_keys:
             self._hot_keys.add(placed)
             self._wake_up()
         else:
             self._start(placed)
 
     def _start(self, placed: Try) -> None:
-        pause_s = placed.plan.pause_s
+        pause_s = placed.context.pause_s
         if pause_s > 0:
             heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), placed))
             self._wake_up()
@@ -248,22 +256,22 @@ class Dispatcher:
         were_running = {self._watched.pop(location, "") for location in died}
         for placed in self._tries.on(died):
             # Before a call's first death, nothing tells whether it runs or stands in a queue.
-            may_have_run = not placed.plan.deaths or placed.plan.try_name in were_running
+            may_have_run = not placed.context.deaths or placed.context.try_name in were_running
             placed.is_suspect = placed.is_started and may_have_run
-            placed.news.has_failed = True
+            placed.status.has_failed = True
             for endpoint, trigger in placed.call.bypass(placed, died):
                 self._send(endpoint, trigger)
             # A living sink decides about a running try itself.
             if placed.sink_location in died or not placed.is_started:
                 self._tries.abandon(placed)
-                self._hot_keys.release(placed.plan.try_name)
+                self._hot_keys.release(placed.context.try_name)
                 self._main_loop.add(functools.partial(self._take_over, placed))
 
     def _end_try(self, try_name: str, has_committed: bool = False) -> None:
         self._hot_keys.release(try_name)
         placed = self._tries.end(try_name, has_committed)
-        if placed is not None and placed.plan.fingerprint:
-            self._duplicates.ended(placed.plan.transaction_id, placed.call.call_id)
+        if placed is not None and placed.context.fingerprint:
+            self._duplicates.ended(placed.context.transaction_id, placed.call.call_id)
 
     def _handle_arrived(self) -> None:
         # After a stall of this process, an executor whose report is still unread would count as dead.
@@ -293,15 +301,15 @@ class Dispatcher:
                 self.presence.note(name.decode(), None)
             elif kind == control.ENDED:
                 self._end_try(name.decode())
-            elif kind == control.NEWS:
-                self._tries.note_news(name.decode(), more[0])
+            elif kind == control.BRANCH_STATUS:
+                self._tries.note_branch_status(name.decode(), more[0])
             elif kind == control.MERGING:
-                self._tries.note_news(more[0].decode(), more[1])
-            elif kind == control.WANTS_NEWS:
-                decision = self._tries.news_of(more[0].decode()).encode()
+                self._tries.note_branch_status(more[0].decode(), more[1])
+            elif kind == control.WANTS_BRANCH_STATUS:
+                decision = self._tries.branch_status(more[0].decode()).encode()
             elif kind == control.WANTS_SESSION:
                 decision = " ".join(self._tokens_now()).encode()
-            elif kind == control.ASIDE:
+            elif kind == control.SUSPENDED:
                 self._hot_keys.release(name.decode())
             elif kind == control.BLOCKED:
                 self._hot_keys.release_on(name.decode())
@@ -330,7 +338,7 @@ class Dispatcher:
         """Answer a sink that is about to end its call."""
         if self._tries.is_abandoned(intent.try_name):
             return control.ABANDONED
-        if intent.written and self._hot_keys.must_yield(intent.written, intent.first_lost_at):
+        if intent.written and self._hot_keys.must_yield(intent.written, intent.first_conflict_at):
             return control.YIELD
         placed = self._tries.running.get(intent.try_name)
         # Only the scheduler of a try knows its start.

@@ -33,10 +33,10 @@ class Copy(NamedTuple):
 class _Turns:
     """The call that runs under one id, and its duplicates."""
 
-    def __init__(self, running: Copy, patience_s: float) -> None:
+    def __init__(self, running: Copy, timeout_s: float) -> None:
         self.running = running
         self.since = time.monotonic()
-        self.patience_s = patience_s
+        self.timeout_s = timeout_s
         #: After this silence of an executor, a duplicate that does not need the executor may start.
         self.silence_s = SILENT_S
         self.has_ended = False
@@ -46,9 +46,9 @@ class _Turns:
 class Duplicates:
     """The dispatcher's lock guards this object."""
 
-    def __init__(self, liveness: Liveness, patience_s: float) -> None:
+    def __init__(self, liveness: Liveness, timeout_s: float) -> None:
         self._liveness = liveness
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._turns: Dict[str, _Turns] = OrderedDict()
         #: The ids with waiting duplicates.
         self._contended: Dict[str, _Turns] = {}
@@ -73,7 +73,7 @@ class Duplicates:
         if turns is None:
             if len(self._turns) >= _IDS_MAX:
                 del self._turns[next(one for one in self._turns if one not in self._contended)]
-            self._turns[copy.transaction_id] = _Turns(copy._replace(start=None), self._patience_s)
+            self._turns[copy.transaction_id] = _Turns(copy._replace(start=None), self._timeout_s)
         elif turns.running.call_id == copy.call_id:
             turns.running, turns.has_ended = copy._replace(start=None), False
         else:
@@ -108,9 +108,9 @@ class Duplicates:
             self._liveness.is_dead(*one) for one in turns.running.executors.items()
         ):
             return turns.waiting.popleft()
-        if now >= turns.since + turns.patience_s:
+        if now >= turns.since + turns.timeout_s:
             # The call may be lost, or only long. In the second case, one of its copies must end.
-            turns.patience_s *= 2
+            turns.timeout_s *= 2
             return turns.waiting.popleft()
         return self._take_detour(turns)
 

@@ -33,7 +33,7 @@ class HotKeys:
         """Free the keys of a try that has ended, or that waits for another call."""
         if try_name in self._turns:
             holder, _ = self._turns.pop(try_name)
-            for digest in holder.plan.hot_keys:
+            for digest in holder.context.hot_keys:
                 del self._holders[digest]
             self._has_changed = True
 
@@ -43,11 +43,11 @@ class HotKeys:
             if location in holder.locations.values():
                 self.release(try_name)
 
-    def must_yield(self, written: Iterable[int], first_lost_at: float) -> bool:
+    def must_yield(self, written: Iterable[int], first_conflict_at: float) -> bool:
         """Whether a commit would make an older loser lose again. The time is 0 before a first loss."""
-        rank = first_lost_at or float("inf")
+        rank = first_conflict_at or float("inf")
         holders = (self._holders[digest] for digest in written if digest in self._holders)
-        return any(holder.plan.first_lost_at < rank for holder in holders)
+        return any(holder.context.first_conflict_at < rank for holder in holders)
 
     def due(self) -> List[Try]:
         """Take the losers whose turn has come."""
@@ -59,19 +59,19 @@ class HotKeys:
         if not self._has_changed:
             return []
         self._has_changed = False
-        line = sorted(self._waiting, key=lambda loser: loser.plan.first_lost_at)
+        line = sorted(self._waiting, key=lambda loser: loser.context.first_conflict_at)
         self._waiting = []
         wanted: Set[int] = set(self._holders)
         due = []
         for loser in line:
             if loser.is_abandoned:
                 continue
-            if wanted.isdisjoint(loser.plan.hot_keys):
-                self._turns[loser.plan.try_name] = loser, now + self._turn_s
-                self._holders.update(dict.fromkeys(loser.plan.hot_keys, loser))
+            if wanted.isdisjoint(loser.context.hot_keys):
+                self._turns[loser.context.try_name] = loser, now + self._turn_s
+                self._holders.update(dict.fromkeys(loser.context.hot_keys, loser))
                 due.append(loser)
             else:
                 self._waiting.append(loser)
             # A loser that waits for two keys would starve if younger ones took them in turns.
-            wanted.update(loser.plan.hot_keys)
+            wanted.update(loser.context.hot_keys)
         return due

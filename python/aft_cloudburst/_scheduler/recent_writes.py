@@ -18,7 +18,7 @@ _DIGESTS_MAX = 100_000
 
 class _Commit(NamedTuple):
     written: FrozenSet[int]
-    at_stake: FrozenSet[int]
+    conflict_keys: FrozenSet[int]
     until: float
 
 
@@ -37,15 +37,15 @@ class RecentWrites:
         for other_name, other in list(self._under_way.items()):
             if other.until <= now:
                 self.end(other_name, has_committed=True)
-            elif other.written.intersection(intent.at_stake) or other.at_stake.intersection(
+            elif other.written.intersection(intent.conflict_keys) or other.conflict_keys.intersection(
                 intent.written
             ):
                 return False
-        times = (self._written_at.get(digest, 0.0) for digest in intent.at_stake)
+        times = (self._written_at.get(digest, 0.0) for digest in intent.conflict_keys)
         if any(written_at > started_at for written_at in times):
             return False
         self._under_way[name] = _Commit(
-            frozenset(intent.written), frozenset(intent.at_stake), now + _UNDER_WAY_S
+            frozenset(intent.written), frozenset(intent.conflict_keys), now + _UNDER_WAY_S
         )
         return True
 

@@ -7,9 +7,9 @@ import time
 from collections import OrderedDict
 from typing import Any, Dict, List, Mapping, Optional, Set
 
-from .._protocol.branch_status import SiblingNews
-from .._protocol.history import MemberDigest
-from .._protocol.plan import Plan
+from .._protocol.branch_status import BranchStatus
+from .._protocol.call_context import CallContext
+from .._protocol.try_summary import MemberDigest
 
 #: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
 _ABANDONED_MAX = 100_000
@@ -20,10 +20,12 @@ _UNFINISHED_MAX = 10_000
 class Try:
     """One try of a call, from its placement to its answer."""
 
-    def __init__(self, call: Any, plan: Plan, locations: Mapping[str, str], last_sink: str) -> None:
+    def __init__(
+        self, call: Any, context: CallContext, locations: Mapping[str, str], last_sink: str
+    ) -> None:
         #: The ``DagCall`` or ``SingleCall`` that can place the next try, and answer the caller.
         self.call = call
-        self.plan = plan
+        self.context = context
         #: The executor of each function, and that of the function which commits.
         self.locations = locations
         self.sink_location = locations[last_sink]
@@ -40,38 +42,38 @@ class Try:
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
-        self.news = SiblingNews()
+        self.status = BranchStatus()
 
     @property
     def work(self) -> str:
         """The name that all tries of the call have, and all calls with its caller's id."""
-        return self.plan.transaction_id if self.plan.fingerprint else str(self.call.call_id)
+        return self.context.transaction_id if self.context.fingerprint else str(self.call.call_id)
 
     def start(self) -> None:
         """Take note that the try has got its session tokens."""
         self.is_started = True
         self.started_at = time.monotonic()
 
-    def plan_of_successor(self) -> Optional[Plan]:
-        """Plan a try that cannot take effect beside this one. ``None`` if there is no such plan."""
-        plan = self.plan
+    def context_of_successor(self) -> Optional[CallContext]:
+        """Plan a try that cannot take effect beside this one. ``None`` if there is no such context."""
+        context = self.context
         if not self.is_started:
-            return plan
+            return context
         # The caller may have got an error, which says that the call has no effect.
         if self.commit_id == "":
             return None
         # The continuation may have started, and only a caller's id keeps it from starting twice.
-        if self.call.has_continuation and not plan.fingerprint:
+        if self.call.has_continuation and not context.fingerprint:
             return None
-        commit_id = plan.transaction_id or self.commit_id
+        commit_id = context.transaction_id or self.commit_id
         # This sink does not wait for the scheduler, so its commit may have outrun its announcement.
-        if not (commit_id or self.call.has_future or plan.asks_first):
+        if not (commit_id or self.call.has_future or context.needs_commit_permission):
             return None
-        return plan.leaving(self.news.merged)._replace(
-            transaction_id=commit_id or plan.successor_id,
-            is_in_doubt=plan.is_in_doubt or bool(commit_id),
-            unsent_result=plan.unsent_result or self.response,
-            deaths=plan.deaths + int(self.is_suspect),
+        return context.with_orphaned(self.status.merged)._replace(
+            transaction_id=commit_id or context.successor_id,
+            is_in_doubt=context.is_in_doubt or bool(commit_id),
+            unsent_result=context.unsent_result or self.response,
+            deaths=context.deaths + int(self.is_suspect),
             doubted_future=self.call.own_future,
         )
 
@@ -93,33 +95,33 @@ class Tries:
     def abandon(self, placed: Try) -> None:
         """Take the call away from a try. The try may still be alive, behind a broken network."""
         placed.is_abandoned = True
-        del self.running[placed.plan.try_name]
-        self._abandoned[placed.plan.try_name] = placed.work
+        del self.running[placed.context.try_name]
+        self._abandoned[placed.context.try_name] = placed.work
         if len(self._abandoned) > _ABANDONED_MAX:
             del self._abandoned[next(iter(self._abandoned))]
 
-    def note_news(self, try_name: str, frame: bytes) -> None:
+    def note_branch_status(self, try_name: str, frame: bytes) -> None:
         """Keep the news of a function, if this scheduler has placed its try."""
         placed = self.running.get(try_name)
-        merged = (placed.news if placed else SiblingNews()).add(frame)
+        merged = (placed.status if placed else BranchStatus()).add(frame)
         work = placed.work if placed else self._abandoned.get(try_name)
         if merged and work:
             self._members_of_work.setdefault(work, set()).update(merged)
             if len(self._members_of_work) > _UNFINISHED_MAX:
                 del self._members_of_work[next(iter(self._members_of_work))]
 
-    def news_of(self, try_name: str) -> SiblingNews:
+    def branch_status(self, try_name: str) -> BranchStatus:
         """Answer a function that asks about its siblings, and about other tries."""
         placed = self.running.get(try_name)
         if placed is None:
-            return SiblingNews(has_failed=self.is_abandoned(try_name))
-        placed.news.left = self._members_of_work.get(placed.work, set()) - placed.news.merged
-        return placed.news
+            return BranchStatus(has_failed=self.is_abandoned(try_name))
+        placed.status.orphaned = self._members_of_work.get(placed.work, set()) - placed.status.merged
+        return placed.status
 
     def end(self, try_name: str, has_committed: bool) -> Optional[Try]:
         """Forget a try that has answered. After an error, its caller may use the id again."""
         placed = self.running.pop(try_name, None)
-        if placed is not None and (has_committed or not placed.plan.fingerprint):
+        if placed is not None and (has_committed or not placed.context.fingerprint):
             self._members_of_work.pop(placed.work, None)
         return placed
 
@@ -127,12 +129,12 @@ class Tries:
         """Whether a try must neither commit nor answer."""
         return try_name in self._abandoned
 
-    def hand_back(self, plan: Plan) -> Optional[Plan]:
-        """End the try that asks for the next one with this plan. ``None`` if it has a successor."""
-        if self.is_abandoned(plan.try_name):
+    def hand_back(self, context: CallContext) -> Optional[CallContext]:
+        """End the try that asks for the next one with this context. ``None`` if it has a successor."""
+        if self.is_abandoned(context.try_name):
             return None
-        failed = self.running.pop(plan.try_name, None)
+        failed = self.running.pop(context.try_name, None)
         if failed is None:
             # Before its restart, this scheduler may have given the try a successor.
-            return plan._replace(transaction_id=plan.transaction_id or plan.successor_id)
-        return plan.leaving(failed.news.merged)
+            return context._replace(transaction_id=context.transaction_id or context.successor_id)
+        return context.with_orphaned(failed.status.merged)

@@ -6,11 +6,11 @@ from typing import Any, Callable, Iterable, List, Sequence
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
-from .._protocol.branch_status import SiblingNews
+from .._protocol.branch_status import BranchStatus
 from .._protocol.errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from .._protocol.future_keys import add_change
-from .._protocol.history import MemberDigest
 from .._protocol.session_tokens import UNTOLD, decode
+from .._protocol.try_summary import MemberDigest
 from .connection import Connection, Meanwhile
 
 _PUT, _TRANSACT = 3, 8
@@ -55,7 +55,7 @@ class Sidecar:
         #: Called with the name of a try, before members that concern a later try go to the store.
         self.on_merge: Callable[[str, Iterable[MemberDigest]], None] = lambda *_: None
         #: Gives the news of a try, among them what its other functions have merged.
-        self.news_of: Callable[[str], SiblingNews] = lambda _: SiblingNews()
+        self.branch_status: Callable[[str], BranchStatus] = lambda _: BranchStatus()
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0
         self._level_until = 0.0

@@ -2,8 +2,8 @@
 
 from typing import List
 
-from .._protocol.history import PARALLEL_WRITES, merged, overlaps
-from .._protocol.plan import RETRY, RUNNING, STATES, Handover
+from .._protocol.call_context import RETRY, RUNNING, STATES, Handover
+from .._protocol.try_summary import PARALLEL_WRITES, merged, overlaps
 
 
 def joined(branches: List[Handover]) -> Handover:
@@ -11,16 +11,16 @@ def joined(branches: List[Handover]) -> Handover:
     if len(branches) == 1:
         return branches[0]
     decisive = max(branches, key=lambda branch: STATES.index(branch.state))
-    history = merged([branch.history for branch in branches])
+    summary = merged([branch.summary for branch in branches])
     if decisive.state != RUNNING:
-        return decisive._replace(history=history)
-    for key, has_common_member in sorted(overlaps([branch.history for branch in branches]).items()):
-        # Branches that meet in a set cannot run in a row. Only a double claim fails them.
-        if has_common_member or key not in history.polled_sets:
+        return decisive._replace(summary=summary)
+    for key, has_common_member in sorted(overlaps([branch.summary for branch in branches]).items()):
+        # Branches that meet in a set cannot run serially. Only a double claim fails them.
+        if has_common_member or key not in summary.polled_sets:
             why = f"parallel branches update the set {key!r}"
-            return Handover(RETRY, text=why, history=history._replace(causes={PARALLEL_WRITES: key}))
+            return Handover(RETRY, text=why, summary=summary._replace(causes={PARALLEL_WRITES: key}))
     after = list(dict.fromkeys(token for branch in branches for token in branch.after))
     tokens = list(dict.fromkeys(token for branch in branches for token in branch.tokens))
     return Handover(
-        RUNNING, after, tokens, any(branch.has_written for branch in branches), history=history
+        RUNNING, after, tokens, any(branch.has_written for branch in branches), summary=summary
     )

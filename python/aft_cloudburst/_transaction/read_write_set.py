@@ -2,18 +2,18 @@
 
 from typing import FrozenSet, List, Sequence, Set
 
-from .._protocol.history import UNKNOWN_KEYS, History, digest_of
+from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of
 
-#: A loser reserves at most this many keys for each function.
+#: A conflicted call reserves at most this many keys for each function.
 _DIGESTS_MAX = 10_000
 #: Among the reads of a try, this says that it has read too many keys to list them.
 _ANY_KEY = -2
 
 
-class Footprint:
+class ReadWriteSet:
     """The lock of the transaction guards this object."""
 
-    def __init__(self, before: History) -> None:
+    def __init__(self, before: TrySummary) -> None:
         self._before = before
         self._read: Set[int] = set()
         self._written: Set[int] = set()

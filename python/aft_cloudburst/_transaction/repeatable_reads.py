@@ -17,9 +17,9 @@ _POLLS_MIN = 20
 class PlainValues:
     """The plain values that one function has inherited or read."""
 
-    def __init__(self, inherited: Mapping[str, bytes], patience_s: float) -> None:
+    def __init__(self, inherited: Mapping[str, bytes], timeout_s: float) -> None:
         self.serialized = dict(inherited)
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         #: For each key, the number of repeated reads and the time of the first one.
         self._reads: Dict[str, Tuple[int, float]] = {}
 
@@ -39,4 +39,4 @@ class PlainValues:
         now = time.monotonic()
         count, since = self._reads.get(key, (0, now))
         self._reads[key] = count + 1, since
-        return count >= _POLLS_MIN and now > since + self._patience_s
+        return count >= _POLLS_MIN and now > since + self._timeout_s

@@ -11,6 +11,7 @@ from typing import Any, Dict, List, Optional, Sequence
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
+from .._protocol.call_context import RUNNING, CallContext, Handover
 from .._protocol.errors import (
     Abandoned,
     AlreadyCommitted,
@@ -21,9 +22,8 @@ from .._protocol.errors import (
     TemporaryError,
 )
 from .._protocol.future_keys import add_change
-from .._protocol.history import OTHER_ID, UNKNOWN_KEYS, History, digest_of
-from .._protocol.plan import RUNNING, Handover, Plan
 from .._protocol.session_tokens import UNTOLD, Session, decode
+from .._protocol.try_summary import OTHER_ID, UNKNOWN_KEYS, TrySummary, digest_of
 from .._sidecar.connection import Meanwhile
 from .._sidecar.read_cache import Copies, versions_after
 from .._sidecar.requests import (
@@ -36,7 +36,7 @@ from .._sidecar.requests import (
     request_after,
     token_in,
 )
-from .read_write_set import Footprint
+from .read_write_set import ReadWriteSet
 from .repeatable_reads import PlainValues
 from .sets.sets import Sets
 
@@ -65,7 +65,7 @@ class Transaction:
     def __init__(
         self,
         sidecar: Sidecar,
-        plan: Plan,
+        context: CallContext,
         before: Handover,
         copies: Optional[Copies] = None,
         is_last: bool = True,
@@ -75,8 +75,8 @@ class Transaction:
         #: When the scheduler placed the try, in seconds on its wall clock. Only a DAG knows that.
         self.placed_at = float("inf")
         self._sidecar, self._before, self._is_last = sidecar, before, is_last
-        self._copies = copies if plan.may_use_copies and UNTOLD not in before.after else None
-        self.plan = plan
+        self._copies = copies if context.may_use_copies and UNTOLD not in before.after else None
+        self.context = context
         #: The session tokens of the commits that the call must read.
         self.after = before.after
         #: The commits that this function has made outside of the transaction.
@@ -88,10 +88,10 @@ class Transaction:
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
         self._is_forked = False
-        self._footprint = Footprint(before.history)
-        self.has_side_effects = before.history.has_side_effects
-        self._has_waited = before.history.has_waited
-        self._began_at = before.history.began_at
+        self._keys_used = ReadWriteSet(before.summary)
+        self.has_side_effects = before.summary.has_side_effects
+        self._has_waited = before.summary.has_waited
+        self._began_at = before.summary.began_at
         self._plain = self._inherited_values()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
@@ -99,7 +99,7 @@ class Transaction:
         self._commit_id = ""
         self._lock = threading.RLock()
         self._sets: Optional[Sets] = None
-        if before.history.has_sets or plan.left_members:
+        if before.summary.has_sets or context.orphaned_members:
             self._sets = self.sets
 
     @property
@@ -108,36 +108,36 @@ class Transaction:
         with self._lock:
             self._sets = self._sets or Sets(
                 self._sidecar,
-                self.plan,
-                self._before.history,
+                self.context,
+                self._before.summary,
                 self._function,
-                self._footprint,
+                self._keys_used,
                 self._lock,
             )
             return self._sets
 
-    def history(self, error: Optional[BaseException] = None) -> History:
+    def summary(self, error: Optional[BaseException] = None) -> TrySummary:
         """Say what the try has done so far, and why it has failed."""
-        before = self._before.history
-        history = History(
-            written=self._footprint.written,
-            read=self._footprint.read,
+        before = self._before.summary
+        summary = TrySummary(
+            written=self._keys_used.written,
+            read=self._keys_used.read,
             has_side_effects=self.has_side_effects,
             has_waited=self._has_waited,
             plain_values=dict(self._plain.serialized) if self._plain else {},
             causes=error.causes if isinstance(error, TemporaryError) else before.causes,
             began_at=self._began_at,
         )
-        return self._sets.added_to(history) if self._sets else history
+        return self._sets.added_to(summary) if self._sets else summary
 
     @property
     def is_branch(self) -> bool:
         """Whether another function of the call may run beside this one."""
-        return self.plan.has_branches and not self._is_last
+        return self.context.has_branches and not self._is_last
 
     def has_put(self, key: str) -> bool:
         """Whether the try may have written a key."""
-        return not self._footprint.unwritten([key])
+        return not self._keys_used.unwritten([key])
 
     def is_behind(self, entries: Dict[str, Any]) -> bool:
         """Whether this function prefers old versions, but has got one that is younger than its try."""
@@ -145,14 +145,14 @@ class Transaction:
 
     def follow_new_keys(self, entries: Dict[str, Any]) -> None:
         """Let a branch read on as if it had polled a key, if the key has appeared during the try."""
-        if self._before.history.began_at and self._has_version_after(self._began_at, entries):
+        if self._before.summary.began_at and self._has_version_after(self._began_at, entries):
             self.catch_up()
 
     def _has_version_after(self, moment: float, entries: Dict[str, Any]) -> bool:
         # After a disagreement, the branches must stay with the same versions.
-        if not self.is_branch or self._has_waited or self.plan.unstable_keys:
+        if not self.is_branch or self._has_waited or self.context.unstable_keys:
             return False
-        unwritten = self._footprint.unwritten(list(entries))
+        unwritten = self._keys_used.unwritten(list(entries))
         return any(entries[key].timestamp_ns > moment * 1e9 for key in unwritten)
 
     def catch_up(self) -> None:
@@ -177,14 +177,14 @@ class Transaction:
             if not self._attempt:
                 is_first = not self._tokens
                 response = self._ask(self._request())
-                if is_first and self.plan.fingerprint and response.id != self.plan.transaction_id:
+                if is_first and self.context.fingerprint and response.id != self.context.transaction_id:
                     self._look_for_released_commit()
-                if is_first and self.plan.doubted_future:
+                if is_first and self.context.doubted_future:
                     self._look_for_future()
 
     def read_unstable_keys(self) -> None:
         """Before the first function runs: read the keys about which the branches have disagreed."""
-        self.get(self.plan.unstable_keys, {})
+        self.get(self.context.unstable_keys, {})
 
     def share(self) -> Handover:
         """Before the first function runs: make the token from which all sources go on."""
@@ -197,12 +197,12 @@ class Transaction:
         """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
         with self._lock:
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
-            if self.plan.asks_first:
-                self._footprint.note_reads([key for key in keys if key not in found])
+            if self.context.needs_commit_permission:
+                self._keys_used.note_reads([key for key in keys if key not in found])
             if self._sets:
-                found.update(self._sets.read_held([key for key in keys if key not in found]))
+                found.update(self._sets.read_buffered([key for key in keys if key not in found]))
             if self._plain is not None:
-                found.update(self._plain.read(self._footprint.unwritten(keys)))
+                found.update(self._plain.read(self._keys_used.unwritten(keys)))
                 # Other executors may lack the value that this one knows.
                 known = {key: version for key, version in known.items() if version >= COMMITS_BEGIN}
             wanted = [key for key in keys if key not in found]
@@ -221,14 +221,14 @@ class Transaction:
         """Write a key."""
         with self._lock:
             # From now on, gets of the key must give this value.
-            if self._sets and key in self._sets.held:
+            if self._sets and key in self._sets.buffered:
                 self._sets.merge()
             if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
                 self.flush()
             self._waiting[key] = value
             self._waiting_bytes += len(value)
             self.has_written = True
-            self._footprint.note_write(key)
+            self._keys_used.note_write(key)
             is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
             if is_full or self._is_forked:
                 self.flush()
@@ -241,9 +241,9 @@ class Transaction:
         """Whether this function has found a set under a key."""
         return self._sets is not None and key in self._sets.seen
 
-    def at_stake(self) -> List[int]:
+    def conflict_keys(self) -> List[int]:
         """List the digests on which the schedulers judge a try with members. The store guards no set."""
-        return list(self.history().updated) if self._sets and self._sets.has_members else []
+        return list(self.summary().updated) if self._sets and self._sets.has_members else []
 
     def merge_members(self) -> None:
         """See `Sets.merge`."""
@@ -253,9 +253,9 @@ class Transaction:
     def check_members(self) -> None:
         """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
         if self._sets:
-            self._sets.check_left_members()
+            self._sets.check_orphaned_members()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.
-        if self.at_stake():
+        if self.conflict_keys():
             self.has_written = True
 
     def flush(self) -> None:
@@ -280,15 +280,17 @@ class Transaction:
             if any(key.startswith(_RESERVED) for key in self._waiting):
                 self.flush()
             # The reply to the commit may be lost, so the id must be known before.
-            new_id = "" if self._attempt or self.plan.transaction_id else self._sidecar.take_id()
+            new_id = "" if self._attempt or self.context.transaction_id else self._sidecar.take_id()
             if not new_id:
                 self.open()
-            self._commit_id = self.plan.transaction_id or new_id or self._attempt.partition(".")[0]
+            self._commit_id = self.context.transaction_id or new_id or self._attempt.partition(".")[0]
             return self._commit_id
 
     def forward_successor(self) -> None:
         """Make a successor of this try use the id of its commit, which the scheduler may not know."""
-        forward = Transaction(self._sidecar, Plan(transaction_id=self.plan.successor_id), Handover())
+        forward = Transaction(
+            self._sidecar, CallContext(transaction_id=self.context.successor_id), Handover()
+        )
         try:
             forward.prepare()
             forward.commit(
@@ -305,7 +307,7 @@ class Transaction:
             self.sets.before_fork()
             self._is_forked = self.has_written = True
             self._versions = None
-            self._footprint.note_update(UNKNOWN_KEYS)
+            self._keys_used.note_update(UNKNOWN_KEYS)
 
     def in_child(self) -> None:
         """Replace the lock, which a thread of the parent may have held."""
@@ -318,7 +320,7 @@ class Transaction:
             is_ending = self._is_over or self._commit_id
             if (self._attempt or self._tokens) and not is_ending:
                 self._ask(self._request())
-            elif not (is_ending or self.has_written or self.history().updated):
+            elif not (is_ending or self.has_written or self.summary().updated):
                 # A long function may report its progress in a set. So far, nothing can make it lose.
                 self.merge_members()
 
@@ -328,7 +330,7 @@ class Transaction:
             if self._sets:
                 self._sets.before_handover(self.has_written)
             # Branches can be joined only if they go on from one token.
-            needs_token = self.plan.has_branches or self.plan.transaction_id
+            needs_token = self.context.has_branches or self.context.transaction_id
             if self._attempt or self._waiting or (needs_token and not self._tokens):
                 self._seal()
             self._is_over = True
@@ -356,7 +358,7 @@ class Transaction:
             try:
                 token: bytes = self._ask(request, OUTCOME_S, meanwhile).token
             except (OutcomeUnknown, SidecarAway) as error:
-                self.plan = self.plan._replace(transaction_id=self._commit_id, is_in_doubt=True)
+                self.context = self.context._replace(transaction_id=self._commit_id, is_in_doubt=True)
                 raise OutcomeUnknown(str(error)) from None
             except Refused:
                 self._is_over = False
@@ -375,14 +377,14 @@ class Transaction:
 
     def _handover(self) -> Handover:
         return Handover(
-            RUNNING, self.after, self._tokens, self.has_written, None, self._versions, self.history()
+            RUNNING, self.after, self._tokens, self.has_written, None, self._versions, self.summary()
         )
 
     def _inherited_values(self) -> Optional[PlainValues]:
-        if not self.plan.unstable_keys:
+        if not self.context.unstable_keys:
             return None
         # The patience grows, so that also a long function with many reads of a key gets through.
-        return PlainValues(self._before.history.plain_values, patience_s=self.plan.failures**2)
+        return PlainValues(self._before.summary.plain_values, timeout_s=self.context.failures**2)
 
     def _seal(self) -> None:
         request = self._with_waiting(self._request())
@@ -426,7 +428,7 @@ class Transaction:
             # The token tells whether the call must read the store's log.
             request.attempt, request.fresh = _NO_ATTEMPT, False
             request.resume.tokens.extend(self._tokens)
-            request.resume.is_alone = self._is_last or self._has_waited or not self.plan.has_branches
+            request.resume.is_alone = self._is_last or self._has_waited or not self.context.has_branches
             # A join refuses overlapping updates only if their functions have names.
             if self.is_branch:
                 request.function.name = _step_name(self._function)
@@ -435,16 +437,16 @@ class Transaction:
             # The call that was waited for may have read commits which this node has not heard of.
             request.fresh = True
         # Under a new id, the commit needs no look at the store. And many calls have the token of copies.
-        if not self._tokens or (self._is_last and not self.plan.transaction_id):
+        if not self._tokens or (self._is_last and not self.context.transaction_id):
             request.begin.SetInParent()
             self._name(request)
         return request
 
     def _name(self, request: Any) -> None:
-        if self.plan.transaction_id:
+        if self.context.transaction_id:
             request.once.id, request.once.fingerprint = (
-                self.plan.transaction_id,
-                decode(self.plan.fingerprint),
+                self.context.transaction_id,
+                decode(self.context.fingerprint),
             )
 
     def _commit_request(self, result: bytes) -> Any:
@@ -453,18 +455,18 @@ class Transaction:
         request.commit.SetInParent()
         self._name(request)
         stored = request.commit.result
-        if self.plan.transaction_id and len(result) <= _RESULT_BYTES_MAX:
+        if self.context.transaction_id and len(result) <= _RESULT_BYTES_MAX:
             stored.format, stored.value = wire.RESULT_FORMAT_BYTES, result
-        elif self.plan.transaction_id:
+        elif self.context.transaction_id:
             stored.format = wire.RESULT_FORMAT_NOT_STORED
             request.steps.add().put.changes.add(
-                key=_result_key(self.plan), value=result, ttl_ms=_RESULT_TTL_MS
+                key=_result_key(self.context), value=result, ttl_ms=_RESULT_TTL_MS
             )
         return request
 
     def _ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
         response = self._sidecar.ask(request, timeout_s, meanwhile)
-        if self.plan.has_branches and not self._began_at:
+        if self.context.has_branches and not self._began_at:
             self._began_at = time.time()
         if response.replayed:
             if response.result.value.startswith(_FORWARD):
@@ -478,22 +480,22 @@ class Transaction:
 
     def _look_for_future(self) -> None:
         """End a call that has its answer. A call without writes leaves no outcome under its id."""
-        if has_value(self._sidecar.get([self.plan.doubted_future], is_fresh=True)[0]):
+        if has_value(self._sidecar.get([self.context.doubted_future], is_fresh=True)[0]):
             raise AlreadyCommitted(b"", None)
 
     def _look_for_released_commit(self) -> None:
         """Release 0.2.0 had other successors of an aborted id. Only its result tells of its commit."""
         # Inside of the attempt, the read would become a guard, which Anna refuses for this key.
-        result = large_result(self._sidecar, self.plan, self.after)
+        result = large_result(self._sidecar, self.context, self.after)
         if result is not None:
             raise AlreadyCommitted(b"", result)
 
 
-def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional[bytes]:
+def large_result(sidecar: Sidecar, context: CallContext, after: Sequence[str]) -> Optional[bytes]:
     """Read a result that has a key of its own. Release 0.2.0 has stored all results in that way."""
     request = request_after(after)
     request.reserved = True
-    add_get(request, [_result_key(plan)], ())
+    add_get(request, [_result_key(context)], ())
     entry = sidecar.ask(request).results[0].entries[0]
     return entry.value if entry.HasField("value") else None
 
@@ -505,5 +507,5 @@ def _step_name(function: str) -> str:
     return f"{function[:_NAME_CHARACTERS_MAX]}~{digest_of(function):x}"
 
 
-def _result_key(plan: Plan) -> str:
-    return f"_aft.cloudburst/{plan.name}"
+def _result_key(context: CallContext) -> str:
+    return f"_aft.cloudburst/{context.name}"

@@ -7,8 +7,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Dict, NamedTuple, Optional
 
+from .._protocol.call_context import CallContext
 from .._protocol.errors import UnknownCloudburst
-from .._protocol.plan import Plan
 from .compat import repair_serializer
 
 MASTER, AFT_SUPPORT = "master", "aft-support"
@@ -69,12 +69,14 @@ class Cloudburst(NamedTuple):
     serializer: Any
 
 
-def error_tuple(cloudburst: Cloudburst, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
+def error_tuple(
+    cloudburst: Cloudburst, context: CallContext, text: str, code: Optional[int] = None
+) -> bytes:
     """Serialize the tuple by which Cloudburst reports an error to a caller."""
     messages = cloudburst.messages
-    for key in sorted({key for key, _ in plan.left_members}):
+    for key in sorted({key for key, _ in context.orphaned_members}):
         _log.warning("the set %r keeps a member of a call that has failed", key)
-    text += "; the call may have taken effect" if plan.is_in_doubt else ""
+    text += "; the call may have taken effect" if context.is_in_doubt else ""
     response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
     result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))
     return result

@@ -1,7 +1,7 @@
 """The members that a try puts into sets.
 
 Anna merges sets outside of transactions, and never removes a member. So a try that may lose a conflict
-holds its members back until the schedulers let it commit. It merges them before that commit, so that a
+buffers its members until the schedulers let it commit. It merges them before that commit, so that a
 commit never lacks them.
 """
 
@@ -11,30 +11,30 @@ from typing import Any, Dict, Iterable, List, Set
 
 from ..._protocol import wire
 from ..._protocol.errors import Refused
-from ..._protocol.history import History, MemberDigest
+from ..._protocol.try_summary import MemberDigest, TrySummary
 from ..._sidecar.requests import Sidecar, has_value
 
 
 class Members:
     """The lock of the transaction guards this object."""
 
-    def __init__(self, sidecar: Sidecar, try_name: str, before: History) -> None:
+    def __init__(self, sidecar: Sidecar, try_name: str, before: TrySummary) -> None:
         self._try_name = try_name
         self._sidecar = sidecar
-        self.held: Dict[str, Set[bytes]] = {}
-        for key, member in before.held_members:
-            self.held.setdefault(key, set()).add(member)
+        self.buffered: Dict[str, Set[bytes]] = {}
+        for key, member in before.buffered_members:
+            self.buffered.setdefault(key, set()).add(member)
         self.merged = set(before.merged_members)
         #: The sets that this function has seen grow after their merge, and so has waited for.
         self.polled: Set[str] = set()
         #: This function's first ``Entry`` of each key that is a set, or may become one.
         self._first_reads: Dict[str, Any] = {}
 
-    def hold(self, key: str, members: Set[bytes]) -> bool:
+    def buffer(self, key: str, members: Set[bytes]) -> bool:
         """Keep members for the merge. Returns whether one of them is new to this try."""
-        held = self.held.setdefault(key, set())
-        is_new = not digests_of(key, members - held) <= self.merged
-        held.update(members)
+        buffered = self.buffered.setdefault(key, set())
+        is_new = not digests_of(key, members - buffered) <= self.merged
+        buffered.update(members)
         if is_new:
             self.polled.discard(key)
         return is_new
@@ -56,43 +56,43 @@ class Members:
         return bool(self._not_put(digests_of(key, appeared)))
 
     def merge(self) -> None:
-        """Give all held members to the store."""
-        for key, members in list(self.held.items()):
+        """Give all buffered members to the store."""
+        for key, members in list(self.buffered.items()):
             # A merge without an answer may take effect, too.
             digests = digests_of(key, members)
             self.merged.update(digests)
             self._sidecar.on_merge(self._try_name, digests)
             merge_lattice(self._sidecar, key, _set_of(members))
-            del self.held[key]
+            del self.buffered[key]
 
     def added_to(self, key: str, stored: Any) -> Any:
-        """Add the held members to the ``Entry`` that the store has for a key."""
-        message, lattice_type = _set_of(self.held[key]).serialize()
+        """Add the buffered members to the ``Entry`` that the store has for a key."""
+        message, lattice_type = _set_of(self.buffered[key]).serialize()
         if has_value(stored) and stored.lattice != lattice_type:
             return stored
         # Protobuf reads two messages in a row as one with the members of both.
         value = stored.value + message.SerializeToString()
         return wire.Entry(key=key, lattice=lattice_type, value=value)
 
-    def require(self, of_lost_tries: Iterable[MemberDigest]) -> None:
+    def require(self, orphaned: Iterable[MemberDigest]) -> None:
         """Raise ``Refused`` unless this try has put all the members that lost tries have left."""
-        for key, _ in self._not_put(of_lost_tries):
-            raise _left_in(key, "has not put it")
+        for key, _ in self._not_put(orphaned):
+            raise _orphaned_in(key, "has not put it")
 
-    def check_read(self, entries: Dict[str, Any], of_lost_tries: Iterable[MemberDigest]) -> None:
+    def check_read(self, entries: Dict[str, Any], orphaned: Iterable[MemberDigest]) -> None:
         """Raise ``Refused`` if this try would take the member of a lost one for that of another call."""
-        left = self._not_put(of_lost_tries)
-        for key in entries.keys() & {key for key, _ in left}:
-            if not left.isdisjoint(digests_of(key, members_in(entries[key]))):
-                raise _left_in(key, "reads it before its own put")
+        orphaned = self._not_put(orphaned)
+        for key in entries.keys() & {key for key, _ in orphaned}:
+            if not orphaned.isdisjoint(digests_of(key, members_in(entries[key]))):
+                raise _orphaned_in(key, "reads it before its own put")
 
     def _not_put(self, digests: Iterable[MemberDigest]) -> Set[MemberDigest]:
-        own = self.merged.union(*(digests_of(key, members) for key, members in self.held.items()))
+        own = self.merged.union(*(digests_of(key, members) for key, members in self.buffered.items()))
         # JSON has made lists of the pairs.
         return {(key, digest) for key, digest in digests} - own
 
 
-def _left_in(key: str, fault: str) -> Refused:
+def _orphaned_in(key: str, fault: str) -> Refused:
     return Refused(
         f"a failed try has sent a member to the set {key!r}, and the next try {fault}. "
         "The member stays, and the transaction has no effect; "

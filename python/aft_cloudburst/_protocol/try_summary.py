@@ -21,7 +21,7 @@ MemberDigest = Tuple[str, int]
 SetUpdate = Tuple[str, Optional[int], str]
 
 
-class History(NamedTuple):
+class TrySummary(NamedTuple):
     """The part of a handover that the sidecar's token does not show."""
 
     #: The digests of the keys that the try has put.
@@ -30,12 +30,12 @@ class History(NamedTuple):
     has_side_effects: bool = False
     #: Whether a function depends on a call that may have ended after this try began.
     has_waited: bool = False
-    #: The serialized ``Entry`` of each plain value that was read, if the plan keeps such values.
+    #: The serialized ``Entry`` of each plain value that was read, if the context keeps such values.
     plain_values: Mapping[str, bytes] = {}
     #: For each reason of a failure: its key, its function, or the id of `OTHER_ID`.
     causes: Mapping[str, str] = {}
     #: The members of sets that wait for the commit, and those in the store that concern a later try.
-    held_members: Sequence[Tuple[str, bytes]] = ()
+    buffered_members: Sequence[Tuple[str, bytes]] = ()
     merged_members: Sequence[MemberDigest] = ()
     #: The digests of the keys that the try has read. At read-atomic: only of sets and missing keys.
     read: FrozenSet[int] = frozenset()
@@ -48,7 +48,7 @@ class History(NamedTuple):
     @property
     def has_sets(self) -> bool:
         """Whether the rules of sets concern the next function. A forked child may have used one."""
-        known = self.held_members or self.merged_members or self.set_updates or self.polled_sets
+        known = self.buffered_members or self.merged_members or self.set_updates or self.polled_sets
         return bool(known) or UNKNOWN_KEYS in self.read
 
     @property
@@ -57,15 +57,15 @@ class History(NamedTuple):
         return self.written if UNKNOWN_KEYS in self.read else self.written & self.read
 
 
-def merged(branches: Sequence[History]) -> History:
-    """Unite the histories of the branches before a join."""
-    return History(
+def merged(branches: Sequence[TrySummary]) -> TrySummary:
+    """Unite the summaries of the branches before a join."""
+    return TrySummary(
         written=frozenset(digest for branch in branches for digest in branch.written),
         has_side_effects=any(branch.has_side_effects for branch in branches),
         has_waited=any(branch.has_waited for branch in branches),
         plain_values={key: entry for branch in branches for key, entry in branch.plain_values.items()},
         causes={reason: key for branch in branches for reason, key in branch.causes.items()},
-        held_members=tuple({member for branch in branches for member in branch.held_members}),
+        buffered_members=tuple({member for branch in branches for member in branch.buffered_members}),
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
         began_at=max(branch.began_at for branch in branches),
@@ -74,7 +74,7 @@ def merged(branches: Sequence[History]) -> History:
     )
 
 
-def overlaps(branches: Sequence[History]) -> Dict[str, bool]:
+def overlaps(branches: Sequence[TrySummary]) -> Dict[str, bool]:
     """Find the sets that parallel functions have updated. ``True``: two have claimed one member."""
     by_subject: Dict[Tuple[str, Optional[int]], Set[SetUpdate]] = {}
     known = [set(branch.set_updates) for branch in branches]

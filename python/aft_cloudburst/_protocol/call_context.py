@@ -10,28 +10,38 @@ from typing import Any, Dict, Iterable, Mapping, NamedTuple, Optional, Sequence,
 from . import wire
 from .backoff import pause_s
 from .errors import Refused
-from .history import (
+from .try_summary import (
     CONFLICT,
     EXECUTOR_DIED,
     FOREIGN_CHANGED,
     FRACTURED,
     OTHER_ID,
     PARALLEL_WRITES,
-    History,
     MemberDigest,
+    TrySummary,
 )
 
-_PLAN_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft6:"
+_CONTEXT_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft6:"
 #: The handover from a scheduler has only session tokens, with spaces in between.
 _START_PREFIX = b"aft start:"
 #: The newest protocol of pickle that Python 3.6 knows.
 _PICKLE = 4
 #: A loser has its keys reserved. It needs a pause only if it keeps losing to other programs.
-_LOSSES_WITHOUT_PAUSE = 3
+_CONFLICTS_WITHOUT_PAUSE = 3
 #: A loser may wait long for its turn. So it gets this many tries, also after the deadline.
-_LOSSES_MIN = 10
+_CONFLICTS_MIN = 10
 #: The call itself may end its executors, for example by its use of memory. It must not end them all.
 _DEATHS_MAX = 3
+#: The fields that travel under another name.
+_ON_WIRE = {
+    "needs_commit_permission": "asks_first",
+    "conflicts": "losses",
+    "first_conflict_at": "first_lost_at",
+    "is_serial": "is_in_a_row",
+    "serial_order": "row",
+    "orphaned_members": "left_members",
+}
+_OF_WIRE = {sent: name for name, sent in _ON_WIRE.items()}
 
 #: The source of the trigger that starts a source of a DAG.
 BEGIN = "BEGIN"
@@ -45,7 +55,7 @@ def transaction_id(*parts: str) -> str:
     return f"cloudburst-{hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]}-0"
 
 
-class Plan(NamedTuple):
+class CallContext(NamedTuple):
     """How one try of a call runs. The plan of a DAG travels in ``DagSchedule.client_id``."""
 
     #: Tells this try from all others. The first try of a DAG travels without it: see `named`.
@@ -84,27 +94,27 @@ class Plan(NamedTuple):
     #: The functions that run for each predecessor, until their result is valid.
     conditional: Sequence[str] = ()
     #: Whether also a call with a direct response waits for the schedulers before it commits.
-    asks_first: bool = False
+    needs_commit_permission: bool = False
     #: The future that an abandoned try may have written without a commit.
     doubted_future: str = ""
     #: How many tries may have ended an executor. After the first one, executors report each run.
     deaths: int = 0
     #: How many of the failures were conflicts, when the first one was, and the digests of their keys.
-    losses: int = 0
-    first_lost_at: float = 0.0
+    conflicts: int = 0
+    first_conflict_at: float = 0.0
     hot_keys: Sequence[int] = ()
     #: Whether the functions run one after the other, because branches have overlapped.
-    is_in_a_row: bool = False
+    is_serial: bool = False
     #: In that case: the functions in their order, each with those whose results it takes.
-    row: Sequence[Tuple[str, Sequence[str]]] = ()
+    serial_order: Sequence[Tuple[str, Sequence[str]]] = ()
     #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.
     unstable_keys: Sequence[str] = ()
     #: The members that failed tries have merged into sets.
-    left_members: Sequence[MemberDigest] = ()
+    orphaned_members: Sequence[MemberDigest] = ()
 
-    def named(self, schedule_id: str) -> "Plan":
+    def named(self, schedule_id: str) -> "CallContext":
         """Name a first try after its schedule, so that all calls of a DAG can share one encoded plan."""
-        return self if self.try_name else Plan._make((schedule_id, *self[1:]))
+        return self if self.try_name else CallContext._make((schedule_id, *self[1:]))
 
     @property
     def successor_id(self) -> str:
@@ -124,7 +134,7 @@ class Plan(NamedTuple):
     @property
     def follows_waits(self) -> bool:
         """Whether a waiting function may keep a turn or members from others, or wait for a sibling."""
-        return self.asks_first or self.has_branches
+        return self.needs_commit_permission or self.has_branches
 
     @property
     def may_follow_a_try(self) -> bool:
@@ -132,80 +142,80 @@ class Plan(NamedTuple):
         return bool(self.failures or self.fingerprint)
 
     def encode(self) -> str:
-        return _PLAN_PREFIX + json.dumps(self.set_fields())
+        return _CONTEXT_PREFIX + json.dumps(self.set_fields())
 
     def set_fields(self) -> Dict[str, Any]:
         """Give the fields that are not empty. Each schedule of a call has a copy of them."""
-        return {name: value for name, value in zip(self._fields, self) if value}
+        return {_ON_WIRE.get(name, name): value for name, value in zip(self._fields, self) if value}
 
     @staticmethod
     @functools.lru_cache(maxsize=64)
-    def decode(text: str) -> Optional["Plan"]:
-        """Read a plan. Returns ``None`` for any other text."""
+    def decode(text: str) -> Optional["CallContext"]:
+        """Read a context. Returns ``None`` for any other text."""
         try:
-            if text.startswith(_PLAN_PREFIX):
-                return Plan(**json.loads(text[len(_PLAN_PREFIX) :]))
+            if text.startswith(_CONTEXT_PREFIX):
+                return _context_of(json.loads(text[len(_CONTEXT_PREFIX) :]))
         except (ValueError, TypeError):
             pass
         return None
 
-    def leaving(self, members: Iterable[MemberDigest]) -> "Plan":
+    def with_orphaned(self, members: Iterable[MemberDigest]) -> "CallContext":
         """Add members that a failed try may have merged."""
         # JSON has made lists of the pairs.
-        left = {(key, digest) for key, digest in (*self.left_members, *members)}
-        return self._replace(left_members=sorted(left))
+        left = {(key, digest) for key, digest in (*self.orphaned_members, *members)}
+        return self._replace(orphaned_members=sorted(left))
 
-    def after_failure(self, history: History, deadline_s: float) -> Optional["Plan"]:
+    def after_failure(self, summary: TrySummary, deadline_s: float) -> Optional["CallContext"]:
         """Like `next_try`, with a cure for each cause. Raises ``Refused`` if there is no cure."""
-        causes = history.causes
-        plan = self.leaving(history.merged_members)
+        causes = summary.causes
+        context = self.with_orphaned(summary.merged_members)
         if EXECUTOR_DIED in causes:
-            plan = plan._replace(deaths=plan.deaths + 1)
+            context = context._replace(deaths=context.deaths + 1)
         if OTHER_ID in causes:
-            plan = plan._replace(transaction_id=causes[OTHER_ID], is_in_doubt=True)
+            context = context._replace(transaction_id=causes[OTHER_ID], is_in_doubt=True)
         disagreed = {causes[reason] for reason in (FOREIGN_CHANGED, FRACTURED) if causes.get(reason)}
         if disagreed:
             # A failure names only one key, and the same writer may change all plain values.
-            unstable = disagreed.union(plan.unstable_keys, history.plain_values)
-            plan = plan._replace(unstable_keys=sorted(unstable))
-        if PARALLEL_WRITES in causes and not plan.is_in_a_row:
-            return plan._after_overlap(history)
+            unstable = disagreed.union(context.unstable_keys, summary.plain_values)
+            context = context._replace(unstable_keys=sorted(unstable))
+        if PARALLEL_WRITES in causes and not context.is_serial:
+            return context._after_overlap(summary)
         # Branches that have disagreed twice may do so for ever beside a busy writer. A row cannot.
-        if FRACTURED in causes and self.unstable_keys and not self._obstacle_to_row(history):
-            plan = plan._replace(is_in_a_row=True)
+        if FRACTURED in causes and self.unstable_keys and not self._obstacle_to_serial(summary):
+            context = context._replace(is_serial=True)
         if CONFLICT in causes:
-            return plan._after_loss(history, deadline_s)
-        return plan.next_try(deadline_s)
+            return context._after_conflict(summary, deadline_s)
+        return context.next_try(deadline_s)
 
-    def _obstacle_to_row(self, history: History) -> str:
-        if history.has_side_effects:
+    def _obstacle_to_serial(self, summary: TrySummary) -> str:
+        if summary.has_side_effects:
             return "it has sent a message, or written a set or a key outside of its transaction"
         return "it has conditional branches" if self.conditional else ""
 
-    def _after_overlap(self, history: History) -> "Plan":
-        obstacle = self._obstacle_to_row(history)
+    def _after_overlap(self, summary: TrySummary) -> "CallContext":
+        obstacle = self._obstacle_to_serial(summary)
         if obstacle:
             raise Refused(
-                f"parallel branches update the key {history.causes[PARALLEL_WRITES]!r}, and the call "
+                f"parallel branches update the key {summary.causes[PARALLEL_WRITES]!r}, and the call "
                 f"cannot run again in a row, because {obstacle}; connect these functions in the DAG"
             )
-        return self._replace(is_in_a_row=True, failures=self.failures + 1, pause_s=0.0)
+        return self._replace(is_serial=True, failures=self.failures + 1, pause_s=0.0)
 
-    def _after_loss(self, history: History, deadline_s: float) -> Optional["Plan"]:
+    def _after_conflict(self, summary: TrySummary, deadline_s: float) -> Optional["CallContext"]:
         now = time.time()
-        first_lost_at = self.first_lost_at or now
-        losses = self.losses + 1
-        if losses >= _LOSSES_MIN and now >= first_lost_at + deadline_s:
+        first_conflict_at = self.first_conflict_at or now
+        conflicts = self.conflicts + 1
+        if conflicts >= _CONFLICTS_MIN and now >= first_conflict_at + deadline_s:
             return None
         return self._replace(
             failures=self.failures + 1,
-            losses=losses,
-            first_lost_at=first_lost_at,
-            hot_keys=sorted(history.written),
-            pause_s=pause_s(1) if losses > _LOSSES_WITHOUT_PAUSE else 0.0,
+            conflicts=conflicts,
+            first_conflict_at=first_conflict_at,
+            hot_keys=sorted(summary.written),
+            pause_s=pause_s(1) if conflicts > _CONFLICTS_WITHOUT_PAUSE else 0.0,
         )
 
-    def next_try(self, deadline_s: float) -> Optional["Plan"]:
+    def next_try(self, deadline_s: float) -> Optional["CallContext"]:
         """Plan the try after this one. Returns ``None`` if the call must give up."""
         now = time.time()
         first_failed_at = self.first_failed_at or now
@@ -215,7 +225,7 @@ class Plan(NamedTuple):
         if left_s <= 0 or self.deaths >= _DEATHS_MAX:
             return None
         failures = self.failures + 1
-        pause = min(pause_s(failures - self.losses, last_try_s), left_s)
+        pause = min(pause_s(failures - self.conflicts, last_try_s), left_s)
         return self._replace(
             failures=failures,
             first_failed_at=first_failed_at,
@@ -228,6 +238,10 @@ class Plan(NamedTuple):
     def giving_up(self, why: str) -> str:
         """Word the error after the last try."""
         return f"gave up after {self.failures + 1} tries: {why}"
+
+
+def _context_of(fields: Dict[str, Any]) -> CallContext:
+    return CallContext(**{_OF_WIRE.get(name, name): value for name, value in fields.items()})
 
 
 class Handover(NamedTuple):
@@ -244,13 +258,13 @@ class Handover(NamedTuple):
     text: Optional[str] = None
     #: The version of each key that the call has read, as long as copies could stand for its token.
     versions: Optional[Mapping[str, int]] = {}
-    history: History = History()
-    #: In a row: the results that later functions take, each as a serialized trigger.
+    summary: TrySummary = TrySummary()
+    #: In a serial run: the results that later functions take, each as a serialized trigger.
     results: Mapping[str, bytes] = {}
 
     def append_to(self, trigger: Any) -> None:
-        *others, history, results = self
-        fields = others, tuple(history), results
+        *others, summary, results = self
+        fields = others, tuple(summary), results
         trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(fields, _PICKLE))
 
     @staticmethod
@@ -267,8 +281,8 @@ class Handover(NamedTuple):
             return Handover(RUNNING, body[len(_START_PREFIX) :].decode().split())
         if body.startswith(_HANDOVER_PREFIX):
             # Cloudburst unpickles each other argument of the trigger, too.
-            others, history, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
-            return Handover._make((*others, History._make(history), results))
+            others, summary, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
+            return Handover._make((*others, TrySummary._make(summary), results))
         why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
         return Handover(FAILED, text=why)
 
@@ -276,13 +290,13 @@ class Handover(NamedTuple):
 class Note(NamedTuple):
     """The plan and the session tokens of the call of a single function."""
 
-    plan: Plan = Plan()
+    context: CallContext = CallContext()
     after: Sequence[str] = ()
 
     def encode(self) -> bytes:
         """Give the bytes to append to a ``FunctionCall``. They replace an earlier note."""
         encoded: bytes = wire.Note(
-            text=json.dumps([self.plan.set_fields(), self.after])
+            text=json.dumps([self.context.set_fields(), self.after])
         ).SerializeToString()
         return encoded
 
@@ -290,7 +304,7 @@ class Note(NamedTuple):
     def of(call: bytes) -> "Note":
         """Read the note of a serialized ``FunctionCall``. A call without one gives an empty note."""
         try:
-            plan, after = json.loads(wire.Note.FromString(call).text)
-            return Note(Plan(**plan), after)
+            context, after = json.loads(wire.Note.FromString(call).text)
+            return Note(_context_of(context), after)
         except (ValueError, TypeError):
             return Note()
