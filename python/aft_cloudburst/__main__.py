@@ -7,14 +7,17 @@ import sys
 from importlib import import_module
 
 from ._client.responses import set_default_timeout
-from ._executor.kvs_client import Outside, Store, replace_ipc_client
+from ._executor.kvs_client import Outside, Store
 from ._executor.serve import serve as serve_executor
 from ._protocol.errors import UnknownCloudburst
+from ._scheduler.admission.admission import Limits
 from ._scheduler.serve import serve as serve_scheduler
 from ._sidecar.requests import Sidecar
+from ._upstream.patches import IPC_CLIENT, supply_module
 from ._upstream.variants import load
 
 _ROLES = {"executor": serve_executor, "scheduler": serve_scheduler}
+_OF_SCHEDULER = "client_id", "future_lifetime", "backlog_calls", "backlog_mib"
 _DEADLINE_MAX_S = 3600
 _LIFETIME_MAX_S = 366 * 24 * 3600
 
@@ -27,7 +30,8 @@ def main(program: str = "python -m aft_cloudburst") -> None:
     options = _options(program)
     outside = Outside(options.outside_function, tuple(options.outside_prefix))
     store = Store(Sidecar(options.ipc_dir), options.deadline, outside)
-    replace_ipc_client(store)
+    # On the branch aft-support, the file of this module does not even parse.
+    supply_module(IPC_CLIENT, AnnaIpcClient=lambda *_: store)
     # Cloudburst's start script restarts an executor after each exit status but 1.
     try:
         cloudburst = load(options.role)
@@ -71,10 +75,9 @@ def _run_client(program: str) -> None:
 def _options(program: str) -> argparse.Namespace:
     parser = _parser(program)
     options = parser.parse_args()
-    if options.role == "executor" and options.client_id is not None:
-        parser.error("--client-id is an option of the scheduler")
-    if options.role == "executor" and options.future_lifetime is not None:
-        parser.error("--future-lifetime is an option of the scheduler")
+    for name in _OF_SCHEDULER if options.role == "executor" else ():
+        if getattr(options, name) is not None:
+            parser.error(f"--{name.replace('_', '-')} is an option of the scheduler")
     if options.role == "scheduler" and (options.outside_function or options.outside_prefix):
         parser.error("--outside-function and --outside-prefix are options of the executor")
     return options
@@ -133,7 +136,25 @@ def _parser(program: str) -> argparse.ArgumentParser:
         help="scheduler: how long the value of a future stays, unless the call names an output key "
         "(default: for ever)",
     )
+    parser.add_argument(
+        "--backlog-calls",
+        metavar="COUNT",
+        type=_count,
+        help=f"scheduler: when this many calls wait, new callers wait, too (default: {Limits().calls})",
+    )
+    parser.add_argument(
+        "--backlog-mib",
+        metavar="MIB",
+        type=_count,
+        help=f"scheduler: the same for the size of the waiting calls (default: {Limits().size >> 20})",
+    )
     return parser
+
+
+def _count(text: str) -> int:
+    if text.isdecimal() and int(text) > 0:
+        return int(text)
+    raise argparse.ArgumentTypeError("expected a whole number above 0")
 
 
 def _seconds(text: str, most: int = _DEADLINE_MAX_S) -> float:

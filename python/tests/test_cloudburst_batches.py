@@ -21,8 +21,9 @@ def schedule(triggers=(), kind=PLAIN):
     ids=["plain", "two triggers", "conditional"],
 )
 def test_the_arrival_of_a_schedule_ends_the_batches(arriving, size):
-    server = SimpleNamespace(BATCH_SIZE_MAX=20, DagSchedule=schedule)
+    server = SimpleNamespace(BATCH_SIZE_MAX=20)
     batches = BatchSize(server, CONDITIONAL)
+    server.DagSchedule = batches.checking(schedule)
     batches.follow([schedule(["a"])])
     # Cloudburst's loop parses a schedule, and then finds no further one.
     vars(server.DagSchedule()).update(vars(arriving))

@@ -11,6 +11,7 @@ from typing import Any
 
 from aft._wire import aft_pb2, anna_pb2, v1_pb2
 from aft_cloudburst._protocol import wire
+from aft_cloudburst._protocol.call_context import CallContext
 
 PACKAGE = Path(wire.__file__).parents[1]
 #: The other packages that each package may import.
@@ -66,3 +67,10 @@ def test_the_messages_are_those_of_the_proto_files() -> None:
     for name, number in vars(wire).items():
         if name.isupper() and isinstance(number, int):
             assert number == named(name), name
+
+
+def test_a_context_travels_as_one_flat_object():
+    sent = 'aft3:{"scheduler": "10.0.0.7", "row": [["a", []]], "losses": 2, "asks_first": true}'
+    context = CallContext.decode(sent)
+    assert (context.ids.scheduler, context.retry.conflicts) == ("10.0.0.7", 2)
+    assert context.encode() == sent

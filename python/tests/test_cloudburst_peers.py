@@ -26,10 +26,9 @@ class Scheduler:
     def __init__(self, ip, port):
         self.dags = {"shop": (SimpleNamespace(functions=[SimpleNamespace(name="pay")]), ())}
         self.unpinned = []
-        utils = SimpleNamespace(get_ip_set=lambda socket, exec_threads: {FIRST, SECOND})
-        self.server = SimpleNamespace(delete_dag=self._delete, sched_utils=utils, DAG_DELETE_PORT=port)
-        self.deployments = Deployments(self.server, SimpleNamespace(GenericResponse=Response), ip)
-        utils.get_ip_set(None, False)
+        server = SimpleNamespace(DAG_DELETE_PORT=port)
+        self.deployments = Deployments(server, SimpleNamespace(GenericResponse=Response), ip)
+        self.deployments.peers.noting_lists(lambda *_: {FIRST, SECOND})(None, False)
 
     def _delete(self, socket, dags, policy, call_counts):
         name = socket.recv_string()
@@ -38,7 +37,7 @@ class Scheduler:
         socket.send(b"ok" if dags.pop(name, None) else b"no such DAG")
 
     def serve(self, socket):
-        self.server.delete_dag(socket, self.dags, None, {"pay": 0})
+        self.deployments.noting_deletions(self._delete)(socket, self.dags, None, {"pay": 0})
 
     def delete(self, name):
         answers = []

@@ -12,13 +12,23 @@ import zmq
 from aft_cloudburst._executor.loading import surviving_errors
 from aft_cloudburst._executor.pins import Pinning
 from aft_cloudburst._protocol.pin_labels import LOADING, PIN, Label, label_of, new_pin_id
+from aft_cloudburst._scheduler.membership import Membership
 from aft_cloudburst._scheduler.pins.deployments import Deployments
 from aft_cloudburst._scheduler.pins.peers import FORWARDED
-from aft_cloudburst._scheduler.pins.placement import avoiding, pin_elsewhere
-from aft_cloudburst._scheduler.presence import Presence
+from aft_cloudburst._scheduler.pins.policy import SidecarAwarePolicy
 from aft_cloudburst._upstream.compat import warning_of_lost_objects
 
 EXECUTOR = ("127.0.0.1", 0)
+
+
+def policy_with(membership, deployments, **members):
+    """The adapter's policy over one of Cloudburst that has these members."""
+    base = type(
+        "Policy",
+        (),
+        {name: staticmethod(one) if callable(one) else one for name, one in members.items()},
+    )
+    return type("Policy", (SidecarAwarePolicy, base), {})(membership, deployments)
 
 
 @pytest.mark.parametrize(
@@ -30,14 +40,12 @@ EXECUTOR = ("127.0.0.1", 0)
     ids=["lost pin", "reports from before the pin"],
 )
 def test_only_a_pin_that_stays_unreported_is_forgotten(monkeypatch, reports, locations):
-    policy = SimpleNamespace(
-        function_locations={"pay": [EXECUTOR]},
-        local=False,
-        pick_executor=None,
-        pin_function=None,
-        process_status=lambda status: None,
-    )
-    avoiding(policy, Presence(), Deployments(None, None))
+    members = {
+        "function_locations": {"pay": [EXECUTOR]},
+        "local": False,
+        "process_status": lambda _: None,
+    }
+    policy = policy_with(Membership(time.monotonic), Deployments(None, None), **members)
     for now, functions in reports:
         status = SimpleNamespace(ip=EXECUTOR[0], tid=EXECUTOR[1], functions=functions)
         with monkeypatch.context() as patch:
@@ -58,27 +66,32 @@ class Scheduler:
     """Cloudburst's loop that pins a function, on its executors in turn. The first pins time out."""
 
     def __init__(self, executors, time_outs, on_wait=lambda executor: None):
-        self.presence, self.asked, self.sent = Presence(), [], []
+        self.now, self.asked, self.sent = 0, [], []
+        self.membership = Membership(lambda: self.now)
         self._executors, self._time_outs, self._on_wait = executors, time_outs, on_wait
         self.answers, self.pins = [lambda _: b"ok"], collections.defaultdict(list)
         utils = SimpleNamespace(
             get_pin_address=lambda _, tid: f"pin {tid}",
             get_unpin_address=lambda _, tid: f"unpin {tid}",
-            get_ip_set=None,
         )
-        self.server = SimpleNamespace(sched_utils=utils, delete_dag=lambda *_: None)
-        self.policy = SimpleNamespace(
+        messages = SimpleNamespace(GenericResponse=lambda **_: SimpleNamespace(SerializeToString=bytes))
+        self.deployments = Deployments(SimpleNamespace(sched_utils=utils), messages)
+        self.policy = policy_with(
+            self.membership,
+            self.deployments,
+            local=False,
             function_locations={},
             unpinned_cpu_executors=set(executors),
             pin_accept_socket=SimpleNamespace(recv=self._receive),
             pusher_cache=SimpleNamespace(get=self._pusher),
-            pick_executor=None,
             pin_function=self._pin,
-            process_status=None,
             discard_dag=lambda *_: None,
         )
-        messages = SimpleNamespace(GenericResponse=lambda **_: SimpleNamespace(SerializeToString=bytes))
-        avoiding(self.policy, self.presence, Deployments(self.server, messages))
+
+    def kill(self, location):
+        self.membership.note_report(location, b"socket", True)
+        self.now += 2
+        self.membership.find_deaths(lambda _: False)
 
     def _pusher(self, address):
         return SimpleNamespace(
@@ -109,26 +122,26 @@ class Scheduler:
     def delete(self, request):
         dags = {"shop": (SimpleNamespace(functions=[SimpleNamespace(name="pay")]), ())}
         socket = SimpleNamespace(recv_string=lambda: request, send=lambda _: None)
-        self.server.delete_dag(socket, dags, self.policy, {})
+        self.deployments.noting_deletions(lambda *_: None)(socket, dags, self.policy, {})
 
 
 @pytest.mark.parametrize("dies", [False, True])
 def test_a_pin_is_sent_again_only_while_an_executor_lives(dies):
-    scheduler = Scheduler([EXECUTOR], 2, lambda asked: dies and scheduler.presence.note_death(asked))
+    scheduler = Scheduler([EXECUTOR], 2, lambda asked: dies and scheduler.kill(asked))
     assert (scheduler.pin(), len(scheduler.asked)) == ((False, 1) if dies else (True, 3))
 
 
 def test_a_pin_fails_after_it_has_killed_three_executors():
     def restart(asked):
-        scheduler.presence.note_death(asked)
-        scheduler.presence.note(asked, b"socket")
+        scheduler.kill(asked)
+        scheduler.membership.note_report(asked, b"socket", True)
 
     scheduler = Scheduler([EXECUTOR], 100, restart)
     assert (scheduler.pin(), len(scheduler.asked)) == (False, 3)
     dag = SimpleNamespace(
         name="shop", functions=[SimpleNamespace(name="pay", gpu=False, batching=False)]
     )
-    pin_elsewhere(scheduler.policy, scheduler.presence, dag)
+    scheduler.policy.pin_elsewhere(dag)
     assert len(scheduler.asked) == 3
 
 

@@ -1,96 +1,185 @@
-"""When a scheduler lets a duplicate replace the running call."""
-
-import types
+"""In which order a scheduler runs duplicates and conflicted calls, and which futures it expects."""
 
 import pytest
 
-from aft_cloudburst._scheduler import duplicates as _duplicates
-from aft_cloudburst._scheduler import liveness as _liveness
+from aft_cloudburst._protocol.call_context import CallContext, CallId, RetryState
+from aft_cloudburst._scheduler.admission.admission import Admission, Limits
+from aft_cloudburst._scheduler.admission.call import Call
+from aft_cloudburst._scheduler.admission.key_reservations import CLAIMS_KEPT_S
+from aft_cloudburst._scheduler.membership import Membership
 
 DEADLINE_S = 60
 
 
+class Named(Call):
+    """Each letter is an executor. A try takes the first replica of each function."""
+
+    def __init__(self, name, context, functions="a"):
+        super().__init__(name, name, context, name, 1000)
+        self.functions = functions.split()
+
+    def replicas(self):
+        return self.functions
+
+
 class Scheduler:
-    """Each letter is an executor, whose socket has the same name."""
+    def __init__(self, limits):
+        self.now, self.calls = 0.0, {}
+        self.admission = Admission(DEADLINE_S, limits, lambda: self.now, 0.5)
+        self.membership = Membership(lambda: self.now)
 
-    def __init__(self):
-        self.now, self.closed, self.tests = 0.0, set(), 0
-        self.liveness = _liveness.Liveness(self._is_connected)
-        self.duplicates = _duplicates.Duplicates(self.liveness, DEADLINE_S)
+    def enter(self, name, context, functions="a"):
+        self.calls[name] = Named(name, context, functions)
+        self.admission.enter(self.calls[name])
 
-    def call(self, **placed):
-        for name, executors in placed.items():
-            self.duplicates.admit(self.duplicates.copy("id", name, list(executors), name))
+    def call(self, **functions_by_name):
+        for name, functions in functions_by_name.items():
+            self.enter(name, CallContext(CallId(transaction_id="id", fingerprint="same")), functions)
 
-    def started_within(self, seconds, reporting):
+    def conflicted(self, puts=(), **updates_by_name):
+        for name, keys in updates_by_name.items():
+            retry = RetryState(failures=1, conflicts=1, written=[*keys, *puts], reserved=keys)
+            self.enter(name, CallContext(retry=retry))
+
+    def end(self, name):
+        self.admission.end(self.calls[name])
+        return self.started()
+
+    def started(self):
+        calls = list(iter(self.admission.take_next, None))
+        for call in calls:
+            self.admission.place(call, call.call_id, [some[0] for some in call.functions], True)
+        return [call.call_id for call in calls]
+
+    def started_within(self, seconds, reporting=""):
         started = []
-        for _ in range(seconds * 8):
-            self.now += 1 / 8
+        for _ in range(int(seconds * 4)):
+            self.now += 1 / 4
             for executor in reporting:
-                self.liveness.note(executor, executor.encode())
-            started += self.duplicates.due()
+                self.membership.note_report(executor, executor.encode(), True)
+            self.membership.find_deaths(lambda _: True)
+            self.admission.expire()
+            self.admission.release_duplicates(self.membership.silent)
+            started += self.started()
         return started
 
-    def _is_connected(self, socket):
-        self.tests += 1
-        return socket not in self.closed
+    def must_yield(self, written, name=None):
+        ticket = self.calls[name].context.retry.ticket if name else 0
+        return self.admission.reservations.conflict_of(written, ticket) is not None
 
 
 @pytest.fixture
-def scheduler(monkeypatch):
-    made = Scheduler()
-    for module in (_duplicates, _liveness):
-        monkeypatch.setattr(module, "time", types.SimpleNamespace(monotonic=lambda: made.now))
+def scheduler():
+    made = Scheduler(Limits())
     made.started_within(10, reporting="abc")
     return made
 
 
-def test_a_new_executor_has_time_for_its_first_report(scheduler):
-    scheduler.call(first="an", second="an", third="ab")
-    assert scheduler.started_within(2, reporting="ab") == []
-    assert scheduler.started_within(30, reporting="abn") == []
-    scheduler.duplicates.ended("id", "first")
-    assert scheduler.started_within(1, reporting="abn") == ["second"]
-
-
-def test_an_executor_that_never_reports_holds_up_no_duplicate(scheduler):
-    scheduler.call(first="n", second="n")
-    assert scheduler.started_within(4, reporting="") == ["second"]
+def test_duplicates_run_in_their_order(scheduler):
+    scheduler.call(first="a", second="a", third="a")
+    assert scheduler.started_within(30, reporting="a") == ["first"]
+    assert [scheduler.end("first"), scheduler.end("second")] == [["second"], ["third"]]
 
 
 def test_duplicates_that_need_a_silent_executor_wait_until_the_deadline(scheduler):
-    scheduler.call(first="ab", second="ab", third="cb")
-    assert scheduler.started_within(DEADLINE_S - 1, reporting="ac") == []
-    assert scheduler.tests < DEADLINE_S
+    scheduler.call(first="a b", second="a b", third="c b")
+    assert scheduler.started_within(DEADLINE_S - 1, reporting="ac") == ["first"]
     assert scheduler.started_within(2, reporting="ac") == ["second"]
     assert scheduler.started_within(2 * DEADLINE_S - 2, reporting="ac") == []
     assert scheduler.started_within(2, reporting="ac") == ["third"]
 
 
-def test_duplicates_on_a_dead_machine_do_not_delay_a_healthy_one(scheduler):
-    scheduler.call(first="a", second="b", third="c")
-    assert scheduler.started_within(4, reporting="c") == ["third"]
-
-
-def test_a_duplicate_on_other_executors_overtakes_and_gets_twice_the_time(scheduler):
-    scheduler.call(first="a", second="a", third="b", fourth="c")
-    assert scheduler.started_within(4, reporting="bc") == ["third"]
-    assert scheduler.started_within(5, reporting="ac") == []
-    assert scheduler.started_within(2, reporting="ac") == ["second"]
-
-
-def test_a_closed_connection_ends_the_wait(scheduler):
-    scheduler.call(first="ab", second="ab")
-    assert scheduler.started_within(10, reporting="a") == []
-    scheduler.closed.add(b"b")
-    assert scheduler.started_within(2, reporting="a") == ["second"]
-
-
-@pytest.mark.parametrize("silent_s", [0, 4])
-def test_a_restart_ends_the_wait_at_once(scheduler, silent_s):
-    scheduler.started_within(silent_s, reporting="a")
-    scheduler.call(first="ab", second="ab")
-    scheduler.liveness.note("b", b"another socket")
-    assert scheduler.duplicates.due() == ["second"]
-    scheduler.call(third="ab", fourth="ab")
+def test_a_duplicate_with_a_healthy_replica_overtakes_and_gets_twice_the_time(scheduler):
+    scheduler.call(first="ab", second="ba", third="ab")
+    assert scheduler.started_within(4, reporting="b") == ["first", "second"]
+    assert scheduler.started_within(5, reporting="a") == []
     assert scheduler.started_within(2, reporting="a") == ["third"]
+
+
+def test_a_duplicate_does_not_replace_a_call_that_waits_for_its_retry(scheduler):
+    scheduler.call(first="a", second="a")
+    scheduler.started()
+    first = scheduler.calls["first"]
+    scheduler.admission.retry(first, first.context.with_retry(failures=1, pause_s=3 * DEADLINE_S))
+    assert scheduler.started_within(3 * DEADLINE_S + 1, reporting="a") == ["first"]
+
+
+@pytest.mark.parametrize("is_found_dead", [False, True])
+def test_a_restart_counts_as_one_death(scheduler, is_found_dead):
+    membership = scheduler.membership
+    scheduler.now += 2
+    if is_found_dead:
+        assert membership.find_deaths(lambda socket: socket != b"a") == {"a"} == membership.dead
+    assert membership.note_report("a", b"another socket", True) != is_found_dead
+    assert (membership.count_deaths()["a"], membership.dead, membership.away) == (1, set(), {})
+
+
+def test_no_call_overtakes_an_older_one_that_waits_for_its_key(scheduler):
+    scheduler.conflicted(first=[1], both=[1, 2], last=[2], unrelated=[3])
+    assert scheduler.started() == ["first", "unrelated"]
+    assert [scheduler.end("first"), scheduler.end("both")] == [["both"], ["last"]]
+
+
+def test_only_younger_calls_on_a_reserved_key_yield(scheduler):
+    scheduler.conflicted(puts=[3], old=[1], young=[2])
+    assert scheduler.started() == ["old", "young"]
+    assert scheduler.must_yield([2])
+    assert scheduler.must_yield([1, 2], "young")
+    assert not scheduler.must_yield([1, 2], "old")
+    assert not scheduler.must_yield([3])
+
+
+def test_calls_that_only_put_a_key_share_their_turn(scheduler):
+    scheduler.conflicted(first=[1])
+    scheduler.conflicted(puts=[1], second=[], third=[])
+    scheduler.conflicted(last=[1])
+    assert scheduler.started() == ["first"]
+    assert [scheduler.end(name) for name in ("first", "second", "third")] == [
+        ["second", "third"],
+        [],
+        ["last"],
+    ]
+
+
+def test_a_hung_call_loses_its_turn(scheduler):
+    scheduler.conflicted(hung=[1], waiting=[1])
+    assert scheduler.started_within(DEADLINE_S - 1) == ["hung"]
+    assert scheduler.started_within(2) == ["waiting"]
+
+
+def test_the_claim_of_a_silent_scheduler_expires(scheduler):
+    scheduler.admission.note_claims(b"other", {1: 7.25})
+    scheduler.conflicted(later=[1])
+    assert scheduler.started_within(CLAIMS_KEPT_S - 0.5) == []
+    assert scheduler.started_within(1) == ["later"]
+
+
+@pytest.mark.parametrize("limits", [Limits(calls=2), Limits(size=2000)])
+def test_only_calls_without_executors_fill_the_backlog(limits):
+    scheduler = Scheduler(limits)
+    scheduler.conflicted(first=[1], second=[1], third=[1])
+    assert (scheduler.started(), scheduler.admission.is_full) == (["first"], True)
+    assert (scheduler.end("first"), scheduler.admission.is_full) == (["second"], False)
+
+
+def test_a_future_is_coming_unless_its_call_waits_for_a_cycle(scheduler):
+    awaited = {
+        "map": [],
+        "reduce": ["map"],
+        "total": ["reduce", "missing"],
+        "hen": ["egg", "map"],
+        "egg": ["hen"],
+        "chick": ["egg"],
+    }
+    for name in awaited:
+        scheduler.enter(name, CallContext())
+    scheduler.started()
+    for name, keys in awaited.items():
+        scheduler.admission.suspend(scheduler.calls[name], keys)
+    futures = scheduler.admission.futures
+    assert futures.coming([*awaited, "missing"], is_polling=False) == ["map", "reduce", "total"]
+    assert futures.coming(awaited, is_polling=True) == ["map"]
+    scheduler.admission.note_blocked("a", [scheduler.calls["map"]])
+    assert futures.coming(awaited, is_polling=True) == []
+    scheduler.end("map")
+    assert futures.coming(["map"], is_polling=False) == []

@@ -10,12 +10,13 @@ import importlib.abc
 import importlib.machinery
 import sys
 import warnings
-from typing import Any
+from typing import Any, Callable
 
 from .._protocol.backoff import poll
 from .._protocol.control import PUT_OBJECT, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
-from .._upstream.anna_failover import change_client, list_for_fill
+from .._upstream import patches
+from .._upstream.anna_failover import list_for_fill, with_failover
 from .._upstream.compat import repair_serializer
 from .responses import with_own_response
 
@@ -48,8 +49,18 @@ class _Loader(importlib.machinery.SourceFileLoader):
 
 
 def _change(module: Any) -> None:
-    original = module.CloudburstConnection.put_object
+    patches.check(patches.CLIENT)
+    patches.apply(
+        patches.CLIENT,
+        {
+            "AnnaTcpClient": with_failover,
+            "CloudburstConnection.call_dag": functools.partial(with_own_response, module),
+            "CloudburstConnection.put_object": functools.partial(_committing, module),
+        },
+    )
 
+
+def _committing(module: Any, original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def put_object(connection: Any, key: str, value: Any) -> Any:
         if isinstance(value, set):
@@ -59,9 +70,7 @@ def _change(module: Any) -> None:
             return original(connection, key, value)
         return {key: True}
 
-    module.CloudburstConnection.put_object = put_object
-    module.CloudburstConnection.call_dag = with_own_response(module)
-    change_client(module)
+    return put_object
 
 
 def _list_once(connection: Any, key: str) -> None:

@@ -22,12 +22,11 @@ def set_default_timeout(timeout_s: float) -> None:
     _default_timeout_s = timeout_s
 
 
-def with_own_response(module: Any) -> Callable[..., Any]:
+def with_own_response(module: Any, original: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap ``call_dag`` of Cloudburst's client, so that it skips the responses of other calls.
 
     The wrapper also takes ``response_timeout``: how many seconds it waits for a direct response.
     """
-    original = module.CloudburstConnection.call_dag
 
     @functools.wraps(original)
     def call_dag(connection: Any, *arguments: Any, **named: Any) -> Any:

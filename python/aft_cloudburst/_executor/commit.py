@@ -1,15 +1,24 @@
 """The end of a call: its commit, and what the caller gets."""
 
 import logging
-from typing import Callable, Optional
+import time
+from typing import Callable, Optional, Sequence
 
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
-from .._protocol.control import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, YIELD, Intent
-from .._protocol.errors import Abandoned, OutcomeUnknown, Refused, TemporaryError, as_plain_errors
+from .._protocol.control import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, Conflict, Intent
+from .._protocol.errors import (
+    Abandoned,
+    OutcomeUnknown,
+    Refused,
+    TemporaryError,
+    Yielded,
+    as_plain_errors,
+)
 from .._protocol.future_keys import may_be_plain
+from .._protocol.retry_policy import RetryPolicy
 from .._protocol.session_tokens import encode
-from .._protocol.try_summary import CONFLICT
+from .._protocol.try_summary import TrySummary
 from .._sidecar.requests import Sidecar
 from .._transaction.transaction import Transaction
 from .._upstream.variants import Cloudburst, error_tuple
@@ -23,15 +32,16 @@ _log = logging.getLogger("aft_cloudburst")
 class Answers:
     """Lets no caller learn of a commit before the schedulers do."""
 
-    def __init__(self, cloudburst: Cloudburst, sidecar: Sidecar, link: Link) -> None:
+    def __init__(self, cloudburst: Cloudburst, sidecar: Sidecar, link: Link, deadline_s: float) -> None:
+        self._policy = RetryPolicy(deadline_s)
         self._cloudburst = cloudburst
         self._sidecar = sidecar
-        self._link = link
+        self.link = link
 
     def commit_future(self, transaction: Transaction, key: str, result: bytes, is_new: bool) -> None:
         """End a call with the value of its future. ``is_new``: no other call can have this key."""
         has_other_writes = transaction.has_written
-        needs_commit = has_other_writes or transaction.context.transaction_id
+        needs_commit = has_other_writes or transaction.context.ids.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
             transaction.merge_members()
             self._put_alone(transaction.context, key, result)
@@ -52,11 +62,11 @@ class Answers:
             self._wait_for_permission(transaction, name)
             transaction.merge_members()
             # Only a caller who repeats the call can ask for the result under another key.
-            stored = result if transaction.context.fingerprint else b""
+            stored = result if transaction.context.ids.fingerprint else b""
             token = transaction.commit(stored, key, has_other_writes, is_guarded)
-            ended_try = transaction.context.try_name
+            ended_try = transaction.context.ids.try_name
         finally:
-            self._link.tell_outcome(name, token, ended_try)
+            self.link.tell_outcome(name, token, ended_try)
 
     def _announce(
         self, transaction: Transaction, commit_id: str, takes_turns: bool, response: Optional[str] = None
@@ -64,12 +74,12 @@ class Answers:
         context = transaction.context
         written = list(transaction.summary().written) if takes_turns else []
         conflict_keys = transaction.conflict_keys()
-        return self._link.announce(
+        return self.link.announce(
             Intent(
-                context.try_name,
+                context.ids.try_name,
                 commit_id,
                 written,
-                context.first_conflict_at,
+                context.retry.ticket,
                 response,
                 conflict_keys,
             )
@@ -78,27 +88,28 @@ class Answers:
     def _wait_for_permission(self, transaction: Transaction, name: bytes) -> None:
         """Return when no other try of the call can take effect beside this commit."""
         context = transaction.context
-        decisions = self._link.wait_until_noted(name)
+        decisions = self.link.wait_until_noted(name)
         if ABANDONED in decisions:
             raise Abandoned
-        if YIELD in decisions:
-            raise TemporaryError("another call updates one of the same keys", CONFLICT)
-        is_id_known = GRANTED in decisions or context.transaction_id
-        if context.scheduler and not is_id_known:
+        conflict = Conflict.among(decisions)
+        if conflict is not None:
+            raise Yielded(_key_of(conflict, transaction.summary()))
+        is_id_known = GRANTED in decisions or context.ids.transaction_id
+        if context.ids.scheduler and not is_id_known:
             transaction.forward_successor()
 
     def _put_alone(self, context: CallContext, key: str, result: bytes) -> None:
         """Write the future of a call without writes. A new try could give it a second value."""
         try:
-            self._link.tell_commit(self._sidecar.put_future(key, result))
+            self.link.tell_commit(self._sidecar.put_future(key, result))
         except TemporaryError as error:
             self._put_elsewhere(context, key, result, error)
 
     def _put_elsewhere(
         self, context: CallContext, key: str, value: bytes, error: Exception, kind: bytes = PUT
     ) -> None:
-        if isinstance(error, Refused) or not self._link.put_elsewhere(
-            context.scheduler, key, value, kind
+        if isinstance(error, Refused) or not self.link.put_elsewhere(
+            context.ids.scheduler, key, value, kind
         ):
             _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 
@@ -106,7 +117,7 @@ class Answers:
         self, transaction: Transaction, result: bytes, send: Callable[[], None]
     ) -> None:
         """End a call whose result goes into a message."""
-        is_stored = bool(transaction.context.transaction_id)
+        is_stored = bool(transaction.context.ids.transaction_id)
         is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
         needs_commit_permission = transaction.context.needs_commit_permission
         is_guarded = transaction.has_written and self._sidecar.has_isolation()
@@ -130,66 +141,64 @@ class Answers:
             # A commit that needs no permission is announced while the sidecar works, which saves a trip.
             meanwhile = None if needs_commit_permission else announce
             token = transaction.commit(result, "", transaction.has_written, is_guarded, meanwhile)
-            if not needs_commit_permission and ABANDONED in self._link.wait_until_noted(name):
+            if not needs_commit_permission and ABANDONED in self.link.wait_until_noted(name):
                 raise Abandoned
             # The answer may overtake the token, since the announcement makes new calls wait for that.
             send()
-            ended_try = transaction.context.try_name
+            ended_try = transaction.context.ids.try_name
         except OutcomeUnknown:
             if not is_stored:
-                transaction.context = transaction.context._replace(unsent_result=encode(result))
+                transaction.context = transaction.context.with_retry(unsent_result=encode(result))
             raise
         finally:
             if name:
-                self._link.tell_outcome(name, token, ended_try)
+                self.link.tell_outcome(name, token, ended_try)
 
     def put(self, context: CallContext, key: str, value: bytes, replaces: bool = True) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
         try:
-            after = self._link.ask_for_session()
-            self._link.tell_commit(self._sidecar.put(key, value, after, replaces).token)
+            after = self.link.ask_for_session()
+            self.link.tell_commit(self._sidecar.put(key, value, after, replaces).token)
         except (TemporaryError, Refused) as error:
             self._put_elsewhere(context, key, value, error, PUT if replaces else PUT_IF_MISSING)
 
     def error(self, context: CallContext, text: str, code: Optional[int] = None) -> Optional[bytes]:
         """Keep the call from running again, and give its error tuple. ``None`` if that is too late."""
-        name = self._link.announce(Intent(context.try_name))
-        self._link.tell_outcome(name, b"")
-        if ABANDONED in self._link.wait_until_noted(name):
+        name = self.link.announce(Intent(context.ids.try_name))
+        self.link.tell_outcome(name, b"")
+        if ABANDONED in self.link.wait_until_noted(name):
             return None
         # A scheduler that this executor cannot reach may give the call to another one.
-        if self._link.is_silent(context.scheduler):
-            context = context._replace(is_in_doubt=True)
+        if self.link.is_silent(context.ids.scheduler):
+            context = context.with_retry(is_in_doubt=True)
         return error_tuple(self._cloudburst, context, text, code)
 
-    def call_again(self, context: CallContext, port: int, call: bytes) -> bool:
-        """Let the scheduler place the next try. Returns whether it has not refused."""
-        if not context.scheduler:
-            return False
-        response = self._link.call_again(context.scheduler, port, call)
-        return not response or bool(
-            self._cloudburst.messages.GenericResponse.FromString(response).success
-        )
+    def next_try(self, failed: CallContext, summary: TrySummary, label: str, why: str) -> CallContext:
+        """See `RetryPolicy.next_try`."""
+        return self._policy.next_try(failed, summary, label, why, time.time())
 
     def tell_end(self, context: CallContext) -> None:
         """Let the scheduler forget a call that has its answer, and start those that wait for it."""
-        self._link.tell_end(context.try_name)
+        self.link.tell_end(context.ids.try_name)
 
-    def suspend(self, transaction: Transaction) -> None:
-        """Before a wait for a reference: withhold nothing that its producer may need."""
+    def suspend(self, transaction: Transaction, missing: Sequence[str]) -> None:
+        """Before a wait for references: withhold nothing that their producers may need."""
         transaction.merge_members()
-        if transaction.context.hot_keys:
-            self._link.tell_suspended(transaction.context.try_name)
+        self.link.tell_suspended(transaction.context.ids.try_name, missing)
+
+    def resume(self, context: CallContext) -> None:
+        """After that wait: let the calls that need this one's future know that it runs."""
+        self.link.tell_suspended(context.ids.try_name, ())
 
     def tell_siblings(self, context: CallContext, status: BranchStatus) -> None:
         """After a function: leave its status for a parallel one that may wait for it."""
-        if context.has_branches:
-            self._link.tell_branch_status(context.try_name, status)
+        if context.shape.has_branches:
+            self.link.tell_branch_status(context.ids.try_name, status)
 
     def run_watched(self, context: CallContext, work: Callable[..., None], *arguments: object) -> None:
         """After a death, let the schedulers know whether this try runs at the next one."""
-        if context.deaths:
-            self._link.tell_running(context.try_name)
+        if context.retry.deaths:
+            self.link.tell_running(context.ids.try_name)
         is_dying = False
         try:
             # The user's code also runs while its values are encoded.
@@ -199,9 +208,15 @@ class Answers:
             is_dying = True
             raise
         finally:
-            if context.deaths and not is_dying:
-                self._link.tell_running("")
+            if context.retry.deaths and not is_dying:
+                self.link.tell_running("")
 
     def tell_replay(self, token: bytes) -> None:
         """Let later calls read the commit of an earlier try."""
-        self._link.tell_commit(token)
+        self.link.tell_commit(token)
+
+
+def _key_of(conflict: Conflict, summary: TrySummary) -> str:
+    """Name the key of a conflict, of which a scheduler may know only the digest."""
+    names = (summary.names[digest] for digest in conflict.digests if digest in summary.names)
+    return conflict.key or next(names, f"<the key with the CRC-32 {conflict.digests[0]:08x}>")

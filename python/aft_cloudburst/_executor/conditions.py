@@ -38,13 +38,13 @@ class Choice:
     def candidates(self, triggers: Sequence[Any]) -> List[List[Any]]:
         """List the triggers of each further run, in the order of their arrival."""
         context, name = self._invocation.context, self._invocation.schedule.target_function
-        own = [one for one in triggers if one.source not in context.earlier_sinks]
-        sinks = [one for one in triggers if one.source in context.earlier_sinks]
+        own = [one for one in triggers if one.source not in context.shape.earlier_sinks]
+        sinks = [one for one in triggers if one.source in context.shape.earlier_sinks]
         self.of_sinks = [one for one in sinks if Handover.of(one).state != SKIPPED]
         if not own:
             # This sink is a source, too. So it runs even if all other sinks were skipped.
             return [self.of_sinks or [_running(sinks[0])]]
-        if name not in context.conditional:
+        if name not in context.shape.conditional:
             return [own + self.of_sinks]
         return [[one, *self.of_sinks] for one in own if one.source not in self._settled]
 

@@ -26,7 +26,9 @@ from .._upstream.variants import Cloudburst
 from .commit import Answers
 from .conditions import Choice, is_invalid
 from .functions import FUNCTION_ERRORS, Functions, describe, log_failure
+from .recalls import Recalls
 from .reference_waits import Wait, Waiting
+from .scheduler_link import Link
 from .sink import Invocation, Sink
 
 #: Each function passes the text of an error on, so the text has a limit.
@@ -47,7 +49,7 @@ class _Part:
     """The work of one function for one call."""
 
     def __init__(
-        self, sidecar: Sidecar, copies: Copies, invocation: Invocation, triggers: List[Any]
+        self, sidecar: Sidecar, copies: Copies, link: Link, invocation: Invocation, triggers: List[Any]
     ) -> None:
         self.invocation = invocation
         self.name: str = invocation.schedule.target_function
@@ -62,7 +64,13 @@ class _Part:
         self.before = before = joined([Handover.of(trigger) for trigger in triggers])
         self.followers = _followers(invocation)
         self.transaction = Transaction(
-            sidecar, invocation.context, before, copies, is_last=not self.followers, function=self.name
+            sidecar,
+            invocation.context,
+            before,
+            copies,
+            is_last=not self.followers,
+            function=self.name,
+            link=link,
         )
         self.transaction.placed_at = invocation.schedule.start_time
         #: Why the function does not run, or has failed.
@@ -74,18 +82,18 @@ class _Part:
     def arguments(self) -> List[Any]:
         """List the caller's arguments for the function, and then the results of its predecessors."""
         given = self.invocation.schedule.arguments[self.name].values
-        if self.invocation.context.serial_order:
+        if self.invocation.context.shape.serial_order:
             parse = type(self.triggers[0]).FromString
             results = [
                 parse(self.before.results[name])
-                for name in dict(self.invocation.context.serial_order)[self.name]
+                for name in dict(self.invocation.context.shape.serial_order)[self.name]
             ]
             return [*given, *(value for result in results for value in result.arguments.values)]
         return [*given, *(value for trigger in self.triggers for value in trigger.arguments.values[:-1])]
 
     def results_for_later(self, own: bytes) -> Dict[str, bytes]:
         """Give the results that the later functions of a serial run take."""
-        order = self.invocation.context.serial_order
+        order = self.invocation.context.shape.serial_order
         position = [name for name, _ in order].index(self.name)
         wanted = {source for _, sources in order[position + 1 :] for source in sources}
         results = {**self.before.results, self.name: own}
@@ -108,7 +116,7 @@ class _Part:
         elif isinstance(error, TemporaryError):
             self.failure = Handover(RETRY, text=text, summary=self.transaction.summary(error))
         else:
-            log_failure(self.name, error)
+            log_failure(self.invocation.label, self.name, error)
             self.failure = Handover(FAILED, text=text, summary=self.transaction.summary())
 
 
@@ -124,7 +132,9 @@ class DagCalls:
         sink: Sink,
         answers: Answers,
         waiting: Waiting,
+        recalls: Recalls,
     ) -> None:
+        self._recalls = recalls
         self._cloudburst = cloudburst
         self._sidecar, self._copies = sidecar, copies
         self._functions = functions
@@ -135,7 +145,7 @@ class DagCalls:
         self._suspended: Dict[Tuple[str, ...], _Part] = {}
         #: The functions of conditional DAGs that still expect triggers.
         self._choices: Dict[Tuple[str, ...], Choice] = {}
-        self._batches = BatchSize(cloudburst.server, cloudburst.messages.MULTIEXEC)
+        self.batches = BatchSize(cloudburst.server, cloudburst.messages.MULTIEXEC)
 
     def execute(
         self,
@@ -152,14 +162,14 @@ class DagCalls:
     ) -> List[bool]:
         """Replace Cloudburst's ``exec_dag_function``. ``True`` makes Cloudburst forget a schedule."""
         if batching:
-            self._batches.follow(schedules)
+            self.batches.follow(schedules)
         contexts = [_context_of(schedule) for schedule in schedules]
         invocations = [
             Invocation(schedule, context, pushers, schedulers)
             for schedule, context in zip(schedules, contexts)
         ]
         work = _Work(function, library, runtimes)
-        if any(context.conditional for context in contexts):
+        if any(context.shape.conditional for context in contexts):
             return [
                 self._choose(invocation, triggers, work)
                 for invocation, triggers in zip(invocations, trigger_sets)
@@ -186,7 +196,7 @@ class DagCalls:
         if choice.is_made:
             return
         choice.is_made = True
-        name, later_sources = schedule.target_function, invocation.context.later_sources
+        name, later_sources = schedule.target_function, invocation.context.shape.later_sources
         failure = Handover(RETRY, text=f"{name}: its executor has restarted")
         if BEGIN in schedule.triggers and name not in later_sources:
             begin = self._cloudburst.messages.DagTrigger(id=schedule.id, source=BEGIN)
@@ -195,6 +205,8 @@ class DagCalls:
 
     def _part_for(self, invocation: Invocation, triggers: List[Any]) -> _Part:
         waited = self._suspended.pop(_name_of(invocation, triggers), None) if self._suspended else None
+        if waited is not None:
+            self._answers.resume(invocation.context)
         part = waited or self._enter(invocation, triggers)
         part.is_suspended = False
         return part
@@ -269,7 +281,7 @@ class DagCalls:
         if keeps_reads and part.wait is not None and not part.wait.is_expired:
             raise Hidden(missing[0])
         part.transaction.catch_up()
-        self._answers.suspend(part.transaction)
+        self._answers.suspend(part.transaction, missing)
         endpoint = self._cloudburst.utils.get_dag_trigger_address(schedule.locations[part.name])
         wait = Wait(missing, endpoint, [trigger.SerializeToString() for trigger in part.reminders])
         self._waiting.add(wait, part.wait)
@@ -278,27 +290,33 @@ class DagCalls:
 
     def _enter(self, invocation: Invocation, triggers: List[Any]) -> _Part:
         """Join the branches before a function. The first source may have to begin the transaction."""
-        part, context = _Part(self._sidecar, self._copies, invocation, triggers), invocation.context
-        is_first = part.triggers[0].source == BEGIN and part.name not in context.later_sources
+        part = _Part(self._sidecar, self._copies, self._answers.link, invocation, triggers)
+        context = invocation.context
+        is_first = part.triggers[0].source == BEGIN and part.name not in context.shape.later_sources
         shared = Handover()
         try:
             if is_first and context.refusal:
                 raise Refused(context.refusal)
             if part.failure is None and is_first:
+                self._recalls.check_first(context.ids.try_name)
                 shared = _begin(part.transaction)
-            elif part.failure is None and len(part.before.tokens) > 1:
-                part.transaction.open()
+            elif part.failure is None:
+                self._recalls.check_later(context.ids.try_name, part.before.summary)
+                if len(part.before.tokens) > 1:
+                    part.transaction.open()
         except Exception as error:
             part.fail(error)
-        if is_first and context.later_sources:
+        if is_first and context.shape.later_sources:
             begin = self._cloudburst.messages.DagTrigger(id=invocation.schedule.id, source=BEGIN)
-            self._send(invocation, begin, part.failure or shared, context.later_sources)
+            self._send(invocation, begin, part.failure or shared, context.shape.later_sources)
         return part
 
     def _run_batch(self, parts: List[_Part], function: Any, library: Any) -> Dict[_Part, Any]:
         """Run a function once for several calls, if that is possible."""
         # A death during a batch would not show which call is the cause.
-        parts = [part for part in parts if part.failure is None and not part.invocation.context.deaths]
+        parts = [
+            part for part in parts if part.failure is None and not part.invocation.context.retry.deaths
+        ]
         parts = [part for part in parts if part.takes_lists]
         if len(parts) < 2:
             return {}
@@ -316,7 +334,7 @@ class DagCalls:
         """Hand the result to the next functions, or commit."""
         invocation, schedule = part.invocation, part.invocation.schedule
         dump = self._cloudburst.serializer.dump
-        if part.name in invocation.context.conditional and is_invalid(invocation, dump(result)):
+        if part.name in invocation.context.shape.conditional and is_invalid(invocation, dump(result)):
             part.transaction.end("abort")
             part.failure = Handover(SKIPPED, part.transaction.after)
             return
@@ -326,7 +344,7 @@ class DagCalls:
             self._sink.commit(invocation, part.transaction, dump(result))
             runtimes.setdefault(schedule.dag.name, []).append(time.time() - schedule.start_time)
             return
-        is_sink = part.name in invocation.context.earlier_sinks
+        is_sink = part.name in invocation.context.shape.earlier_sinks
         trigger = self._cloudburst.call._construct_trigger(
             schedule.id, part.name, () if is_sink else result
         )
@@ -335,9 +353,9 @@ class DagCalls:
             self._answers.tell_siblings(
                 invocation.context, BranchStatus(buffered=handover.summary.buffered_members)
             )
-        if is_sink and invocation.context.conditional:
+        if is_sink and invocation.context.shape.conditional:
             handover = handover._replace(text=encode(dump(result)))
-        if invocation.context.serial_order:
+        if invocation.context.shape.serial_order:
             handover = handover._replace(results=part.results_for_later(trigger.SerializeToString()))
             trigger.ClearField("arguments")
         self._send(invocation, trigger, handover, part.followers)
@@ -354,7 +372,7 @@ class DagCalls:
                 self._sink.conclude(invocation, failure)
         except Exception:
             # An example is a response address that ZeroMQ refuses.
-            _log.exception("the caller of the DAG %s gets no answer", invocation.schedule.dag.name)
+            _log.exception("%s cannot send its answer", invocation.label)
 
     def _send(
         self, invocation: Invocation, trigger: Any, handover: Handover, targets: Sequence[str]
@@ -371,12 +389,12 @@ class DagCalls:
 def _begin(transaction: Transaction) -> Handover:
     """Do what comes before the first function. Returns the handover for the later sources."""
     context = transaction.context
-    if context.transaction_id:
+    if context.ids.transaction_id:
         transaction.open()
-    if context.has_branches and context.unstable_keys:
+    if context.shape.has_branches and context.retry.unstable_keys:
         transaction.read_unstable_keys()
         return transaction.share()
-    return transaction.share() if context.later_sources else Handover()
+    return transaction.share() if context.shape.later_sources else Handover()
 
 
 def _context_of(schedule: Any) -> CallContext:

@@ -6,7 +6,8 @@ from typing import Any, Iterable, List, Optional, Sequence, Set
 
 from .._protocol.errors import MissingReferences, Refused
 from .._transaction.transaction import Transaction
-from .._upstream.variants import AFT_SUPPORT, Cloudburst
+from .._upstream.patches import AFT_SUPPORT
+from .._upstream.variants import Cloudburst
 from .function_cache import RegisteredCode
 from .kvs_client import NeedsOwnRun, Store
 from .loading import loaded, naming_causes
@@ -14,6 +15,8 @@ from .references import References
 
 #: What a function may raise without ending the executor.
 FUNCTION_ERRORS = (Exception, SystemExit)
+#: The traceback has the whole text of an error.
+_LOGGED_CHARACTERS_MAX = 200
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -126,12 +129,13 @@ def describe(error: BaseException) -> str:
         return type(error).__name__
 
 
-def log_failure(name: str, error: BaseException) -> None:
+def log_failure(label: str, name: str, error: BaseException) -> None:
     """Log the error of a function. Python raises for some tracebacks that it cannot print."""
+    text = "%s has failed in the function %r: %r"
     try:
-        _log.error("the function %s has failed", name, exc_info=error)
+        _log.error(text, label, name, describe(error)[:_LOGGED_CHARACTERS_MAX], exc_info=error)
     except Exception:
-        _log.error("the function %s has failed: %s", name, describe(error))
+        _log.error(text, label, name, describe(error))
 
 
 def _row_of(_library: Any, *columns: List[Any]) -> List[Any]:

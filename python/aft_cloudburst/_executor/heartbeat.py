@@ -1,7 +1,7 @@
 """A thread of the executor for all that must go on while a function runs.
 
-It keeps the attempt of a long function alive, tells the schedulers whether there is a sidecar, and
-commits values for them.
+It keeps the attempt of a long function alive, tells the schedulers whether there is a sidecar, commits
+values for them, and takes their recalls.
 """
 
 import logging
@@ -15,6 +15,7 @@ from .._protocol import control, wire
 from .._protocol.errors import Refused, TemporaryError
 from .._sidecar.requests import Sidecar
 from .kvs_client import Store
+from .recalls import Recalls
 
 #: The time between two looks at the sidecar: while it is there, and while it is away.
 _PRESENT_S, _AWAY_S = 0.7, 0.1
@@ -26,9 +27,13 @@ _log = logging.getLogger("aft_cloudburst")
 class Watcher:
     """Has a connection to the sidecar and sockets of its own."""
 
-    def __init__(self, sidecar: Sidecar, store: Store, schedulers: Sequence[str], location: str) -> None:
+    def __init__(
+        self, sidecar: Sidecar, store: Store, schedulers: Sequence[str], location: str, recalls: Recalls
+    ) -> None:
+        self._recalls = recalls
         self._sidecar, self._store = sidecar, store
-        self._schedulers, self._location = schedulers, location.encode()
+        self._schedulers = schedulers
+        self._location = location
         #: May be set by any thread.
         self.is_away = False
         self._has_isolation = False
@@ -57,17 +62,17 @@ class Watcher:
                     kind, *frames = socket.recv_multipart()
                     if kind == control.OFFER:
                         control.send(socket, control.TAKEN, *frames)
+                    elif kind == control.RECALL:
+                        self._recalls.add(control.Recall(*control.unpack(frames[0])))
                     elif kind in (control.PUT, control.PUT_IF_MISSING):
                         self._put(socket, sockets, kind == control.PUT, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")
 
     def _report(self, schedulers: Sequence[Any]) -> None:
-        marks = [control.REPORT, control.ISOLATION] if self._has_isolation else [control.REPORT]
+        report = control.Report(self._location, not self.is_away, self._has_isolation, self._schedulers)
         for scheduler in schedulers:
-            control.send(
-                scheduler, control.AWAY if self.is_away else control.PRESENT, self._location, *marks
-            )
+            control.send(scheduler, control.REPORT, control.pack(report))
 
     def _look(self) -> None:
         was_away, request = self.is_away, wire.TransactRequest(wants_limits=True)

@@ -5,7 +5,6 @@ import logging
 import os
 import sys
 import time
-import types
 import uuid
 from importlib import import_module
 from typing import (
@@ -31,7 +30,6 @@ from .._transaction.sets.members import merge_lattice
 from .._transaction.transaction import Transaction
 from .._upstream.anna_failover import list_for_fill
 from .polling import Polling, Repeats
-from .scheduler_link import ChildLink
 
 T = TypeVar("T")
 
@@ -85,7 +83,9 @@ class Store:
         self.on_commit: Callable[[bytes], None] = lambda _: None
         #: Gives the session tokens that such a put must follow.
         self.session: Callable[[], Sequence[str]] = tuple
-        #: At update-atomic: called from time to time while a function waits for another one.
+        #: Whether a polled key is the future of a call that can end.
+        self.is_coming: Callable[[str], bool] = lambda _: False
+        #: Called from time to time while a function waits for another one.
         self.on_wait: Callable[[], None] = lambda: None
         self._run: Optional[_Run] = None
         #: The ``txn_id`` of the last get that failed outside of a function.
@@ -93,7 +93,9 @@ class Store:
 
     def run_inside(self, name: str, transactions: Sequence[Transaction], work: Callable[[], T]) -> T:
         """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
-        run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
+        run = self._run = _Run(
+            name, transactions, Polling(name, self.deadline_s, self._exists, self.is_coming)
+        )
         try:
             with as_plain_errors():
                 result = work()
@@ -174,51 +176,44 @@ class Store:
     def commit(self, tag: Any) -> None:
         """Do nothing, because each put outside of a function has committed by itself."""
 
-    def follow_messages(self, library_class: Any) -> None:
-        """Note the messages of functions, since a serial run would wait for them for ever."""
-        original = library_class.send
+    def noting_sends(self, send: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap the library's ``send``. In a serial run, the receiver might wait for ever."""
 
-        def send(library: Any, *given: Any, **named: Any) -> Any:
+        def send_after_members(library: Any, *given: Any, **named: Any) -> Any:
             for transaction in self.running():
-                transaction.has_side_effects = True
+                transaction.note_side_effect()
                 if transaction.sets.buffered:
                     self._in_run(Exception, _merge_members)
-            return original(library, *given, **named)
+            return send(library, *given, **named)
 
-        def recv(library: Any) -> Any:
-            messages = original_recv(library)
-            if not messages and any(transaction.context.follows_waits for transaction in self.running()):
+        return send_after_members
+
+    def noting_waits(self, recv: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        """Wrap the library's ``recv``."""
+
+        def recv_or_note(library: Any) -> Any:
+            messages = recv(library)
+            if not messages:
                 self._note_questions([_INBOX])
             return messages
 
-        library_class.send = send
-        if hasattr(library_class, "recv"):
-            original_recv = library_class.recv
-            library_class.recv = recv
+        return recv_or_note
 
-    def follow_forks(self, schedulers: Sequence[str]) -> None:
-        """Let the children of functions use their library. Python 3.6 has no hook for a fork."""
-        original = os.fork
+    def sharing_transactions(self, fork: Callable[[], int]) -> Callable[[], int]:
+        """Wrap ``os.fork``, so that the children of functions can use their library."""
 
-        def fork() -> int:
+        def fork_in_transaction() -> int:
             run = self._run
             # The function learns of a failure at its end. A child may need no library at all.
             with contextlib.suppress(Exception):
                 self._in_run(Exception, lambda run: _only(run).before_fork())
-            pid = original()
+            pid = fork()
             if pid == 0 and run is not None:
                 run.is_in_child = True
                 run.transactions[0].in_child()
-                # The sockets to the schedulers belong to the parent.
-                self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
-                self.on_wait = lambda: None
-                link = ChildLink(schedulers)
-                self.session = link.ask_for_session
-                self.sidecar.branch_status = link.branch_status
-                self.sidecar.on_merge = link.tell_merge
             return pid
 
-        os.fork = fork
+        return fork_in_transaction
 
     def _in_run(self, fatal: type, action: Callable[[_Run], T]) -> T:
         run = self._run
@@ -236,14 +231,15 @@ class Store:
     def _get_inside(self, run: _Run, keys: Sequence[str]) -> Dict[str, Any]:
         entries = self._read(run, keys, {})
         transaction = run.transactions[0]
-        if transaction.context.has_branches:
+        if transaction.context.shape.has_branches:
             transaction.follow_new_keys(entries)
         found = {key: lattice_of(entries[key]) for key in keys}
         missing = [key for key in keys if found[key] is None]
         if missing or run.polling.has_misses:
             self._follow_polling(run, missing, [key for key in keys if found[key] is not None])
-        if transaction.context.follows_waits:
-            self._note_questions([key for key in keys if self._can_change(run, key, found[key])])
+        changeable = [key for key in keys if self._can_change(run, key, found[key])]
+        if changeable:
+            self._note_questions(changeable)
         return found
 
     def _follow_polling(self, run: _Run, missing: Sequence[str], present: Sequence[str]) -> None:
@@ -262,16 +258,20 @@ class Store:
         if run is None:
             return
         context = run.transactions[0].context
-        if context.has_branches and run.repeats_in_branch.seems_to_wait(subjects, context.conflicts):
+        if context.shape.has_branches and run.repeats_in_branch.seems_to_wait(
+            subjects, context.retry.conflicts
+        ):
             self._in_run(Exception, lambda run: self._wait_for_siblings(run, subjects))
-        if context.needs_commit_permission and run.repeats.seems_to_wait(subjects, context.conflicts):
+        if run.repeats.seems_to_wait(subjects, context.retry.conflicts):
             self._in_run(Exception, _merge_members)
             self.on_wait()
 
     def _wait_for_siblings(self, run: _Run, keys: Sequence[str]) -> None:
         transaction = run.transactions[0]
         # A conditional branch may give the result although another one has failed.
-        may_go_on = transaction.context.conditional and time.monotonic() < run.began_at + self.deadline_s
+        may_go_on = (
+            transaction.context.shape.conditional and time.monotonic() < run.began_at + self.deadline_s
+        )
         if transaction.is_branch and transaction.sets.wait_for_siblings(keys) and not may_go_on:
             raise TemporaryError("a parallel branch has failed")
 
@@ -286,7 +286,7 @@ class Store:
         # A branch prefers the versions from the start of its try. But the call of a future may have
         # ended since then. Before a later try, it has.
         context = transaction.context
-        if context.has_branches and not context.failures and any(map(is_generated, keys)):
+        if context.shape.has_branches and not context.retry.failures and any(map(is_generated, keys)):
             transaction.catch_up()
         outside = [key for key in keys if self._is_outside(run, key)] if any(self._outside) else []
         if not outside:
@@ -312,18 +312,14 @@ class Store:
             elif transaction.has_read_set(key) and _is_last_writer_wins(lattice):
                 # A get gives a set as a list, so a function easily puts a list back.
                 _log.warning("%s", HIDDEN_SET.format(key))
-            is_inside_set = is_set(lattice) and not is_outside
-            if is_inside_set and self.sidecar.has_isolation():
+            if is_set(lattice) and not is_outside:
                 if transaction.sets.put(key, lattice.reveal()):
                     run.repeats.note_progress()
-            elif is_inside_set:
-                transaction.sets.note_merge(key, lattice.reveal())
-                merge_lattice(self.sidecar, key, lattice)
             elif not _is_last_writer_wins(lattice):
-                transaction.has_side_effects = True
+                transaction.note_side_effect()
                 merge_lattice(self.sidecar, key, lattice)
             elif is_outside:
-                transaction.has_side_effects = True
+                transaction.note_side_effect()
                 transaction.must_read(self._put_alone(key, lattice))
             else:
                 transaction.put(key, lattice.reveal())
@@ -347,13 +343,6 @@ class Store:
         token: bytes = retry(lambda: self.sidecar.put(key, value, self.session()), self.deadline_s).token
         self.on_commit(token)
         return token
-
-
-def replace_ipc_client(store: Store) -> None:
-    """Make Cloudburst import ``store`` as its client. In aft-support, its own file does not parse."""
-    module = types.ModuleType("cloudburst.shared.anna_ipc_client")
-    vars(module)["AnnaIpcClient"] = lambda *_: store
-    sys.modules[module.__name__] = module
 
 
 def lattice_of(entry: Any) -> Any:

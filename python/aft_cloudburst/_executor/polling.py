@@ -55,7 +55,13 @@ class Repeats:
 class Polling:
     """The keys that one run of a function has missed."""
 
-    def __init__(self, function: str, deadline_s: float, exists: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        function: str,
+        deadline_s: float,
+        exists: Callable[[str], bool],
+        is_coming: Callable[[str], bool],
+    ) -> None:
         self._function = function
         self._deadline_s = deadline_s
         #: For each key, the number of misses and the time of the first one.
@@ -63,6 +69,9 @@ class Polling:
         self._is_logged = False
         #: Whether a key has a value outside of the transaction.
         self._exists = exists
+        #: Whether a key is the future of a call that can end, and when that was last true.
+        self._is_coming = is_coming
+        self._coming_at = float("-inf")
         self._looked_at = 0.0
         #: The polled key that had a value at the last look.
         self._found_outside: Optional[str] = None
@@ -118,6 +127,9 @@ class Polling:
         if waited_s >= min(_LOGGED_AFTER_S, self._deadline_s) and not self._is_logged:
             self._is_logged = True
             _log.warning("%s", advice)
-        if waited_s >= self._deadline_s:
-            raise Refused(advice)
+        if min(waited_s, time.monotonic() - self._coming_at) >= self._deadline_s:
+            # The call of a future may have ended just now, so the key gets a last look.
+            if not (self._is_coming(key) or self._exists(key)):
+                raise Refused(advice)
+            self._coming_at = time.monotonic()
         time.sleep(_PAUSE_S)

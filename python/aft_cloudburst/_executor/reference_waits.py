@@ -1,22 +1,25 @@
 """Calls whose references have no value yet. They wait beside the executor, which runs other calls.
 
-The call that makes the value may stand behind the waiting one in the executor's queue.
+The call that makes the value may stand behind the waiting one in the executor's queue. A wait ends
+at the deadline, unless one of its keys is the future of a call that is queued or running.
 """
 
 import logging
 import threading
 import time
-from typing import Any, Dict, List, Optional, Sequence
-
-import zmq
+from typing import List, Optional, Sequence
 
 from .._protocol.backoff import POLL_S
+from .._protocol.control import Pushers
 from .._protocol.errors import Refused, TemporaryError
 from .._sidecar.requests import Sidecar, has_value
 from .polling import EAGER_S
+from .scheduler_link import Link
 
-#: One look covers this many of the oldest calls, and as many of the others in turn.
+#: One look covers this many of the oldest calls, of the youngest ones, and of the others in turn.
 _CALLS_AT_ONCE = 16
+#: The time between two searches for waits that have reached their end.
+_EXPIRY_S = 0.1
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -32,12 +35,15 @@ class Wait:
         self.since = time.monotonic()
         self.until = self.since
         self.is_expired = False
+        #: Whether the wait goes on only because a scheduler has not said which calls it has.
+        self.is_in_doubt = False
 
 
 class Waiting:
     """A thread that looks for the missing keys, outside of the calls' transactions."""
 
-    def __init__(self, sidecar: Sidecar, deadline_s: float) -> None:
+    def __init__(self, sidecar: Sidecar, link: Link, deadline_s: float) -> None:
+        self._link = link
         self._sidecar = sidecar
         self._deadline_s = deadline_s
         #: Oldest first. Other threads only append.
@@ -45,7 +51,8 @@ class Waiting:
         self._has_news = threading.Event()
         #: The position of the next calls whose turn it is.
         self._turn = 0
-        self._pushers: Dict[str, Any] = {}
+        self._expire_at = 0.0
+        self._pushers = Pushers()
         threading.Thread(target=self._run, name="aft waiting", daemon=True).start()
 
     def add(self, wait: Wait, before: Optional[Wait]) -> None:
@@ -68,15 +75,32 @@ class Waiting:
             self._has_news.wait(POLL_S if self._waits else None)
 
     def _expire(self) -> None:
-        while self._waits and self._waits[0].until <= time.monotonic():
-            self._waits[0].is_expired = True
-            self._resume(self._waits[0])
+        now = time.monotonic()
+        if now < self._expire_at:
+            return
+        self._expire_at = now + _EXPIRY_S
+        overdue = [wait for wait in self._waits if wait.until <= now]
+        if not overdue:
+            return
+        keys = list({key for wait in overdue for key in wait.keys})
+        coming = self._link.coming_futures(keys, is_polling=False)
+        for wait in overdue:
+            is_coming = not coming.isdisjoint(wait.keys)
+            # A scheduler that is slow once must not end the waits for its calls.
+            wait.is_in_doubt = self._link.has_silent_scheduler and not (is_coming or wait.is_in_doubt)
+            if is_coming or wait.is_in_doubt:
+                wait.until = now + self._deadline_s
+            else:
+                wait.is_expired = True
+                self._resume(wait)
 
     def _look(self) -> bool:
         """Look for one key of some calls. Returns whether a key has appeared."""
         self._turn = self._turn + _CALLS_AT_ONCE if self._turn + _CALLS_AT_ONCE < len(self._waits) else 0
         others = self._waits[self._turn : self._turn + _CALLS_AT_ONCE] if self._turn else []
-        waits = self._waits[:_CALLS_AT_ONCE] + others
+        waits = list(
+            dict.fromkeys(self._waits[:_CALLS_AT_ONCE] + others + self._waits[-_CALLS_AT_ONCE:])
+        )
         keys = list({wait.keys[-1] for wait in waits})
         is_eager = time.monotonic() < max(wait.since for wait in waits) + EAGER_S
         try:
@@ -90,22 +114,10 @@ class Waiting:
         for wait in waits:
             wait.keys = [key for key in wait.keys if key not in found]
             if not wait.keys:
-                self._extend_next(wait)
                 self._resume(wait)
         return bool(found)
 
-    def _extend_next(self, wait: Wait) -> None:
-        """Give the later calls more time. They may be a chain that needs this call's future."""
-        following = self._waits.index(wait) + 1
-        if following < len(self._waits):
-            self._waits[following].until = time.monotonic() + self._deadline_s
-
     def _resume(self, wait: Wait) -> None:
         self._waits.remove(wait)
-        if wait.endpoint not in self._pushers:
-            context: Any = zmq.Context.instance()
-            pusher = self._pushers[wait.endpoint] = context.socket(zmq.PUSH)
-            pusher.linger = pusher.sndhwm = 0
-            pusher.connect(wait.endpoint)
         for message in wait.messages:
-            self._pushers[wait.endpoint].send(message)
+            self._pushers.get(wait.endpoint).send(message)

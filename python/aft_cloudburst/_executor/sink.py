@@ -8,9 +8,11 @@ from typing import Any, NamedTuple, Sequence, Set
 
 from .._protocol import wire
 from .._protocol.call_context import COMMITTED, RETRY, SKIPPED, CallContext, Handover
+from .._protocol.control import RETRY_DAG
 from .._protocol.errors import Abandoned, Refused, TemporaryError
+from .._protocol.retry_policy import GaveUp, label_of
 from .._protocol.session_tokens import decode
-from .._protocol.try_summary import CONFLICT, TrySummary
+from .._protocol.try_summary import CONFLICT, RECALLED, TrySummary
 from .._sidecar.requests import ID_REUSED, has_value
 from .._transaction.sets.members import members_in
 from .._transaction.transaction import Transaction, large_result
@@ -33,7 +35,12 @@ class Invocation(NamedTuple):
     @property
     def call_id(self) -> str:
         """The schedule id of the first try."""
-        return self.context.call_id or self.schedule.id
+        return self.context.ids.call_id or self.schedule.id
+
+    @property
+    def label(self) -> str:
+        """The name of the try in the logs."""
+        return label_of(self.context, self.call_id, self.schedule.dag.name, self.schedule.output_key)
 
     @property
     def output_key(self) -> str:
@@ -53,10 +60,10 @@ class Invocation(NamedTuple):
     @property
     def may_have_result(self) -> bool:
         """Whether a value under the output key counts as the result of a commit that is in doubt."""
-        if self.context.fingerprint:
+        if self.context.ids.fingerprint:
             # A refused call has not asked for its id.
-            return self.context.is_in_doubt or bool(self.context.refusal)
-        return self.context.is_in_doubt and not self.has_chosen_key
+            return self.context.retry.is_in_doubt or bool(self.context.refusal)
+        return self.context.retry.is_in_doubt and not self.has_chosen_key
 
     def respond(self, result: bytes) -> None:
         """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
@@ -104,7 +111,7 @@ class Sink:
         try:
             self._commit(invocation, transaction, result)
         except Abandoned as error:
-            _log.warning("a try of the DAG %s gives no answer: %s", invocation.schedule.dag.name, error)
+            _log.warning("%s gives no answer: %s", invocation.label, error)
             transaction.end("abort")
 
     def _commit(self, invocation: Invocation, transaction: Transaction, result: bytes) -> None:
@@ -113,7 +120,7 @@ class Sink:
             key = invocation.output_key
             is_new = key == invocation.call_id
             self._answers.commit_future(transaction, key, result, is_new)
-        elif transaction.has_written or invocation.context.transaction_id:
+        elif transaction.has_written or invocation.context.ids.transaction_id:
             self._answers.commit_for_message(transaction, result, lambda: self._send(invocation, result))
         else:
             transaction.merge_members()
@@ -131,6 +138,8 @@ class Sink:
             if handover.state == COMMITTED:
                 self._replay(invocation, handover)
                 self._answers.tell_end(invocation.context)
+            elif handover.state == RETRY and list(handover.summary.causes) == [RECALLED]:
+                self._answers.link.tell_returned(invocation.context)
             elif handover.state == RETRY:
                 self._retry(invocation, str(handover.text), handover.summary)
             elif handover.state == SKIPPED:
@@ -155,14 +164,14 @@ class Sink:
                 invocation.respond(result)
         except Exception:
             # An example is a response address that ZeroMQ refuses.
-            _log.exception("the caller of the DAG %s gets no answer", invocation.schedule.dag.name)
+            _log.exception("%s cannot send its answer", invocation.label)
 
     def _continue(self, invocation: Invocation, result: bytes) -> None:
         continuation = invocation.schedule.continuation
         continuation.id, continuation.result = invocation.call_id, result
-        if invocation.context.fingerprint and not continuation.call.client_id:
+        if invocation.context.ids.fingerprint and not continuation.call.client_id:
             # A replay sends the continuation again, and that DAG must take effect once, too.
-            continuation.call.client_id = invocation.context.name
+            continuation.call.client_id = invocation.context.ids.name
         scheduler = self._cloudburst.executor_utils.get_continuation_address(invocation.schedulers)
         invocation.pushers.get(scheduler).send(continuation.SerializeToString())
 
@@ -174,7 +183,7 @@ class Sink:
         # Without a caller's id, the commit has written this very future. With one, a value under the
         # key is this result, or that of a later call, which must stay.
         if invocation.has_future and (
-            not context.fingerprint
+            not context.ids.fingerprint
             or sidecar.get([invocation.output_key], handover.after)[0].HasField("value")
         ):
             return
@@ -183,10 +192,10 @@ class Sink:
             if handover.text is None
             else decode(handover.text)
         )
-        if result is None and context.unsent_result is not None:
-            result = decode(context.unsent_result)
+        if result is None and context.retry.unsent_result is not None:
+            result = decode(context.retry.unsent_result)
         if result is None:
-            fate = "has expired" if context.fingerprint else "was lost with its executor"
+            fate = "has expired" if context.ids.fingerprint else "was lost with its executor"
             raise Refused(f"the call has taken effect before, and its result {fate}")
         if invocation.has_future:
             self._answers.put(context, invocation.output_key, result)
@@ -194,32 +203,32 @@ class Sink:
             self._send(invocation, result)
 
     def _retry(self, invocation: Invocation, why: str, summary: TrySummary) -> None:
+        failed = invocation.context
+        try:
+            if not failed.ids.scheduler:
+                raise Refused(why)
+            context = self._answers.next_try(failed, summary, invocation.label, why)
+        except Refused as error:
+            # Only a conflict shows that no earlier call has committed under the caller's id.
+            if isinstance(error, GaveUp) and failed.ids.fingerprint and CONFLICT not in summary.causes:
+                invocation = invocation._replace(context=failed.with_retry(is_in_doubt=True))
+            self._fail(invocation, str(error))
+            return
         schedule = invocation.schedule
-        context = invocation.context.after_failure(summary, self._store.deadline_s)
-        if context is not None:
-            _log.warning("try %d of the DAG %s has failed: %s", context.failures, schedule.dag.name, why)
-            functions = [function.name for function in schedule.dag.functions]
-            call = self._cloudburst.messages.DagCall(
-                name=schedule.dag.name,
-                response_address=schedule.response_address,
-                output_key=schedule.output_key or (invocation.call_id if invocation.has_future else ""),
-                client_id=context._replace(call_id=invocation.call_id, functions=functions).encode(),
-                continuation=schedule.continuation,
-            )
-            for name in schedule.arguments:
-                call.function_args[name].CopyFrom(schedule.arguments[name])
-            if self._answers.call_again(
-                context, self._cloudburst.ports.DAG_CALL_PORT, call.SerializeToString()
-            ):
-                return
-            why += "; the scheduler has refused the next try: register the DAG, and repeat the call"
-        # Only a conflict shows that no earlier call has committed under the caller's id.
-        if invocation.context.fingerprint and CONFLICT not in summary.causes:
-            invocation = invocation._replace(context=invocation.context._replace(is_in_doubt=True))
-        self._fail(invocation, invocation.context.giving_up(why))
+        call = self._cloudburst.messages.DagCall(
+            name=schedule.dag.name,
+            response_address=schedule.response_address,
+            output_key=schedule.output_key,
+            continuation=schedule.continuation,
+        )
+        for name in schedule.arguments:
+            call.function_args[name].CopyFrom(schedule.arguments[name])
+        functions = [function.name for function in schedule.dag.functions]
+        context = context.with_ids(call_id=invocation.call_id).with_shape(functions=functions)
+        self._answers.link.ask_for_retry(RETRY_DAG, context, call.SerializeToString())
 
     def _fail(self, invocation: Invocation, why: str) -> None:
-        _log.error("the DAG %s has failed: %s", invocation.schedule.dag.name, why)
+        _log.error("%s has failed, and the caller gets an error: %s", invocation.label, why)
         result = self._answers.error(invocation.context, why)
         if result is None:
             return

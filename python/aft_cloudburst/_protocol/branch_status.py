@@ -8,7 +8,7 @@ from .try_summary import MemberDigest
 
 
 class BranchStatus:
-    """A branch sends its own status. The scheduler keeps the sum, and sends that to a branch that asks."""
+    """A branch sends its own status. The scheduler keeps the sum, for a branch that asks."""
 
     def __init__(
         self,

@@ -4,42 +4,25 @@ import functools
 import hashlib
 import json
 import pickle
-import time
 from typing import Any, Dict, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from . import wire
-from .backoff import pause_s
-from .errors import Refused
-from .try_summary import (
-    CONFLICT,
-    EXECUTOR_DIED,
-    FOREIGN_CHANGED,
-    FRACTURED,
-    OTHER_ID,
-    PARALLEL_WRITES,
-    MemberDigest,
-    TrySummary,
-)
+from .try_summary import MemberDigest, TrySummary
 
 _CONTEXT_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft6:"
 #: The handover from a scheduler has only session tokens, with spaces in between.
 _START_PREFIX = b"aft start:"
 #: The newest protocol of pickle that Python 3.6 knows.
 _PICKLE = 4
-#: A loser has its keys reserved. It needs a pause only if it keeps losing to other programs.
-_CONFLICTS_WITHOUT_PAUSE = 3
-#: A loser may wait long for its turn. So it gets this many tries, also after the deadline.
-_CONFLICTS_MIN = 10
-#: The call itself may end its executors, for example by its use of memory. It must not end them all.
-_DEATHS_MAX = 3
 #: The fields that travel under another name.
 _ON_WIRE = {
-    "needs_commit_permission": "asks_first",
     "conflicts": "losses",
     "first_conflict_at": "first_lost_at",
     "is_serial": "is_in_a_row",
-    "serial_order": "row",
+    "needs_commit_permission": "asks_first",
     "orphaned_members": "left_members",
+    "reserved": "hot_keys",
+    "serial_order": "row",
 }
 _OF_WIRE = {sent: name for name, sent in _ON_WIRE.items()}
 
@@ -55,66 +38,39 @@ def transaction_id(*parts: str) -> str:
     return f"cloudburst-{hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]}-0"
 
 
-class CallContext(NamedTuple):
-    """How one try of a call runs. The plan of a DAG travels in ``DagSchedule.client_id``."""
+class Shape(NamedTuple):
+    """How the functions of a DAG are connected in one try."""
 
-    #: Tells this try from all others. The first try of a DAG travels without it: see `named`.
-    try_name: str = ""
-    #: The address of the scheduler that places the next try. Empty if that scheduler lacks the command.
-    scheduler: str = ""
-    #: The id under which the call takes effect once. Empty if each try takes a new id.
-    transaction_id: str = ""
-    #: The digest of the arguments, if the caller has chosen the id.
-    fingerprint: str = ""
-    #: Whether functions of the DAG run in parallel.
+    #: Whether functions run in parallel.
     has_branches: bool = False
     #: The sources that get their token from the first source.
     later_sources: Sequence[str] = ()
     #: The sinks that the last sink waits for. The last sink does not get their results.
     earlier_sinks: Sequence[str] = ()
-    #: Why the DAG cannot run. Empty if it can.
-    refusal: str = ""
-    #: The number of tries that have failed. The fields below are valid after a failure.
-    failures: int = 0
-    #: The schedule id of the first try.
-    call_id: str = ""
-    #: When the first try failed, and when this try began, on the wall clock: tries change machines.
-    first_failed_at: float = 0.0
-    began_at: float = 0.0
-    #: How long the scheduler holds this try back.
-    pause_s: float = 0.0
-    #: Whether the commit of an earlier try may have taken effect.
-    is_in_doubt: bool = False
-    #: For a single function: the mark of the last registration that its scheduler knows.
-    registration: str = ""
-    #: In the request for a further try: the functions of the failed one.
-    functions: Sequence[str] = ()
-    #: The direct response of that try, if the store lacks it.
-    unsent_result: Optional[str] = None
     #: The functions that run for each predecessor, until their result is valid.
     conditional: Sequence[str] = ()
-    #: Whether also a call with a direct response waits for the schedulers before it commits.
-    needs_commit_permission: bool = False
-    #: The future that an abandoned try may have written without a commit.
-    doubted_future: str = ""
-    #: How many tries may have ended an executor. After the first one, executors report each run.
-    deaths: int = 0
-    #: How many of the failures were conflicts, when the first one was, and the digests of their keys.
-    conflicts: int = 0
-    first_conflict_at: float = 0.0
-    hot_keys: Sequence[int] = ()
-    #: Whether the functions run one after the other, because branches have overlapped.
-    is_serial: bool = False
-    #: In that case: the functions in their order, each with those whose results it takes.
+    #: In a serial run: the functions in their order, each with those whose results it takes.
     serial_order: Sequence[Tuple[str, Sequence[str]]] = ()
-    #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.
-    unstable_keys: Sequence[str] = ()
-    #: The members that failed tries have merged into sets.
-    orphaned_members: Sequence[MemberDigest] = ()
+    #: In the request for a further try: the functions of the failed one.
+    functions: Sequence[str] = ()
 
-    def named(self, schedule_id: str) -> "CallContext":
-        """Name a first try after its schedule, so that all calls of a DAG can share one encoded plan."""
-        return self if self.try_name else CallContext._make((schedule_id, *self[1:]))
+
+class CallId(NamedTuple):
+    """The names of a call, and of one of its tries."""
+
+    #: Tells this try from all others. The first try of a DAG travels without it: see `named`.
+    try_name: str = ""
+    #: In a later try of a DAG: the schedule id of the first one.
+    call_id: str = ""
+    #: The address of the scheduler that places the next try. Empty if that scheduler lacks the adapter.
+    scheduler: str = ""
+    #: The id under which the call takes effect once. Empty if each try takes a new id.
+    transaction_id: str = ""
+    #: If the caller has chosen the id: the digest of the arguments, and that id for the logs.
+    fingerprint: str = ""
+    client_id: str = ""
+    #: For a single function: the mark of the last registration that its scheduler knows.
+    registration: str = ""
 
     @property
     def successor_id(self) -> str:
@@ -126,27 +82,91 @@ class CallContext(NamedTuple):
         """The transaction id, without the number that `transaction_id` has appended."""
         return self.transaction_id.rpartition("-")[0] if self.fingerprint else self.transaction_id
 
+
+class RetryState(NamedTuple):
+    """What the failed tries of a call mean for the next one. `retry_policy` has the rules."""
+
+    #: The number of tries that have failed.
+    failures: int = 0
+    #: When the first try failed, and when this try began, on the wall clock: tries change machines.
+    first_failed_at: float = 0.0
+    began_at: float = 0.0
+    #: How long the scheduler holds this try back.
+    pause_s: float = 0.0
+    #: Whether the commit of an earlier try may have taken effect.
+    is_in_doubt: bool = False
+    #: The direct response of that try, if the store lacks it.
+    unsent_result: Optional[str] = None
+    #: The future that an abandoned try may have written without a commit.
+    doubted_future: str = ""
+    #: How many tries may have ended an executor. After the first one, executors report each run.
+    deaths: int = 0
+    #: How many of the failures were conflicts, when the first one was, and the key of the last one.
+    conflicts: int = 0
+    first_conflict_at: float = 0.0
+    conflict_key: str = ""
+    #: After a conflict: the digests of the keys that the call writes, and of those that it updates.
+    written: Sequence[int] = ()
+    reserved: Sequence[int] = ()
+    #: The call's place among the conflicted calls of all schedulers. The lowest ticket goes first.
+    ticket: float = 0.0
+    #: Whether the functions run one after the other, because branches have overlapped.
+    is_serial: bool = False
+    #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.
+    unstable_keys: Sequence[str] = ()
+    #: The members that failed tries have merged into sets.
+    orphaned_members: Sequence[MemberDigest] = ()
+
+
+class CallContext(NamedTuple):
+    """How one try of a call runs. The context of a DAG travels in ``DagSchedule.client_id``."""
+
+    ids: CallId = CallId()
+    shape: Shape = Shape()
+    retry: RetryState = RetryState()
+    #: Whether also a call with a direct response waits for the schedulers before it commits.
+    needs_commit_permission: bool = False
+    #: Why the DAG cannot run. Empty if it can.
+    refusal: str = ""
+
+    def with_ids(self, **changes: Any) -> "CallContext":
+        return self._replace(ids=self.ids._replace(**changes))
+
+    def with_shape(self, **changes: Any) -> "CallContext":
+        return self._replace(shape=self.shape._replace(**changes))
+
+    def with_retry(self, **changes: Any) -> "CallContext":
+        return self._replace(retry=self.retry._replace(**changes))
+
+    def with_orphaned(self, members: Iterable[MemberDigest]) -> "CallContext":
+        """Add members that a failed try may have merged."""
+        # JSON has made lists of the pairs.
+        orphaned = {(key, digest) for key, digest in (*self.retry.orphaned_members, *members)}
+        return self.with_retry(orphaned_members=sorted(orphaned))
+
+    def named(self, schedule_id: str) -> "CallContext":
+        """Name a first try after its schedule, so that all calls of a DAG share one encoded context."""
+        if self.ids.try_name:
+            return self
+        return CallContext._make((CallId._make((schedule_id, *self.ids[1:])), *self[1:]))
+
     @property
     def may_use_copies(self) -> bool:
         """Whether the call may go on from the token of an executor's copies, which other calls share."""
-        return not (self.transaction_id or self.has_branches or self.failures)
-
-    @property
-    def follows_waits(self) -> bool:
-        """Whether a waiting function may keep a turn or members from others, or wait for a sibling."""
-        return self.needs_commit_permission or self.has_branches
+        return not (self.ids.transaction_id or self.shape.has_branches or self.retry.failures)
 
     @property
     def may_follow_a_try(self) -> bool:
         """Whether another try of the call, or a call with the same id, may have run."""
-        return bool(self.failures or self.fingerprint)
+        return bool(self.retry.failures or self.ids.fingerprint)
 
     def encode(self) -> str:
         return _CONTEXT_PREFIX + json.dumps(self.set_fields())
 
     def set_fields(self) -> Dict[str, Any]:
-        """Give the fields that are not empty. Each schedule of a call has a copy of them."""
-        return {_ON_WIRE.get(name, name): value for name, value in zip(self._fields, self) if value}
+        """Give the fields that are not empty, without their parts. Each schedule has a copy of them."""
+        values = (*self.ids, *self.shape, *self.retry, *self[len(_PARTS) :])
+        return {name: value for name, value in zip(_FIELDS_ON_WIRE, values) if value}
 
     @staticmethod
     @functools.lru_cache(maxsize=64)
@@ -159,89 +179,28 @@ class CallContext(NamedTuple):
             pass
         return None
 
-    def with_orphaned(self, members: Iterable[MemberDigest]) -> "CallContext":
-        """Add members that a failed try may have merged."""
-        # JSON has made lists of the pairs.
-        left = {(key, digest) for key, digest in (*self.orphaned_members, *members)}
-        return self._replace(orphaned_members=sorted(left))
 
-    def after_failure(self, summary: TrySummary, deadline_s: float) -> Optional["CallContext"]:
-        """Like `next_try`, with a cure for each cause. Raises ``Refused`` if there is no cure."""
-        causes = summary.causes
-        context = self.with_orphaned(summary.merged_members)
-        if EXECUTOR_DIED in causes:
-            context = context._replace(deaths=context.deaths + 1)
-        if OTHER_ID in causes:
-            context = context._replace(transaction_id=causes[OTHER_ID], is_in_doubt=True)
-        disagreed = {causes[reason] for reason in (FOREIGN_CHANGED, FRACTURED) if causes.get(reason)}
-        if disagreed:
-            # A failure names only one key, and the same writer may change all plain values.
-            unstable = disagreed.union(context.unstable_keys, summary.plain_values)
-            context = context._replace(unstable_keys=sorted(unstable))
-        if PARALLEL_WRITES in causes and not context.is_serial:
-            return context._after_overlap(summary)
-        # Branches that have disagreed twice may do so for ever beside a busy writer. A row cannot.
-        if FRACTURED in causes and self.unstable_keys and not self._obstacle_to_serial(summary):
-            context = context._replace(is_serial=True)
-        if CONFLICT in causes:
-            return context._after_conflict(summary, deadline_s)
-        return context.next_try(deadline_s)
-
-    def _obstacle_to_serial(self, summary: TrySummary) -> str:
-        if summary.has_side_effects:
-            return "it has sent a message, or written a set or a key outside of its transaction"
-        return "it has conditional branches" if self.conditional else ""
-
-    def _after_overlap(self, summary: TrySummary) -> "CallContext":
-        obstacle = self._obstacle_to_serial(summary)
-        if obstacle:
-            raise Refused(
-                f"parallel branches update the key {summary.causes[PARALLEL_WRITES]!r}, and the call "
-                f"cannot run again in a row, because {obstacle}; connect these functions in the DAG"
-            )
-        return self._replace(is_serial=True, failures=self.failures + 1, pause_s=0.0)
-
-    def _after_conflict(self, summary: TrySummary, deadline_s: float) -> Optional["CallContext"]:
-        now = time.time()
-        first_conflict_at = self.first_conflict_at or now
-        conflicts = self.conflicts + 1
-        if conflicts >= _CONFLICTS_MIN and now >= first_conflict_at + deadline_s:
-            return None
-        return self._replace(
-            failures=self.failures + 1,
-            conflicts=conflicts,
-            first_conflict_at=first_conflict_at,
-            hot_keys=sorted(summary.written),
-            pause_s=pause_s(1) if conflicts > _CONFLICTS_WITHOUT_PAUSE else 0.0,
-        )
-
-    def next_try(self, deadline_s: float) -> Optional["CallContext"]:
-        """Plan the try after this one. Returns ``None`` if the call must give up."""
-        now = time.time()
-        first_failed_at = self.first_failed_at or now
-        # Only calls with a caller's id have duplicates, which the length of the pause must let pass.
-        last_try_s = now - self.began_at if self.began_at and self.fingerprint else 0.0
-        left_s = first_failed_at + deadline_s - now
-        if left_s <= 0 or self.deaths >= _DEATHS_MAX:
-            return None
-        failures = self.failures + 1
-        pause = min(pause_s(failures - self.conflicts, last_try_s), left_s)
-        return self._replace(
-            failures=failures,
-            first_failed_at=first_failed_at,
-            began_at=now + pause,
-            pause_s=pause,
-            # A loser without a sidecar must not keep its keys from the others. It keeps its age.
-            hot_keys=(),
-        )
-
-    def giving_up(self, why: str) -> str:
-        """Word the error after the last try."""
-        return f"gave up after {self.failures + 1} tries: {why}"
+_PARTS: Sequence[Any] = (CallId, Shape, RetryState)
+_PART_OF = {name: place for place, part in enumerate(_PARTS) for name in part._fields}
+_FIELDS_ON_WIRE = [
+    _ON_WIRE.get(name, name)
+    for name in (
+        *CallId._fields,
+        *Shape._fields,
+        *RetryState._fields,
+        *CallContext._fields[len(_PARTS) :],
+    )
+]
 
 
 def _context_of(fields: Dict[str, Any]) -> CallContext:
-    return CallContext(**{_OF_WIRE.get(name, name): value for name, value in fields.items()})
+    """Undo `CallContext.set_fields`. Raises ``TypeError`` for an unknown field."""
+    groups: Sequence[Dict[str, Any]] = ({}, {}, {}, {})
+    for sent, value in dict(fields).items():
+        name = _OF_WIRE.get(sent, sent)
+        groups[_PART_OF.get(name, -1)][name] = value
+    ids, shape, retry, others = groups
+    return CallContext(CallId(**ids), Shape(**shape), RetryState(**retry), **others)
 
 
 class Handover(NamedTuple):

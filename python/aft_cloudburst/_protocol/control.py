@@ -4,7 +4,7 @@ Each message is a list of frames. The first frame is its kind.
 """
 
 import json
-from typing import Any, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence
 
 import zmq
 
@@ -23,10 +23,19 @@ COMMITTING = b"committing"
 COMMITTED = b"committed"
 #: To an executor, with the name of a message that it waits for, and a decision or an empty frame.
 NOTED = b"noted"
-#: The decisions: the scheduler knows the id of the commit; an older call goes first; the try is over.
-GRANTED, YIELD, ABANDONED = b"granted", b"yield", b"abandoned"
+#: The decisions: the scheduler knows the id of the commit; the try is over. Or see `Conflict`.
+GRANTED, ABANDONED = b"granted", b"abandoned"
+_YIELD = b"yield"
 #: To a scheduler, with the name of a try: the caller has its answer.
 ENDED = b"ended"
+#: To the scheduler of a try that has failed, with the `CallContext` of the next try, and the call.
+RETRY_DAG, RETRY_FUNCTION = b"retry dag", b"retry function"
+#: To an executor, with a `Recall`. To a scheduler, with the name of a try that has not run for that.
+RECALL, RETURNED = b"recall", b"returned"
+#: To a scheduler, with a name and a `FuturesQuery`. The decision lists the keys that calls will write.
+WANTS_FUTURES = b"wants futures"
+#: Between schedulers, with the name of the sender, and all pairs of a digest and a ticket that it has.
+CLAIMS = b"claims"
 #: To a scheduler, with the name of a try and `BranchStatus`.
 BRANCH_STATUS = b"news"
 #: To a scheduler, with a name, that of a try, and `BranchStatus`. The merge waits for the answer.
@@ -35,16 +44,16 @@ MERGING = b"merging"
 WANTS_BRANCH_STATUS = b"wants news"
 #: To a scheduler, with a name. The decision has the session tokens of all calls that have answered.
 WANTS_SESSION = b"wants session"
-#: To a scheduler, with the name of a try: it waits for a reference.
+#: To a scheduler, with the name of a try and the references that it waits for. None: it goes on.
 SUSPENDED = b"aside"
 #: To a scheduler, with ``ip:thread``: a function occupies the executor while it waits for another one.
 BLOCKED = b"blocked"
 #: To a scheduler, with a name, ``ip:thread``, and the try that runs there now or an empty frame.
 RUNS = b"runs"
-#: To a scheduler, with ``ip:thread`` and marks: the executor has a sidecar, or has none.
-PRESENT, AWAY = b"present", b"away"
-#: The marks: this is the watcher's regular report; the store has update-atomic.
-REPORT, ISOLATION = b"report", b"isolation"
+#: To a scheduler, with the regular `Report` of an executor's heartbeat.
+REPORT = b"report"
+#: To a scheduler, with ``ip:thread``: a function has just found that the executor has no sidecar.
+AWAY = b"away"
 #: To an executor, with the name of a put, and its answer: it lives, and can take the put.
 OFFER, TAKEN = b"offer", b"taken"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
@@ -62,27 +71,92 @@ class Intent(NamedTuple):
     try_name: str
     #: The transaction id of the commit. Empty if the caller gets an error.
     commit_id: str = ""
-    #: At update-atomic: the digests of the written keys, and when the call first lost a conflict.
+    #: At update-atomic: the digests of the written keys, and the call's ticket if it has one.
     written: Sequence[int] = ()
-    first_conflict_at: float = 0.0
+    ticket: float = 0.0
     #: A direct response that the store will not have.
     response: Optional[str] = None
-    #: If the sink merges sets before the commit: the digests on which that commit must not lose.
+    #: If the sink merges sets before the commit: the digests on which that commit must not conflict.
     conflict_keys: Sequence[int] = ()
 
+
+class Conflict(NamedTuple):
+    """The decision that another call goes first, and on which digests."""
+
+    digests: Sequence[int]
+    #: The key of one of them, if the scheduler knows it.
+    key: str = ""
+
     def encode(self) -> bytes:
-        return json.dumps(self).encode()
+        return _YIELD + pack(self)
 
     @staticmethod
-    def decode(frame: bytes) -> "Intent":
-        return Intent(*json.loads(frame.decode()))
+    def among(decisions: Iterable[bytes]) -> Optional["Conflict"]:
+        for decision in decisions:
+            if decision.startswith(_YIELD):
+                return Conflict(*unpack(decision[len(_YIELD) :]))
+        return None
 
 
-def connect(context: Any, ip: str, port: int = PORT) -> Any:
-    """Make a socket to a scheduler."""
+class Report(NamedTuple):
+    """An executor's sign of life."""
+
+    location: str
+    has_sidecar: bool
+    #: Whether the store has update-atomic.
+    has_isolation: bool = False
+    #: The addresses of all schedulers that the executor knows. So these find each other.
+    schedulers: Sequence[str] = ()
+
+
+class Recall(NamedTuple):
+    """Tries that were placed before their scheduler knew of a hot key."""
+
+    try_names: Sequence[str]
+    #: The digests that a conflicted call of the same DAG or function has reserved.
+    reserved: Sequence[int]
+
+
+class FuturesQuery(NamedTuple):
+    """The missing keys of waits that have reached the deadline."""
+
+    keys: Sequence[str]
+    #: Whether the waiting function occupies its executor.
+    is_polling: bool
+
+
+def pack(fields: object) -> bytes:
+    """Make a frame of one of these messages, or of a list."""
+    return json.dumps(fields).encode()
+
+
+def unpack(frame: bytes) -> Any:
+    """Give the fields in a frame."""
+    return json.loads(frame.decode())
+
+
+class Pushers:
+    """A cache of PUSH sockets, like Cloudburst's own. But no send waits, not even for a dead peer."""
+
+    def __init__(self) -> None:
+        self._context: Any = zmq.Context.instance()
+        self._sockets: Dict[str, Any] = {}
+
+    def get(self, endpoint: str) -> Any:
+        if endpoint not in self._sockets:
+            socket = self._context.socket(zmq.PUSH)
+            socket.linger = socket.sndhwm = 0
+            socket.connect(endpoint)
+            self._sockets[endpoint] = socket
+        return self._sockets[endpoint]
+
+
+def connect(context: Any, ip: str, **options: int) -> Any:
+    """Make a socket to a scheduler, with further options of ZeroMQ."""
     socket = context.socket(zmq.DEALER)
-    socket.linger = 0
-    socket.connect(f"tcp://{ip}:{port}")
+    for name, value in {"linger": 0, **options}.items():
+        setattr(socket, name, value)
+    socket.connect(f"tcp://{ip}:{PORT}")
     return socket
 
 

@@ -3,6 +3,8 @@
 import contextlib
 from typing import Iterator, List, Optional
 
+from .try_summary import CONFLICT, RECALLED, YIELDED
+
 
 class UnknownCloudburst(Exception):
     """Cloudburst is missing, or this package does not know the variant."""
@@ -15,6 +17,21 @@ class TemporaryError(Exception):
         super().__init__(text)
         #: An entry for `TrySummary.causes`, if the error has a reason.
         self.causes = {reason: subject} if reason else {}
+
+
+class Yielded(TemporaryError):
+    """A scheduler has foreseen a conflict."""
+
+    def __init__(self, key: str) -> None:
+        super().__init__(f"another call updates the key {key!r}", CONFLICT, key)
+        self.causes[YIELDED] = key
+
+
+class Recalled(TemporaryError):
+    """The scheduler wants a call back that has not begun to run."""
+
+    def __init__(self) -> None:
+        super().__init__("the scheduler has taken the call back", RECALLED)
 
 
 class Abandoned(Exception):

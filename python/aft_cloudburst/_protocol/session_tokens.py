@@ -3,7 +3,7 @@
 import binascii
 import time
 from collections import OrderedDict
-from typing import Dict, Iterable, List, Tuple
+from typing import Callable, Dict, Iterable, List, Tuple
 
 from . import wire
 
@@ -37,7 +37,8 @@ def united(tokens: Iterable[str]) -> List[str]:
 class Session:
     """Keeps one token for each incarnation of a sidecar."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
         #: The number, the text and the end of each token, in the order of the ends.
         self._tokens: Dict[str, Tuple[int, str, float]] = OrderedDict()
 
@@ -51,11 +52,11 @@ class Session:
             parsed.timestamp = _CUMULATIVE
         new = parsed.number, encode(parsed.SerializeToString())
         number, text = max(new, self._tokens.pop(name, new)[:2])
-        self._tokens[name] = number, text, time.monotonic() + _KEPT_S
+        self._tokens[name] = number, text, self._clock() + _KEPT_S
 
     def tokens(self) -> List[str]:
         """List the tokens, as text."""
-        now = time.monotonic()
+        now = self._clock()
         while self._tokens:
             name, (_, _, until) = next(iter(self._tokens.items()))
             if now < until and len(self._tokens) <= _TOKENS_MAX:

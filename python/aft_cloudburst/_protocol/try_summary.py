@@ -10,6 +10,10 @@ FOREIGN_CHANGED = "foreign_changed"
 FRACTURED = "fractured"
 #: The adapter's own reason: an earlier try may commit under another id, so the next one must use it.
 OTHER_ID = "other_id"
+#: Beside `CONFLICT`: a scheduler has foreseen the conflict, so the store has not seen the commit.
+YIELDED = "yielded"
+#: The scheduler has taken the call back before its first function has run. That is no failure.
+RECALLED = "recalled"
 #: The scheduler's reason: an executor has died, and this try may be the cause.
 EXECUTOR_DIED = "executor_died"
 #: Among digests, this stands for further keys, such as those that the child of a fork has put.
@@ -44,6 +48,8 @@ class TrySummary(NamedTuple):
     polled_sets: Sequence[str] = ()
     #: With branches: when the sidecar chose the versions that they prefer, on the wall clock.
     began_at: float = 0.0
+    #: At update-atomic: the keys of some digests in `written`, to name a conflict.
+    names: Mapping[int, str] = {}
 
     @property
     def has_sets(self) -> bool:
@@ -53,7 +59,7 @@ class TrySummary(NamedTuple):
 
     @property
     def updated(self) -> FrozenSet[int]:
-        """The digests of the keys on which the try can lose a conflict."""
+        """The digests of the keys on which the try can have a conflict."""
         return self.written if UNKNOWN_KEYS in self.read else self.written & self.read
 
 
@@ -69,6 +75,7 @@ def merged(branches: Sequence[TrySummary]) -> TrySummary:
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
         began_at=max(branch.began_at for branch in branches),
+        names={digest: key for branch in branches for digest, key in branch.names.items()},
         polled_sets=tuple({key for branch in branches for key in branch.polled_sets}),
         set_updates=tuple({update for branch in branches for update in branch.set_updates}),
     )

@@ -1,31 +1,30 @@
-"""A call as its scheduler keeps it, to place each of its tries with Cloudburst's own functions."""
+"""Cloudburst's two kinds of call. Each places its tries with Cloudburst's own function."""
 
 import functools
 import types
 import uuid
-from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set, Tuple
+from typing import Any, Collection, Dict, List, NamedTuple, Optional, Sequence, Set
 
 from .._protocol.call_context import BEGIN, RETRY, CallContext, Handover, Note
+from .._protocol.future_keys import is_generated
+from .._protocol.retry_policy import label_of
 from .._protocol.try_summary import EXECUTOR_DIED, TrySummary
 from .._upstream.variants import Cloudburst
+from .admission.call import Call
 from .dag_rewrite import RewrittenDag, serial
-from .pins.placement import pin_elsewhere
-from .presence import Presence
-from .tries import Try
-
-#: An endpoint, and what is sent to it.
-Message = Tuple[str, bytes]
+from .tries import Message, Try
 
 
 class PlacementContext(NamedTuple):
-    """What a placement needs."""
+    """What a placement needs. All calls share it."""
 
     cloudburst: Cloudburst
-    #: Cloudburst's own ``call_dag`` or ``call_function``.
-    place: Any
+    #: Cloudburst's own functions.
+    call_dag: Any
+    call_function: Any
+    #: The ``SidecarAwarePolicy``, and the main loop's own table of DAGs.
     policy: Any
-    pushers: Any
-    presence: Presence
+    dags: Dict[str, Any]
 
 
 class Placement(NamedTuple):
@@ -41,8 +40,9 @@ class Placement(NamedTuple):
 class _Recorder:
     """Stands in for Cloudburst's sockets and its policy, and notes the messages and the executors."""
 
-    def __init__(self, policy: Any) -> None:
+    def __init__(self, policy: Any, avoided: Sequence[Collection[str]]) -> None:
         self._policy = policy
+        self._avoided = avoided
         self._endpoint = ""
         self.messages: List[Message] = []
         #: The executor of each function. A single function has the empty name.
@@ -52,7 +52,7 @@ class _Recorder:
         return getattr(self._policy, name)
 
     def pick_executor(self, references: Any, name: Optional[str] = None, *more: Any) -> Any:
-        executor = self._policy.pick_executor(references, name, *more)
+        executor = self._policy.pick_avoiding(self._avoided, references, name, *more)
         if executor is not None:
             self.locations[name or ""] = "{}:{}".format(*executor)
         return executor
@@ -72,30 +72,46 @@ class _Recorder:
         return Placement(response, placed, self.messages[:-1])
 
 
-class SingleCall:
-    """The call of a single function."""
+class SingleCall(Call):
+    """The call of a single function. Its id is the key of its future."""
 
     has_future = True
-    has_continuation = False
-    response_address = ""
 
     def __init__(
-        self, placement_context: PlacementContext, request: bytes, output_key: str, is_new_key: bool
+        self, shared: PlacementContext, request: bytes, name: str, key: str, context: CallContext
     ) -> None:
-        self.placement_context = placement_context
+        super().__init__(key, f"function {name}", context, key, len(request))
+        self._shared = shared
         self._request = request
-        self.call_id = self.output_key = output_key
-        #: The key of the future, if no other call can write it.
-        self.own_future = output_key if is_new_key else ""
+        self._name = name
 
-    def place(self, context: CallContext) -> Placement:
+    @property
+    def own_future(self) -> str:
+        """The key of the future, if no other call can write it."""
+        return self.output_key if is_generated(self.output_key) else ""
+
+    def label(self, context: CallContext) -> str:
+        """Name a try for the logs."""
+        return label_of(context, self.call_id, self._name)
+
+    def replicas(self) -> Sequence[Collection[str]]:
+        return [self._shared.policy.replicas_of(None)]
+
+    def must_wait_for_executor(self) -> bool:
+        return bool(self._shared.policy.are_all_taken())
+
+    def obstacle(self) -> str:
+        """Give no reason why the call cannot run any more, since it needs no DAG."""
+        return ""
+
+    def place(self, context: CallContext, avoided: Sequence[Collection[str]]) -> Placement:
         """Choose the executor of a try."""
         responses: List[bytes] = []
         socket = types.SimpleNamespace(recv=lambda: self._request, send=responses.append)
-        recorder = _Recorder(self.placement_context.policy)
-        self.placement_context.place(socket, recorder, recorder)
-        response = self.placement_context.cloudburst.messages.GenericResponse.FromString(responses[0])
-        return recorder.placement(response, self, context._replace(try_name=uuid.uuid4().hex), "")
+        recorder = _Recorder(self._shared.policy, avoided)
+        self._shared.call_function(socket, recorder, recorder)
+        response = self._shared.cloudburst.messages.GenericResponse.FromString(responses[0])
+        return recorder.placement(response, self, context.with_ids(try_name=uuid.uuid4().hex), "")
 
     def start_message(self, placed: Try, after: Sequence[str]) -> bytes:
         """Give the message that starts a try with these session tokens."""
@@ -106,72 +122,91 @@ class SingleCall:
         return []
 
 
-class DagCall:
+class DagCall(Call):
     """The call of a DAG."""
 
+    #: Whether executors may know the id of the call as that of another schedule.
+    is_id_used = False
+
     def __init__(
-        self, placement_context: PlacementContext, request: Any, rewritten: RewrittenDag, call_id: str
+        self,
+        shared: PlacementContext,
+        request: Any,
+        dag: RewrittenDag,
+        call_id: str,
+        context: CallContext,
     ) -> None:
-        self.placement_context = placement_context
-        self._request = request
-        self._rewritten = rewritten
-        self.name: str = request.name
-        self.call_id = call_id
-        self.response_address: str = request.response_address
+        # A parsed message takes several times the memory.
+        self._request: bytes = request.SerializeToString()
+        super().__init__(call_id, dag.group, context, request.output_key or call_id, len(self._request))
+        self._shared = shared
+        self._dag = dag
+        self.response_address = request.response_address
         self.has_continuation = bool(request.continuation.name)
-        self.has_future = not (self.response_address or self.has_continuation)
-        self.output_key: str = request.output_key or call_id
-        #: The key of the future, if no other call can write it.
-        self.own_future = call_id if self.has_future and self.output_key == call_id else ""
 
-    def is_of(self, dags: Dict[str, Any], context: CallContext) -> bool:
-        """Whether the registration that this call has used is among these."""
-        # After a restart of the scheduler, only the context knows anything of that registration.
-        if context.functions and set(context.functions) != {
-            function.name for function in self._rewritten.dag.functions
-        }:
-            return False
-        return dags.get(self.name, (None,))[0] is self._rewritten.registered
+    @property
+    def has_future(self) -> bool:
+        """Whether the result belongs under the output key, and not into a message."""
+        return not (self.response_address or self.has_continuation)
 
-    def place(self, context: CallContext) -> Placement:
+    @property
+    def own_future(self) -> str:
+        """The key of the future, if no other call can write it."""
+        return self.call_id if self.has_future and self.output_key == self.call_id else ""
+
+    def label(self, context: CallContext) -> str:
+        """Name a try for the logs."""
+        return label_of(context, self.call_id, self._dag.dag.name, self.output_key)
+
+    def replicas(self) -> Sequence[Collection[str]]:
+        return [self._shared.policy.replicas_of(function.name) for function in self._dag.dag.functions]
+
+    def obstacle(self) -> str:
+        """Say why the call cannot run any more. A new DAG of its name may take other arguments."""
+        dag = self._dag.dag
+        # After a restart of the scheduler, only the context knows anything of the call's registration.
+        ran = self.context.shape.functions
+        has_same_functions = not ran or set(ran) == {function.name for function in dag.functions}
+        if has_same_functions and self._shared.dags.get(dag.name, (None,))[0] is self._dag.registered:
+            return ""
+        return f"the DAG {dag.name!r} was deleted before the call had ended"
+
+    def place(self, context: CallContext, avoided: Sequence[Collection[str]]) -> Placement:
         """Choose the executors of a try."""
-        placement_context = self.placement_context
-        request = self._request
-        if context.is_serial:
-            self._rewritten, context = serial(self._rewritten, context)
-        if context.failures:
-            context = context._replace(call_id=self.call_id, try_name=uuid.uuid4().hex)
-        rewritten = self._rewritten
-        request.client_id = (
-            rewritten.encoded_context if context is rewritten.context else context.encode()
-        )
-        pin_elsewhere(placement_context.policy, placement_context.presence, rewritten.dag)
-        recorder = _Recorder(placement_context.policy)
-        dags = {request.name: (rewritten.dag, [rewritten.first_source])}
+        shared = self._shared
+        dag = self._dag
+        if context.retry.is_serial:
+            dag, context = serial(dag, context)
+        if self.is_id_used:
+            context = context.with_ids(call_id=self.call_id, try_name=uuid.uuid4().hex).with_shape(
+                functions=()
+            )
+        self.is_id_used = True
+        request = shared.cloudburst.messages.DagCall.FromString(self._request)
+        request.client_id = dag.encoded_context if context is dag.context else context.encode()
+        shared.policy.pin_elsewhere(dag.dag)
+        recorder = _Recorder(shared.policy, avoided)
         schedule_id = self._schedule_id(context)
-        response = placement_context.place(request, recorder, dags, recorder, schedule_id)
-        return recorder.placement(response, self, context.named(schedule_id), rewritten.last_sink)
+        dags = {request.name: (dag.dag, [dag.first_source])}
+        response = shared.call_dag(request, recorder, dags, recorder, schedule_id)
+        return recorder.placement(response, self, context.named(schedule_id), dag.last_sink)
 
     def start_message(self, placed: Try, after: Sequence[str]) -> bytes:
         """Give the message that starts a try with these session tokens."""
-        return placed.message + _first_handover(
-            self.placement_context.cloudburst.messages.DagTrigger, *after
-        )
+        return placed.message + _first_handover(self._shared.cloudburst.messages.DagTrigger, *after)
 
     def bypass(self, placed: Try, dead: Set[str]) -> List[Message]:
         """Make the triggers by which the functions of dead executors would report a failure.
 
         Each function runs once in a try. So it takes either this trigger, or the real one.
         """
-        first = self._rewritten.first_source
+        dag = serial(self._dag, placed.context)[0] if placed.context.retry.is_serial else self._dag
         lost = {name for name, location in placed.locations.items() if location in dead}
-        links = [
-            (link.source, link.sink) for link in self._rewritten.dag.connections if link.source in lost
-        ]
-        if first in lost:
-            links += [(BEGIN, source) for source in placed.context.later_sources]
+        links = [(link.source, link.sink) for link in dag.dag.connections if link.source in lost]
+        if dag.first_source in lost:
+            links += [(BEGIN, source) for source in placed.context.shape.later_sources]
         elif not placed.is_started:
-            links.append((BEGIN, first))
+            links.append((BEGIN, dag.first_source))
         failure = Handover(
             RETRY,
             text=f"{min(lost)}: its executor has died",
@@ -180,7 +215,7 @@ class DagCall:
         return [self._trigger(placed, *link, failure) for link in links if link[1] not in lost]
 
     def _trigger(self, placed: Try, source: str, target: str, handover: Handover) -> Message:
-        cloudburst = self.placement_context.cloudburst
+        cloudburst = self._shared.cloudburst
         trigger = cloudburst.messages.DagTrigger(
             id=self._schedule_id(placed.context), source=source, target_function=target
         )
@@ -190,7 +225,7 @@ class DagCall:
 
     def _schedule_id(self, context: CallContext) -> str:
         # Executors match triggers by the schedule id, so each try needs its own.
-        return f"{self.call_id}#{context.try_name}" if context.failures else self.call_id
+        return f"{self.call_id}#{context.ids.try_name}" if context.ids.call_id else self.call_id
 
 
 @functools.lru_cache(maxsize=1)

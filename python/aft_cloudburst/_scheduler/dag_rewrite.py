@@ -2,7 +2,7 @@
 
 from typing import Any, List, NamedTuple, Tuple
 
-from .._protocol.call_context import CallContext
+from .._protocol.call_context import CallContext, CallId, Shape
 
 
 class RewrittenDag(NamedTuple):
@@ -15,10 +15,12 @@ class RewrittenDag(NamedTuple):
     context: CallContext
     #: Most calls run with this very context.
     encoded_context: str
+    #: See `Call.group`.
+    group: str
 
 
 def with_branches(messages: Any, registered: Any, scheduler: str) -> RewrittenDag:
-    """Give the shape in which a call runs first."""
+    """Give the form in which a call runs first."""
     dag = messages.Dag()
     dag.CopyFrom(registered)
     names = [function.name for function in dag.functions]
@@ -33,14 +35,16 @@ def with_branches(messages: Any, registered: Any, scheduler: str) -> RewrittenDa
         if function.batching or (len(sinks) > 1 and function.name == sinks[-1]):
             function.ClearField("type")
     sources = [name for name in names if not _predecessors(dag, name)]
-    context = CallContext(
-        scheduler=scheduler,
+    shape = Shape(
         has_branches=len({link.sink for link in dag.connections}) < len(dag.connections),
         later_sources=tuple(sources[1:]),
         earlier_sinks=tuple(sinks[:-1]),
         conditional=tuple(function.name for function in conditional),
     )
-    return RewrittenDag(registered, dag, sources[0], sinks[-1], context, context.encode())
+    context = CallContext(CallId(scheduler=scheduler), shape)
+    return RewrittenDag(
+        registered, dag, sources[0], sinks[-1], context, context.encode(), f"DAG {dag.name}"
+    )
 
 
 def serial(rewritten: RewrittenDag, context: CallContext) -> Tuple[RewrittenDag, CallContext]:
@@ -51,8 +55,8 @@ def serial(rewritten: RewrittenDag, context: CallContext) -> Tuple[RewrittenDag,
     line.ClearField("connections")
     for source, sink in zip(order, order[1:]):
         line.connections.add(source=source, sink=sink)
-    row = [(name, _predecessors(rewritten.registered, name)) for name in order]
-    serial_context = context._replace(serial_order=row, has_branches=False, later_sources=())
+    sources = [(name, _predecessors(rewritten.registered, name)) for name in order]
+    serial_context = context.with_shape(serial_order=sources, has_branches=False, later_sources=())
     return rewritten._replace(dag=line, first_source=order[0]), serial_context
 
 

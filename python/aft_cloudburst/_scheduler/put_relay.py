@@ -13,7 +13,7 @@ from typing import Any, Dict, Optional
 from .._protocol import control
 from .._protocol.backoff import OUTCOME_S
 from .._protocol.errors import Refused
-from .presence import Presence
+from .membership import Membership
 
 #: How long a value waits for a sidecar: if the scheduler's main loop waits, too, and if it does not.
 _AWAITED_S, _UNAWAITED_S = 10.0, 60.0
@@ -50,9 +50,10 @@ class Job:
 class Relay:
     """The values that are on their way."""
 
-    def __init__(self, socket: Any, presence: Presence, deadline_s: float) -> None:
+    def __init__(self, socket: Any, membership: Membership, deadline_s: float) -> None:
         self._unawaited_s = max(_UNAWAITED_S, deadline_s)
-        self._socket, self._presence = socket, presence
+        self._socket = socket
+        self._membership = membership
         self._jobs: Dict[bytes, Job] = {}
 
     def has_jobs(self) -> bool:
@@ -67,6 +68,10 @@ class Relay:
         if len(self._jobs) > _JOBS_MAX:
             self._end(name)
         return job
+
+    def add_for_executor(self, kind: bytes, _name: bytes, key: bytes, value: bytes) -> None:
+        """Add the value of an executor that has no sidecar."""
+        self.add(key.decode(), value, is_awaited=False, kind=kind)
 
     def send_due(self) -> None:
         """Offer the values that no executor works on."""
@@ -95,15 +100,15 @@ class Relay:
         return control.is_connected(self._socket, job.taker)
 
     def _offer(self, name: bytes, job: Job) -> None:
-        present = self._presence.present()
+        present = self._membership.present()
         turn = job.offers % max(len(present), 1)
         job.offers += 1
-        for executor, sender in present[turn:] + present[:turn]:
-            if control.send(self._socket, sender, control.OFFER, name):
+        for location in present[turn:] + present[:turn]:
+            sender = self._membership.socket_of(location)
+            if sender is not None and control.send(self._socket, sender, control.OFFER, name):
                 return
-            self._presence.forget(executor)
 
-    def answered(self, kind: bytes, name: bytes, text: str) -> None:
+    def answered(self, kind: bytes, name: bytes, text: bytes) -> None:
         """Handle the answer of an executor."""
         job = self._jobs.get(name)
         if job is None:
@@ -111,7 +116,7 @@ class Relay:
         if kind == control.STORED:
             job.timestamp = int(text)
         job.taker = None
-        job.due, job.why = time.monotonic() + _PAUSE_S, text
+        job.due, job.why = time.monotonic() + _PAUSE_S, text.decode()
         if kind != control.NOT_STORED:
             self._end(name)
 

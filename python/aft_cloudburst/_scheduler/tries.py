@@ -3,13 +3,15 @@
 ALGORITHM.md has the argument in "Calls of Cloudburst".
 """
 
-import time
 from collections import OrderedDict
-from typing import Any, Dict, List, Mapping, Optional, Set
+from typing import Any, Dict, List, Mapping, Optional, Set, Tuple
 
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
 from .._protocol.try_summary import MemberDigest
+
+#: An endpoint, and what is sent to it.
+Message = Tuple[str, bytes]
 
 #: Most names of abandoned tries that are remembered. An unknown try is safe, too: see `Tries.hand_back`.
 _ABANDONED_MAX = 100_000
@@ -26,14 +28,14 @@ class Try:
         #: The ``DagCall`` or ``SingleCall`` that can place the next try, and answer the caller.
         self.call = call
         self.context = context
+        self.name = context.ids.try_name
         #: The executor of each function, and that of the function which commits.
         self.locations = locations
         self.sink_location = locations[last_sink]
-        self.placed_at = time.monotonic()
         #: The message that starts the try, without its session tokens.
         self.endpoint = ""
         self.message = b""
-        self.is_started = False
+        #: When the try has got its session tokens.
         self.started_at = float("inf")
         #: Whether the try may be the cause of the last death among its executors.
         self.is_suspect = False
@@ -47,15 +49,17 @@ class Try:
     @property
     def work(self) -> str:
         """The name that all tries of the call have, and all calls with its caller's id."""
-        return self.context.transaction_id if self.context.fingerprint else str(self.call.call_id)
+        return (
+            self.context.ids.transaction_id if self.context.ids.fingerprint else str(self.call.call_id)
+        )
 
-    def start(self) -> None:
-        """Take note that the try has got its session tokens."""
-        self.is_started = True
-        self.started_at = time.monotonic()
+    @property
+    def is_started(self) -> bool:
+        """Whether the first function may have begun."""
+        return self.started_at != float("inf")
 
     def context_of_successor(self) -> Optional[CallContext]:
-        """Plan a try that cannot take effect beside this one. ``None`` if there is no such context."""
+        """Plan a try that cannot take effect beside this one. ``None`` if there is none."""
         context = self.context
         if not self.is_started:
             return context
@@ -63,17 +67,17 @@ class Try:
         if self.commit_id == "":
             return None
         # The continuation may have started, and only a caller's id keeps it from starting twice.
-        if self.call.has_continuation and not context.fingerprint:
+        if self.call.has_continuation and not context.ids.fingerprint:
             return None
-        commit_id = context.transaction_id or self.commit_id
+        commit_id = context.ids.transaction_id or self.commit_id
         # This sink does not wait for the scheduler, so its commit may have outrun its announcement.
         if not (commit_id or self.call.has_future or context.needs_commit_permission):
             return None
-        return context.with_orphaned(self.status.merged)._replace(
-            transaction_id=commit_id or context.successor_id,
-            is_in_doubt=context.is_in_doubt or bool(commit_id),
-            unsent_result=context.unsent_result or self.response,
-            deaths=context.deaths + int(self.is_suspect),
+        context = context.with_ids(transaction_id=commit_id or context.ids.successor_id)
+        return context.with_orphaned(self.status.merged).with_retry(
+            is_in_doubt=context.retry.is_in_doubt or bool(commit_id),
+            unsent_result=context.retry.unsent_result or self.response,
+            deaths=context.retry.deaths + int(self.is_suspect),
             doubted_future=self.call.own_future,
         )
 
@@ -95,13 +99,13 @@ class Tries:
     def abandon(self, placed: Try) -> None:
         """Take the call away from a try. The try may still be alive, behind a broken network."""
         placed.is_abandoned = True
-        del self.running[placed.context.try_name]
-        self._abandoned[placed.context.try_name] = placed.work
+        del self.running[placed.name]
+        self._abandoned[placed.name] = placed.work
         if len(self._abandoned) > _ABANDONED_MAX:
             del self._abandoned[next(iter(self._abandoned))]
 
     def note_branch_status(self, try_name: str, frame: bytes) -> None:
-        """Keep the news of a function, if this scheduler has placed its try."""
+        """Keep the status of a function, if this scheduler has placed its try."""
         placed = self.running.get(try_name)
         merged = (placed.status if placed else BranchStatus()).add(frame)
         work = placed.work if placed else self._abandoned.get(try_name)
@@ -121,7 +125,7 @@ class Tries:
     def end(self, try_name: str, has_committed: bool) -> Optional[Try]:
         """Forget a try that has answered. After an error, its caller may use the id again."""
         placed = self.running.pop(try_name, None)
-        if placed is not None and (has_committed or not placed.context.fingerprint):
+        if placed is not None and (has_committed or not placed.context.ids.fingerprint):
             self._members_of_work.pop(placed.work, None)
         return placed
 
@@ -131,10 +135,12 @@ class Tries:
 
     def hand_back(self, context: CallContext) -> Optional[CallContext]:
         """End the try that asks for the next one with this context. ``None`` if it has a successor."""
-        if self.is_abandoned(context.try_name):
+        if self.is_abandoned(context.ids.try_name):
             return None
-        failed = self.running.pop(context.try_name, None)
+        failed = self.running.pop(context.ids.try_name, None)
         if failed is None:
             # Before its restart, this scheduler may have given the try a successor.
-            return context._replace(transaction_id=context.transaction_id or context.successor_id)
+            return context.with_ids(
+                transaction_id=context.ids.transaction_id or context.ids.successor_id
+            )
         return context.with_orphaned(failed.status.merged)

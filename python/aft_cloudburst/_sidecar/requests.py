@@ -2,15 +2,13 @@
 
 import os
 import time
-from typing import Any, Callable, Iterable, List, Sequence
+from typing import Any, Callable, List, Sequence
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
-from .._protocol.branch_status import BranchStatus
 from .._protocol.errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, decode
-from .._protocol.try_summary import MemberDigest
 from .connection import Connection, Meanwhile
 
 _PUT, _TRANSACT = 3, 8
@@ -49,16 +47,17 @@ class Sidecar:
     """The sidecar of this machine."""
 
     def __init__(self, ipc_dir: str) -> None:
+        self._ipc_dir = ipc_dir
         self._connection = Connection(os.path.join(ipc_dir, "call"))
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
-        #: Called with the name of a try, before members that concern a later try go to the store.
-        self.on_merge: Callable[[str, Iterable[MemberDigest]], None] = lambda *_: None
-        #: Gives the news of a try, among them what its other functions have merged.
-        self.branch_status: Callable[[str], BranchStatus] = lambda _: BranchStatus()
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0
         self._level_until = 0.0
+
+    def another(self) -> "Sidecar":
+        """Give the same sidecar on a connection of its own, for another thread."""
+        return Sidecar(self._ipc_dir)
 
     def ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""

@@ -1,6 +1,6 @@
 """The keys that a try has read and written, as digests. The schedulers judge conflicts by them."""
 
-from typing import FrozenSet, List, Sequence, Set
+from typing import Dict, FrozenSet, List, Sequence, Set
 
 from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of
 
@@ -8,15 +8,19 @@ from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of
 _DIGESTS_MAX = 10_000
 #: Among the reads of a try, this says that it has read too many keys to list them.
 _ANY_KEY = -2
+#: A try keeps the names of this many written keys, and of as many further keys that it updates.
+_NAMES_MAX = 32
 
 
 class ReadWriteSet:
     """The lock of the transaction guards this object."""
 
-    def __init__(self, before: TrySummary) -> None:
+    def __init__(self, before: TrySummary, keeps_names: bool) -> None:
         self._before = before
         self._read: Set[int] = set()
         self._written: Set[int] = set()
+        self._keeps_names = keeps_names
+        self.names: Dict[int, str] = dict(before.names)
 
     @property
     def read(self) -> FrozenSet[int]:
@@ -33,11 +37,20 @@ class ReadWriteSet:
         self._read.update(map(digest_of, keys) if has_room else [UNKNOWN_KEYS, _ANY_KEY])
 
     def note_write(self, key: str) -> None:
-        self._written.add(digest_of(key) if len(self._written) < _DIGESTS_MAX else UNKNOWN_KEYS)
+        digest = digest_of(key) if len(self._written) < _DIGESTS_MAX else UNKNOWN_KEYS
+        self._written.add(digest)
+        self._name(digest, key)
 
-    def note_update(self, digest: int) -> None:
+    def note_update(self, digest: int, key: str = "") -> None:
         self._read.add(digest)
         self._written.add(digest)
+        self._name(digest, key)
+
+    def _name(self, digest: int, key: str) -> None:
+        if self._keeps_names and digest != UNKNOWN_KEYS:
+            is_update = digest in self._read or digest in self._before.read
+            if len(self.names) < _NAMES_MAX * (2 if is_update else 1):
+                self.names[digest] = key
 
     def has_read(self, key: str) -> bool:
         digests = {digest_of(key), _ANY_KEY}

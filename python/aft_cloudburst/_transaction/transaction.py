@@ -11,7 +11,7 @@ from typing import Any, Dict, List, Optional, Sequence
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
-from .._protocol.call_context import RUNNING, CallContext, Handover
+from .._protocol.call_context import RUNNING, CallContext, CallId, Handover
 from .._protocol.errors import (
     Abandoned,
     AlreadyCommitted,
@@ -38,7 +38,9 @@ from .._sidecar.requests import (
 )
 from .read_write_set import ReadWriteSet
 from .repeatable_reads import PlainValues
-from .sets.sets import Sets
+from .sets.buffered import BufferedSets
+from .sets.immediate import ImmediateSets
+from .sets.sets import BranchLink, Scope, Sets
 
 #: The sidecar publishes the key that this one names after the commit's other keys. Without a name, it
 #: publishes all keys before it acknowledges the commit.
@@ -57,6 +59,7 @@ _NO_ATTEMPT = "tokens"
 _FORWARD = b"\0aft forward "
 #: The name of a step has at most 200 bytes, and a character at most 4.
 _NAME_CHARACTERS_MAX = 45
+_NO_LINK = BranchLink()
 
 
 class Transaction:
@@ -70,7 +73,9 @@ class Transaction:
         copies: Optional[Copies] = None,
         is_last: bool = True,
         function: str = "",
+        link: BranchLink = _NO_LINK,
     ) -> None:
+        self._link = link
         self._function = function
         #: When the scheduler placed the try, in seconds on its wall clock. Only a DAG knows that.
         self.placed_at = float("inf")
@@ -88,10 +93,9 @@ class Transaction:
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
         self._is_forked = False
-        self._keys_used = ReadWriteSet(before.summary)
-        self.has_side_effects = before.summary.has_side_effects
-        self._has_waited = before.summary.has_waited
-        self._began_at = before.summary.began_at
+        self._keys_used = ReadWriteSet(before.summary, keeps_names=context.needs_commit_permission)
+        #: What the try has done, but for the keys, the sets and the plain values of this function.
+        self._summary = before.summary
         self._plain = self._inherited_values()
         #: Whether the result of the call is among the members, and so needs no put.
         self.has_result_in_set = False
@@ -99,41 +103,46 @@ class Transaction:
         self._commit_id = ""
         self._lock = threading.RLock()
         self._sets: Optional[Sets] = None
-        if before.summary.has_sets or context.orphaned_members:
+        if before.summary.has_sets or context.retry.orphaned_members:
             self._sets = self.sets
 
     @property
     def sets(self) -> Sets:
         """Is made at its first use, since most calls have no set."""
         with self._lock:
-            self._sets = self._sets or Sets(
-                self._sidecar,
-                self.context,
-                self._before.summary,
-                self._function,
-                self._keys_used,
-                self._lock,
-            )
+            if self._sets is None:
+                kind = BufferedSets if self.context.needs_commit_permission else ImmediateSets
+                scope = Scope(
+                    self._sidecar,
+                    self._link,
+                    self.context,
+                    self._summary,
+                    self._function,
+                    self._keys_used,
+                )
+                self._sets = kind(scope, self._lock)
             return self._sets
 
     def summary(self, error: Optional[BaseException] = None) -> TrySummary:
         """Say what the try has done so far, and why it has failed."""
-        before = self._before.summary
-        summary = TrySummary(
+        summary = self._summary._replace(
             written=self._keys_used.written,
             read=self._keys_used.read,
-            has_side_effects=self.has_side_effects,
-            has_waited=self._has_waited,
+            names=self._keys_used.names,
             plain_values=dict(self._plain.serialized) if self._plain else {},
-            causes=error.causes if isinstance(error, TemporaryError) else before.causes,
-            began_at=self._began_at,
+            causes=error.causes if isinstance(error, TemporaryError) else self._summary.causes,
         )
         return self._sets.added_to(summary) if self._sets else summary
+
+    def note_side_effect(self) -> None:
+        """Take note that the function does what no abort undoes."""
+        with self._lock:
+            self._summary = self._summary._replace(has_side_effects=True)
 
     @property
     def is_branch(self) -> bool:
         """Whether another function of the call may run beside this one."""
-        return self.context.has_branches and not self._is_last
+        return self.context.shape.has_branches and not self._is_last
 
     def has_put(self, key: str) -> bool:
         """Whether the try may have written a key."""
@@ -145,12 +154,12 @@ class Transaction:
 
     def follow_new_keys(self, entries: Dict[str, Any]) -> None:
         """Let a branch read on as if it had polled a key, if the key has appeared during the try."""
-        if self._before.summary.began_at and self._has_version_after(self._began_at, entries):
+        if self._before.summary.began_at and self._has_version_after(self._summary.began_at, entries):
             self.catch_up()
 
     def _has_version_after(self, moment: float, entries: Dict[str, Any]) -> bool:
         # After a disagreement, the branches must stay with the same versions.
-        if not self.is_branch or self._has_waited or self.context.unstable_keys:
+        if not self.is_branch or self._summary.has_waited or self.context.retry.unstable_keys:
             return False
         unwritten = self._keys_used.unwritten(list(entries))
         return any(entries[key].timestamp_ns > moment * 1e9 for key in unwritten)
@@ -161,7 +170,7 @@ class Transaction:
             # An attempt chooses its versions in one way. The child of a fork needs it to stay.
             if self._attempt and not self._is_forked:
                 self._seal()
-            self._has_waited = True
+            self._summary = self._summary._replace(has_waited=True)
             self._copies = None
 
     def must_read(self, token: bytes) -> None:
@@ -177,14 +186,18 @@ class Transaction:
             if not self._attempt:
                 is_first = not self._tokens
                 response = self._ask(self._request())
-                if is_first and self.context.fingerprint and response.id != self.context.transaction_id:
+                if (
+                    is_first
+                    and self.context.ids.fingerprint
+                    and response.id != self.context.ids.transaction_id
+                ):
                     self._look_for_released_commit()
-                if is_first and self.context.doubted_future:
+                if is_first and self.context.retry.doubted_future:
                     self._look_for_future()
 
     def read_unstable_keys(self) -> None:
         """Before the first function runs: read the keys about which the branches have disagreed."""
-        self.get(self.context.unstable_keys, {})
+        self.get(self.context.retry.unstable_keys, {})
 
     def share(self) -> Handover:
         """Before the first function runs: make the token from which all sources go on."""
@@ -242,8 +255,8 @@ class Transaction:
         return self._sets is not None and key in self._sets.seen
 
     def conflict_keys(self) -> List[int]:
-        """List the digests on which the schedulers judge a try with members. The store guards no set."""
-        return list(self.summary().updated) if self._sets and self._sets.has_members else []
+        """See `Sets.conflict_keys`."""
+        return self._sets.conflict_keys() if self._sets else []
 
     def merge_members(self) -> None:
         """See `Sets.merge`."""
@@ -280,16 +293,18 @@ class Transaction:
             if any(key.startswith(_RESERVED) for key in self._waiting):
                 self.flush()
             # The reply to the commit may be lost, so the id must be known before.
-            new_id = "" if self._attempt or self.context.transaction_id else self._sidecar.take_id()
+            new_id = "" if self._attempt or self.context.ids.transaction_id else self._sidecar.take_id()
             if not new_id:
                 self.open()
-            self._commit_id = self.context.transaction_id or new_id or self._attempt.partition(".")[0]
+            self._commit_id = (
+                self.context.ids.transaction_id or new_id or self._attempt.partition(".")[0]
+            )
             return self._commit_id
 
     def forward_successor(self) -> None:
         """Make a successor of this try use the id of its commit, which the scheduler may not know."""
         forward = Transaction(
-            self._sidecar, CallContext(transaction_id=self.context.successor_id), Handover()
+            self._sidecar, CallContext(CallId(transaction_id=self.context.ids.successor_id)), Handover()
         )
         try:
             forward.prepare()
@@ -330,7 +345,7 @@ class Transaction:
             if self._sets:
                 self._sets.before_handover(self.has_written)
             # Branches can be joined only if they go on from one token.
-            needs_token = self.context.has_branches or self.context.transaction_id
+            needs_token = self.context.shape.has_branches or self.context.ids.transaction_id
             if self._attempt or self._waiting or (needs_token and not self._tokens):
                 self._seal()
             self._is_over = True
@@ -358,7 +373,9 @@ class Transaction:
             try:
                 token: bytes = self._ask(request, OUTCOME_S, meanwhile).token
             except (OutcomeUnknown, SidecarAway) as error:
-                self.context = self.context._replace(transaction_id=self._commit_id, is_in_doubt=True)
+                self.context = self.context.with_ids(transaction_id=self._commit_id).with_retry(
+                    is_in_doubt=True
+                )
                 raise OutcomeUnknown(str(error)) from None
             except Refused:
                 self._is_over = False
@@ -381,10 +398,10 @@ class Transaction:
         )
 
     def _inherited_values(self) -> Optional[PlainValues]:
-        if not self.context.unstable_keys:
+        if not self.context.retry.unstable_keys:
             return None
         # The patience grows, so that also a long function with many reads of a key gets through.
-        return PlainValues(self._before.summary.plain_values, timeout_s=self.context.failures**2)
+        return PlainValues(self._before.summary.plain_values, timeout_s=self.context.retry.failures**2)
 
     def _seal(self) -> None:
         request = self._with_waiting(self._request())
@@ -428,25 +445,27 @@ class Transaction:
             # The token tells whether the call must read the store's log.
             request.attempt, request.fresh = _NO_ATTEMPT, False
             request.resume.tokens.extend(self._tokens)
-            request.resume.is_alone = self._is_last or self._has_waited or not self.context.has_branches
+            request.resume.is_alone = (
+                self._is_last or self._summary.has_waited or not self.context.shape.has_branches
+            )
             # A join refuses overlapping updates only if their functions have names.
             if self.is_branch:
                 request.function.name = _step_name(self._function)
-                request.function.has_siblings = not self._has_waited
-        if self._has_waited:
+                request.function.has_siblings = not self._summary.has_waited
+        if self._summary.has_waited:
             # The call that was waited for may have read commits which this node has not heard of.
             request.fresh = True
         # Under a new id, the commit needs no look at the store. And many calls have the token of copies.
-        if not self._tokens or (self._is_last and not self.context.transaction_id):
+        if not self._tokens or (self._is_last and not self.context.ids.transaction_id):
             request.begin.SetInParent()
             self._name(request)
         return request
 
     def _name(self, request: Any) -> None:
-        if self.context.transaction_id:
+        if self.context.ids.transaction_id:
             request.once.id, request.once.fingerprint = (
-                self.context.transaction_id,
-                decode(self.context.fingerprint),
+                self.context.ids.transaction_id,
+                decode(self.context.ids.fingerprint),
             )
 
     def _commit_request(self, result: bytes) -> Any:
@@ -455,9 +474,9 @@ class Transaction:
         request.commit.SetInParent()
         self._name(request)
         stored = request.commit.result
-        if self.context.transaction_id and len(result) <= _RESULT_BYTES_MAX:
+        if self.context.ids.transaction_id and len(result) <= _RESULT_BYTES_MAX:
             stored.format, stored.value = wire.RESULT_FORMAT_BYTES, result
-        elif self.context.transaction_id:
+        elif self.context.ids.transaction_id:
             stored.format = wire.RESULT_FORMAT_NOT_STORED
             request.steps.add().put.changes.add(
                 key=_result_key(self.context), value=result, ttl_ms=_RESULT_TTL_MS
@@ -466,8 +485,8 @@ class Transaction:
 
     def _ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
         response = self._sidecar.ask(request, timeout_s, meanwhile)
-        if self.context.has_branches and not self._began_at:
-            self._began_at = time.time()
+        if self.context.shape.has_branches and not self._summary.began_at:
+            self._summary = self._summary._replace(began_at=time.time())
         if response.replayed:
             if response.result.value.startswith(_FORWARD):
                 other_id = response.result.value[len(_FORWARD) :].decode()
@@ -480,7 +499,7 @@ class Transaction:
 
     def _look_for_future(self) -> None:
         """End a call that has its answer. A call without writes leaves no outcome under its id."""
-        if has_value(self._sidecar.get([self.context.doubted_future], is_fresh=True)[0]):
+        if has_value(self._sidecar.get([self.context.retry.doubted_future], is_fresh=True)[0]):
             raise AlreadyCommitted(b"", None)
 
     def _look_for_released_commit(self) -> None:
@@ -508,4 +527,4 @@ def _step_name(function: str) -> str:
 
 
 def _result_key(context: CallContext) -> str:
-    return f"_aft.cloudburst/{context.name}"
+    return f"_aft.cloudburst/{context.ids.name}"

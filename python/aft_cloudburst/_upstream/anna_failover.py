@@ -205,47 +205,46 @@ def list_for_fill(put: Callable[[str, Any], Any], key: str) -> None:
     put(FILL_LIST, import_module("anna.lattices").SetLattice({key.encode()}))
 
 
-def change_client(module: Any) -> None:
-    """Wrap each client of Anna that Cloudburst's client makes."""
-    if hasattr(module, "AnnaTcpClient"):
-        original = module.AnnaTcpClient
-        module.AnnaTcpClient = lambda *given, **named: Replicas(original(*given, **named))
+def with_failover(client_class: Any) -> Callable[..., Replicas]:
+    """Wrap the class of Anna's client, for Cloudburst's client."""
+    return lambda *given, **named: Replicas(client_class(*given, **named))
 
 
-def change_scheduler(server: Any, messages: Any, store: Any) -> Any:
-    """Wrap the scheduler's client of Anna, and let the policy read the reports with that client.
+class SchedulersAnna:
+    """The scheduler's client of Anna, which its main loop makes. The policy reads reports through it."""
 
-    The ``put`` of the result writes to Anna, once the scheduler runs.
-    """
-    if not hasattr(server, "AnnaTcpClient"):
-        return store
-    writer = types.SimpleNamespace()
-    client_class, policy_class = server.AnnaTcpClient, server.DefaultCloudburstSchedulerPolicy
-    # The branch aft-support would wait for its sidecar, and would do so in a transaction.
-    reports = types.SimpleNamespace(start=store.start, commit=store.commit)
+    def __init__(self, store: Any) -> None:
+        self._replicas: Any = None
+        # The branch aft-support would wait for its sidecar, and would do so in a transaction.
+        self.start = store.start
+        self.commit = store.commit
 
-    def client(*given: Any, **named: Any) -> Replicas:
-        replicas = _SchedulersReplicas(client_class(*given, **named))
-        reports.get = replicas.report
-        writer.put = replicas.put_unlisted
-        return replicas
+    def with_failover(self, client_class: Any) -> Callable[..., Any]:
+        """Wrap the class of Anna's client."""
 
-    def policy(pin_socket: Any, pushers: Any, _client: Any, *given: Any, **named: Any) -> Any:
-        return policy_class(pin_socket, pushers, reports, *given, **named)
+        def connect(*given: Any, **named: Any) -> Any:
+            self._replicas = _SchedulersReplicas(client_class(*given, **named))
+            return self._replicas
 
-    server.AnnaTcpClient, server.DefaultCloudburstSchedulerPolicy = client, policy
-    refusal = messages.GenericResponse(success=False, error=_NO_RESOURCES).SerializeToString()
-    server.create_function = _refusing(server.create_function, refusal)
-    server.create_dag = _refusing(server.create_dag, refusal)
-    return writer
+        return connect
+
+    def get(self, key: str, txn_id: Optional[str] = None) -> Any:
+        """Read the report of a cache."""
+        return self._replicas.report(key, txn_id)
+
+    def put(self, key: str, value: Any) -> None:
+        """Write a lattice directly. Raises ``Unanswered``."""
+        self._replicas.put_unlisted(key, value)
 
 
-def _refusing(register: Callable[..., None], refusal: bytes) -> Callable[..., None]:
+def refusing_without_anna(register: Callable[..., None], messages: Any) -> Callable[..., None]:
+    """Wrap a registration, so that its caller gets an answer while Anna is silent."""
+
     def register_or_refuse(socket: Any, *more: Any) -> None:
         try:
             register(socket, *more)
         except Unanswered as error:
             _log.error("cannot store a function or a DAG: %s", error)
-            socket.send(refusal)
+            socket.send(messages.GenericResponse(error=_NO_RESOURCES).SerializeToString())
 
     return register_or_refuse

@@ -13,9 +13,10 @@ class BatchSize:
     def __init__(self, server: Any, conditional_type: int) -> None:
         self._server, self._size = server, server.BATCH_SIZE_MAX
         self._conditional_type = conditional_type
-        server.BATCH_SIZE_MAX = 1
-        # DAGs can share a function, so such a call may arrive among calls that are batched already.
-        server.DagSchedule = _Schedules(server.DagSchedule, self)
+
+    def checking(self, message_class: Any) -> Any:
+        """Wrap the class of schedules: DAGs can share a function whose calls are batched already."""
+        return _Schedules(message_class, self)
 
     def follow(self, schedules: List[Any]) -> None:
         """Take note of calls that are about to run."""

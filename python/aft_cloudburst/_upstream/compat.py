@@ -6,14 +6,14 @@ import pickle
 import random
 import re
 import sys
-import types
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Callable, List
 
 from .._protocol import wire
+from . import patches
+from .patches import by
 
-_AFT_MESSAGES = "cloudburst.shared.proto.aft_pb2"
 #: How a pickle of the protocols 2 to 5 begins.
 _PICKLE = re.compile(b"\x80[\x02-\x05]")
 _log = logging.getLogger("aft_cloudburst")
@@ -27,17 +27,27 @@ def repair_serializer() -> None:
     - pyarrow 12 has no ``serialize``. Arrays and data frames are then pickled, so clients and executors
       must be on the same side of that version.
     """
-    if _AFT_MESSAGES not in sys.modules and find_spec(_AFT_MESSAGES) is None:
-        messages = sys.modules[_AFT_MESSAGES] = types.ModuleType(_AFT_MESSAGES)
-        vars(messages)["KeyValuePair"] = wire.KeyValuePair
-    module = import_module("cloudburst.shared.serializer")
-    if hasattr(module, "KeyValuePair"):
-        vars(module)["KeyValuePair"] = wire.KeyValuePair
-    if not hasattr(module.pa, "serialize"):
-        module.Serializer._dump_numpy = lambda _, array: pickle.dumps(array)
-        module.Serializer._load_numpy = lambda _, data: pickle.loads(data) if data else data
-    if hasattr(module.Serializer, "_load_default"):
-        module.Serializer._load_default = warning_of_lost_objects(module.Serializer._load_default)
+    if patches.AFT_MESSAGES not in sys.modules and find_spec(patches.AFT_MESSAGES) is None:
+        patches.supply_module(patches.AFT_MESSAGES, KeyValuePair=wire.KeyValuePair)
+    patches.check(patches.SERIALIZER)
+    has_arrow = hasattr(import_module("cloudburst.shared.serializer").pa, "serialize")
+    patches.apply(
+        patches.SERIALIZER,
+        {
+            "KeyValuePair": by(wire.KeyValuePair),
+            "Serializer._dump_numpy": lambda dump: dump if has_arrow else _pickle_array,
+            "Serializer._load_default": warning_of_lost_objects,
+            "Serializer._load_numpy": lambda load: load if has_arrow else _unpickle_array,
+        },
+    )
+
+
+def _pickle_array(_serializer: Any, array: Any) -> bytes:
+    return pickle.dumps(array)
+
+
+def _unpickle_array(_serializer: Any, data: bytes) -> Any:
+    return pickle.loads(data) if data else data
 
 
 def warning_of_lost_objects(load: Callable[[Any, bytes], Any]) -> Callable[[Any, bytes], Any]:
@@ -59,11 +69,6 @@ def _warn_of_pickle(cause: str) -> None:
     _log.warning("a value cannot be decoded, so Cloudburst gives the bytes of its pickle: %s", cause)
 
 
-def repair_policy() -> None:
-    """Let the scheduler draw from a set, which Python 3.11 refuses."""
-    vars(import_module("cloudburst.server.scheduler.policy.default_policy"))["sys_random"] = _Random()
-
-
 def repair_empty_receives() -> None:
     """Spare pyzmq 17, which Cloudburst pins, a search of the disk for each receive without a message.
 
@@ -74,22 +79,19 @@ def repair_empty_receives() -> None:
             sys.modules.setdefault(f"zmq.backend.cython.{name}", import_module(name))
 
 
-def spare_empty_inboxes(library_class: Any) -> None:
-    """Empty the inbox after a function only if it has a message. An empty receive costs an exception."""
-    if not hasattr(library_class, "close"):
-        return
-    zmq, original = import_module("zmq"), library_class.close
+def sparing_empty_inboxes(close: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Empty the inbox after a function only if it has a message."""
+    zmq = import_module("zmq")
 
-    def close(library: Any) -> None:
-        inbox = getattr(library, "recv_inbox_socket", None)
-        if inbox is None or inbox.getsockopt(zmq.EVENTS) & zmq.POLLIN:
-            original(library)
+    def close_unless_empty(library: Any) -> None:
+        if library.recv_inbox_socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+            close(library)
 
-    library_class.close = close
+    return close_unless_empty
 
 
-class _Random(random.Random):
-    """Cloudburst's own generator makes a system call for each draw."""
+class SetSampler(random.Random):
+    """Draws from sets, too. And Cloudburst's own generator makes a system call for each draw."""
 
     def sample(self, population: Any, k: int, **options: Any) -> List[Any]:
         # The policy draws one executor for each function of each call, and the general way is slow.

@@ -4,8 +4,7 @@ Cloudburst's main loop looks the name up without a check, and would end. That ha
 until the DAG is registered again, and with a misspelt name.
 """
 
-import sys
-from typing import Any, Dict, NamedTuple, Sequence
+from typing import Any, Callable, Dict, NamedTuple, Sequence
 
 
 class Unregistered(NamedTuple):
@@ -28,8 +27,6 @@ class _CheckedContinuation:
         self._dags.setdefault(self._message.name, (Unregistered(self._message), ()))
 
 
-def check_continuations(server: Any, messages: Any) -> None:
-    """Change the module of the main loop, whose DAGs are a local variable."""
-    server.Continuation = lambda: _CheckedContinuation(
-        messages.Continuation(), sys._getframe(1).f_locals["dags"]
-    )
+def checking_continuations(message_class: Any, dags: Callable[[], Dict[str, Any]]) -> Callable[[], Any]:
+    """Wrap the class of continuations. ``dags`` gives the main loop's own table."""
+    return lambda: _CheckedContinuation(message_class(), dags())

@@ -2,10 +2,13 @@
 
 import contextlib
 import ctypes
+import importlib
 import os
 import signal
 import sys
 import time
+
+from cloudburst.shared.serializer import Serializer
 
 #: The inputs of the last call in this process.
 _last_inputs = []
@@ -55,6 +58,9 @@ def _take_step(library, read, verb, words):
             library.put(*words)
             os._exit(0)
         os.waitpid(child, 0)
+    elif verb == "put as client":
+        with importlib.import_module("aft").Client(words[1]) as client:
+            client.put(words[0], Serializer().dump(0))
     elif verb == "get":
         read[words[0]] = library.get(words[0])
     elif verb == "get many":

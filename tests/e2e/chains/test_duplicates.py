@@ -7,7 +7,7 @@ import aft
 import aft.aio
 import pytest
 from aft import dag
-from aft_cloudburst._protocol.call_context import CallContext, Handover
+from aft_cloudburst._protocol.call_context import CallContext, CallId, Handover
 from aft_cloudburst._protocol.errors import AlreadyCommitted, TemporaryError
 from aft_cloudburst._sidecar.requests import Sidecar
 from aft_cloudburst._transaction.transaction import Transaction
@@ -119,7 +119,7 @@ def test_a_join_on_a_third_node_learns_of_the_commit(cluster):
 def test_an_executor_of_cloudburst_finds_the_commit_with_its_next_try(cluster):
     sidecar = Sidecar(str(cluster[0].daemon.ipc))
     first, second = (
-        Transaction(sidecar, CallContext(transaction_id="call"), Handover()) for _ in range(2)
+        Transaction(sidecar, CallContext(CallId(transaction_id="call")), Handover()) for _ in range(2)
     )
     first.open()
     duplicate(cluster, "call")

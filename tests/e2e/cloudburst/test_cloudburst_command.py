@@ -67,6 +67,13 @@ def refusal(installation: Installation, place: Path, role: str = "executor") -> 
             "takes (x)",
         ),
         ("scheduler", "cloudburst/server/scheduler/server.py", "del call_dag", "call_dag is missing"),
+        (
+            "scheduler",
+            "cloudburst/server/scheduler/server.py",
+            "del delete_dag",
+            "delete_dag is missing",
+        ),
+        ("executor", "cloudburst/server/executor/server.py", "del pin", "pin is missing"),
     ],
 )
 def test_an_unknown_variant_is_refused(

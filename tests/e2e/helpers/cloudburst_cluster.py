@@ -151,7 +151,7 @@ class Cloudburst:
         machines = on_this_machine(2)
         #: The address of the scheduler and of the store. Cloudburst's ports are fixed.
         self.ip = machines[0][0]
-        self.environment["STANDIN_SCHEDULER"] = self.ip
+        self.schedulers = [self.ip]
         self._variables = {f"node{self.ip}": of_first_node or {}}
         self.replicas = self._start_replicas([ip for ip, _ in machines[:replicas]])
         self.server = server = self.replicas[0]
@@ -171,6 +171,7 @@ class Cloudburst:
         of_scheduler: Sequence[str] = (),
         of_executors: Sequence[str] = (),
         scheduler_at: str = "",
+        schedulers: int = 1,
     ) -> None:
         """Start Cloudburst. Only in local mode can an executor hold several functions.
 
@@ -180,14 +181,16 @@ class Cloudburst:
         places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
         self.environment["STANDIN_EXECUTORS"] = " ".join(f"{node.name}:{n}" for node, n in places)
         own = {"routing_address": self.ip, "policy": "locality"}
-        self._run(
-            "scheduler",
-            {**conf, "ip": self.ip, "scheduler": own},
-            self.nodes[0].daemon,
-            [*options, *of_scheduler],
-        )
+        self.schedulers = [node.name for node in self.nodes][:schedulers]
+        for ip, node in zip(self.schedulers, self.nodes, strict=False):
+            self._run(
+                "scheduler", {**conf, "ip": ip, "scheduler": own}, node.daemon, [*options, *of_scheduler]
+            )
         for node, thread in places:
-            executor = {"scheduler_ips": [scheduler_at or self.ip], "thread_id": thread}
+            executor = {
+                "scheduler_ips": [scheduler_at] if scheduler_at else self.schedulers,
+                "thread_id": thread,
+            }
             self._run(
                 "executor",
                 {**conf, "ip": node.name, "executor": executor},
@@ -234,9 +237,9 @@ class Cloudburst:
         [log] = (log for log, process in self._processes.items() if process.pid == pid)
         self._processes.pop(log).kill()
 
-    def scheduler(self) -> subprocess.Popen[bytes]:
-        """The process of the scheduler."""
-        return self._processes[self.place / "scheduler0/log"]
+    def scheduler(self, number: int = 0) -> subprocess.Popen[bytes]:
+        """The process of a scheduler."""
+        return self._processes[self.place / f"scheduler{number}/log"]
 
     def restart_scheduler(self) -> None:
         """Kill the scheduler, and start one that knows only what the executors report."""
@@ -282,7 +285,8 @@ class Cloudburst:
             if len(link) == 2:
                 message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])
         self._dags[dag.name] = message
-        assert self._ask(_CREATE_DAG, message).success
+        for scheduler in range(len(self.schedulers)):
+            assert self._ask(_CREATE_DAG, message, scheduler).success
         return dag
 
     def twin(self, dag: Dag, batching: bool | None = None) -> Dag:
@@ -296,10 +300,10 @@ class Cloudburst:
     def delete(self, dag: Dag) -> None:
         assert self._ask(_DELETE_DAG, dag.name.encode()).success
 
-    def submit(self, call: Any) -> str:
+    def submit(self, call: Any, scheduler: int = 0) -> str:
         """Send a `DagCall` or a `FunctionCall`, and return the key of its future."""
         is_dag = isinstance(call, messages().DagCall)
-        response = self._ask(_CALL_DAG if is_dag else _CALL_FUNCTION, call)
+        response = self._ask(_CALL_DAG if is_dag else _CALL_FUNCTION, call, scheduler)
         assert response.success
         return str(response.response_id)
 
@@ -343,10 +347,10 @@ class Cloudburst:
         until(lambda: self._checked(self._responses.poll(100)), PATIENCE_S)
         return load(self._responses.recv())
 
-    def _ask(self, port: int, request: Any) -> Any:
+    def _ask(self, port: int, request: Any, scheduler: int = 0) -> Any:
         with self.store.context.socket(zmq.REQ) as socket:
             socket.linger = 0
-            socket.connect(f"tcp://{self.ip}:{port}")
+            socket.connect(f"tcp://{self.schedulers[scheduler]}:{port}")
             socket.send(request if isinstance(request, bytes) else request.SerializeToString())
             until(lambda: self._checked(socket.poll(100)), PATIENCE_S)
             return messages().GenericResponse.FromString(socket.recv())
@@ -378,8 +382,10 @@ class Cloudburst:
         self._spawn(home, command)
 
     def _spawn(self, home: Path, command: Any) -> None:
+        ip = json.loads((home / "conf.yml").read_text())["ip"]
+        environment = {**self.environment, "STANDIN_SCHEDULER": ip}
         with (home / "log").open("ab") as log:
-            process = subprocess.Popen(command, cwd=home, env=self.environment, stdout=log, stderr=log)
+            process = subprocess.Popen(command, cwd=home, env=environment, stdout=log, stderr=log)
         self._processes[home / "log"] = process
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.kill)

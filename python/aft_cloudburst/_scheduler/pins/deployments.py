@@ -26,7 +26,7 @@ class Deployments:
 
     def __init__(self, server: Any, messages: Any, ip: str = "") -> None:
         self._messages = messages
-        self._peers = Peers(server, ip)
+        self.peers = Peers(server, ip)
         self.slow_pins = SlowPins(server)
         #: The DAGs that another scheduler has deleted, until a client deletes them here, too.
         self._deleted_elsewhere: Set[str] = set()
@@ -44,10 +44,6 @@ class Deployments:
         self._first_mark = _new_mark()
         #: The functions in the last report of each executor.
         self._reported: Dict[Tuple[str, int], Set[str]] = {}
-        if hasattr(server, "create_function"):
-            server.create_function = self._noting_registrations(server.create_function, messages)
-        if hasattr(server, "delete_dag"):
-            server.delete_dag = self._noting_deletions(server.delete_dag)
 
     def mark_of(self, name: str) -> str:
         """Give a text that is new whenever the code of a function may be new."""
@@ -78,10 +74,12 @@ class Deployments:
         for name in self.registered.keys() & functions:
             _log.warning(_MIXED_CODE, name)
 
-    def _noting_registrations(self, create: Callable[..., None], messages: Any) -> Callable[..., None]:
+    def noting_registrations(self, create: Callable[..., None]) -> Callable[..., None]:
+        """Wrap Cloudburst's ``create_function``."""
+
         def register(socket: Any, *more: Any) -> None:
             request = socket.recv()
-            name = messages.Function.FromString(request).name
+            name = self._messages.Function.FromString(request).name
             self.registered[name] = _new_mark()
             # The executors of a deleted function are about to end.
             if self.pins.get(name) and name not in self.deleted:
@@ -90,7 +88,9 @@ class Deployments:
 
         return register
 
-    def _noting_deletions(self, delete_dag: Callable[..., None]) -> Callable[..., None]:
+    def noting_deletions(self, delete_dag: Callable[..., None]) -> Callable[..., None]:
+        """Wrap Cloudburst's ``delete_dag``."""
+
         def delete(socket: Any, dags: Dict[str, Any], policy: Any, call_counts: Dict[str, int]) -> None:
             name = socket.recv_string()
             self._dags = dags
@@ -100,7 +100,7 @@ class Deployments:
                 return
             # The others must know before the executors end. Otherwise they would replace those.
             if name in dags:
-                self._peers.tell_deletion(name, self._messages.GenericResponse)
+                self.peers.tell_deletion(name, self._messages.GenericResponse)
                 self._bar(name)
             before = set(call_counts)
             replayed = types.SimpleNamespace(recv_string=lambda: name, send=socket.send)

@@ -23,8 +23,6 @@ class Peers:
         self._server = server
         self._ip = ip
         self._addresses: Collection[str] = ()
-        if hasattr(server, "sched_utils"):
-            server.sched_utils.get_ip_set = self._noting_lists(server.sched_utils.get_ip_set)
 
     def tell_deletion(self, name: str, response_class: Any) -> None:
         """Return when each other scheduler has dropped a DAG, or has been logged."""
@@ -43,7 +41,9 @@ class Peers:
             answer: Optional[bytes] = socket.recv() if socket.poll(_ANSWER_MS) else None
             return answer
 
-    def _noting_lists(self, get_ip_set: Callable[..., Any]) -> Callable[..., Any]:
+    def noting_lists(self, get_ip_set: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap the function by which the main loop asks the management server."""
+
         def list_schedulers(socket: Any, exec_threads: bool = True) -> Any:
             addresses = get_ip_set(socket, exec_threads)
             if addresses and not exec_threads:

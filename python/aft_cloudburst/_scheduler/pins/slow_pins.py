@@ -8,18 +8,26 @@ the executor was busy with a call. If it was loading, it gets the deletion.
 import contextlib
 import logging
 import time
-from typing import Any, Callable, Dict, Iterator, Set
+from typing import Any, Callable, Dict, Iterator, Set, Tuple
 
 import zmq
 
 from ..._protocol.pin_labels import PIN, WITHDRAWN, Label, label_of, new_pin_id
-from ..presence import Executor, Presence
+from ..membership import Membership
 
 #: A pin fails after this number of dead executors, since its function may be the cause.
 _DEATHS_MAX = 3
 #: For this long, only a registration pins such a function again. Each try blocks the scheduler.
 _BARRED_S = 300.0
 _log = logging.getLogger("aft_cloudburst")
+
+#: An executor's address and thread number, as Cloudburst's policy names it.
+Executor = Tuple[str, int]
+
+
+def location_of(executor: Executor) -> str:
+    """Name an executor as schedules and reports do."""
+    return f"{executor[0]}:{executor[1]}"
 
 
 class NoExecutor(Exception):
@@ -74,13 +82,13 @@ class SlowPins:
         return name in self._fatal_at and time.monotonic() < self._fatal_at[name] + _BARRED_S
 
     @contextlib.contextmanager
-    def watching(self, policy: Any, presence: Presence, name: str, free: Any) -> Iterator[None]:
+    def watching(self, policy: Any, membership: Membership, name: str, free: Any) -> Iterator[None]:
         """Follow the time-outs of a pin on the executors ``free``. May raise `NoExecutor`."""
         # Cloudburst calls itself if it cannot place functions together. A pin must have only one label.
         if isinstance(policy.pusher_cache, _Exchange):
             yield
             return
-        executors, deaths_before = set(free), presence.count_deaths()
+        executors, deaths_before = set(free), membership.count_deaths()
         self._fatal_at.pop(name, None)
         silent: Set[Executor] = set()
 
@@ -88,12 +96,12 @@ class SlowPins:
             address_of = self._server.sched_utils.get_pin_address
             silent.update(executor for executor in executors if address_of(*executor) == address)
             self._silent.setdefault(name, set()).update(silent)
-            deaths = presence.count_deaths() - deaths_before
-            if sum(deaths[executor] for executor in silent) >= _DEATHS_MAX:
+            deaths = membership.count_deaths() - deaths_before
+            if sum(deaths[location_of(executor)] for executor in silent) >= _DEATHS_MAX:
                 _log.error("%s is not pinned: %d executors died of its pin", name, _DEATHS_MAX)
                 self._fatal_at[name] = time.monotonic()
                 raise NoExecutor from None
-            if free <= presence.dead():
+            if membership.dead.issuperset(map(location_of, free)):
                 raise NoExecutor from None
 
         socket, pushers = policy.pin_accept_socket, policy.pusher_cache

@@ -11,20 +11,20 @@ from typing import Any, Dict, Iterable, List, Set
 
 from ..._protocol import wire
 from ..._protocol.errors import Refused
-from ..._protocol.try_summary import MemberDigest, TrySummary
+from ..._protocol.try_summary import MemberDigest
 from ..._sidecar.requests import Sidecar, has_value
+from .sets import Scope
 
 
 class Members:
     """The lock of the transaction guards this object."""
 
-    def __init__(self, sidecar: Sidecar, try_name: str, before: TrySummary) -> None:
-        self._try_name = try_name
-        self._sidecar = sidecar
+    def __init__(self, scope: Scope) -> None:
+        self._scope = scope
         self.buffered: Dict[str, Set[bytes]] = {}
-        for key, member in before.buffered_members:
+        for key, member in scope.before.buffered_members:
             self.buffered.setdefault(key, set()).add(member)
-        self.merged = set(before.merged_members)
+        self.merged = set(scope.before.merged_members)
         #: The sets that this function has seen grow after their merge, and so has waited for.
         self.polled: Set[str] = set()
         #: This function's first ``Entry`` of each key that is a set, or may become one.
@@ -61,8 +61,8 @@ class Members:
             # A merge without an answer may take effect, too.
             digests = digests_of(key, members)
             self.merged.update(digests)
-            self._sidecar.on_merge(self._try_name, digests)
-            merge_lattice(self._sidecar, key, _set_of(members))
+            self._scope.link.tell_merge(self._scope.context.ids.try_name, digests)
+            merge_members(self._scope.sidecar, key, members)
             del self.buffered[key]
 
     def added_to(self, key: str, stored: Any) -> Any:
@@ -118,6 +118,11 @@ def merge_lattice(sidecar: Sidecar, key: str, lattice: Any) -> None:
     """Let the store merge a lattice at once."""
     message, lattice_type = lattice.serialize()
     sidecar.merge(key, lattice_type, message.SerializeToString())
+
+
+def merge_members(sidecar: Sidecar, key: str, members: Set[bytes]) -> None:
+    """Add members to a set in the store."""
+    merge_lattice(sidecar, key, _set_of(members))
 
 
 def _set_of(members: Set[bytes]) -> Any:

@@ -3,6 +3,8 @@ import os
 
 import zmq
 
+#: Outside of local mode, Cloudburst gives an executor one single function at a time.
+TAKES_EXECUTORS = bool(os.environ.get("STANDIN_TAKES_EXECUTORS"))
 PIN_PORT, EXECUTE_PORT, QUEUE_PORT, TRIGGER_PORT, CONTINUATION_PORT = 4000, 4020, 4030, 4040, 5011
 STATUS_PORT = 5007
 #: Cloudburst listens on all addresses. Tests that run at once need one each.
@@ -30,8 +32,8 @@ def get_dag_predecessors(dag, fname):
 class Sockets:
     """The sockets of one process. `get` makes this class the cache of PUSH sockets, too."""
 
-    def __init__(self):
-        self._context, self._poller = zmq.Context(), zmq.Poller()
+    def __init__(self, poller):
+        self._context, self._poller = zmq.Context(), poller
         self._pushers, self._handlers = {}, {}
 
     def get(self, address):

@@ -19,7 +19,16 @@ class Serializer:
         if HAS_TAGS and isinstance(data, bytes):
             # That branch ignores the error of this step, and protobuf logs it.
             data = KeyValuePair.FromString(data).value or data
-        return pickle.loads((Value.FromString(data) if isinstance(data, bytes) else data).body)
+        return self._load_default((Value.FromString(data) if isinstance(data, bytes) else data).body)
+
+    def _load_default(self, body):
+        return pickle.loads(body)
+
+    def _dump_numpy(self, array):
+        raise NotImplementedError("aft replaces this method")
+
+    def _load_numpy(self, body):
+        raise NotImplementedError("aft replaces this method")
 
     def dump(self, data):
         return Value(body=pickle.dumps(data)).SerializeToString()

@@ -63,10 +63,25 @@ class CloudburstUserLibrary:
     def send(self, dest, bytestr):
         """Drop a message for another function."""
 
+    def recv(self):
+        return []
+
+    def close(self):
+        self.recv()
+
+
+def pin(pin_socket, pusher_cache, kvs, functions, batching_functions, library, batching):
+    member = Member.FromString(pin_socket.recv())
+    while not functions.get(member.name):
+        functions[member.name] = executor_utils.retrieve_function(member.name, kvs, library)
+    if member.batching:
+        batching_functions.add(member.name)
+    return member.batching
+
 
 def executor(ip, mgmt_ip, schedulers, thread_id):
     logging.basicConfig(filename="log_executor.txt")
-    sockets = utils.Sockets()
+    sockets = utils.Sockets(zmq.Poller())
     kvs = AnnaIpcClient(thread_id, None) if mgmt_ip else AnnaTcpClient(ip, ip, local=True)
     library = CloudburstUserLibrary(ip, kvs)
     functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(dict)
@@ -108,12 +123,8 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         if time.monotonic() > reported_at + REPORT_THRESH:
             report()
 
-    def pin(socket):
-        member = Member.FromString(socket.recv())
-        while not functions.get(member.name):
-            functions[member.name] = executor_utils.retrieve_function(member.name, kvs, library)
-        if member.batching:
-            batching.add(member.name)
+    def take_pin(socket):
+        pin(socket, sockets, kvs, functions, batching, library, bool(batching))
         socket.send(b"")
         report()
 
@@ -121,6 +132,8 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         pinned = set(functions)
         exec_function(socket, kvs, library, {}, functions)
         assert set(functions) == pinned, "outside of local mode, Cloudburst would refuse further pins"
+        if utils.TAKES_EXECUTORS:
+            report()
 
     def take_schedules(socket):
         for schedule in map(DagSchedule.FromString, _waiting(socket)):
@@ -128,7 +141,8 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
             run_complete([(schedule.id, schedule.target_function)])
 
     def take_triggers(socket):
-        count = BATCH_SIZE_MAX if batching else None
+        # Between two triggers, the loop serves its other sockets.
+        count = BATCH_SIZE_MAX if batching else 1
         arrived = list(map(DagTrigger.FromString, itertools.islice(_waiting(socket), count)))
         for trigger in arrived:
             triggers[trigger.id, trigger.target_function][trigger.source] = trigger
@@ -140,7 +154,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
             triggers.pop(known[-1], None)
 
     for kind, port, handler in [
-        (zmq.REP, utils.PIN_PORT, pin),
+        (zmq.REP, utils.PIN_PORT, take_pin),
         (
             zmq.PULL,
             utils.EXECUTE_PORT,

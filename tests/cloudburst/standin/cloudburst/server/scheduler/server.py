@@ -10,6 +10,7 @@ from anna.client import AnnaTcpClient
 from anna.lattices import LWWPairLattice
 
 from cloudburst.server import utils
+from cloudburst.server.scheduler import utils as sched_utils  # noqa: F401
 from cloudburst.server.scheduler.policy.default_policy import DefaultCloudburstSchedulerPolicy
 from cloudburst.shared import utils as ports
 from cloudburst.shared.proto import cloudburst_pb2 as messages
@@ -18,17 +19,22 @@ from cloudburst.shared.proto import cloudburst_pb2 as messages
 METADATA_THRESHOLD = float(os.environ.get("STANDIN_REPORTS_S", "5"))
 
 Continuation = messages.Continuation
+DAG_DELETE_PORT = ports.DAG_DELETE_PORT
 
 
 def _pick(policy, *name):
-    return "{}:{}".format(*policy.pick_executor([], *name))
+    executor = policy.pick_executor([], *name)
+    return executor and "{}:{}".format(*executor)
 
 
 def call_function(func_call_socket, pusher_cache, policy):
     call = messages.FunctionCall.FromString(func_call_socket.recv())
     call.response_key = call.response_key or str(uuid.uuid4())
-    pusher_cache.get(utils.endpoint(_pick(policy), utils.EXECUTE_PORT)).send(call.SerializeToString())
-    response = messages.GenericResponse(success=True, response_id=call.response_key)
+    response = messages.GenericResponse(error=messages.NO_RESOURCES)
+    place = _pick(policy)
+    if place:
+        pusher_cache.get(utils.endpoint(place, utils.EXECUTE_PORT)).send(call.SerializeToString())
+        response = messages.GenericResponse(success=True, response_id=call.response_key)
     func_call_socket.send(response.SerializeToString())
 
 
@@ -82,7 +88,7 @@ def delete_dag(socket, dags, policy, call_frequency):
 
 
 def scheduler(ip, mgmt_ip, route_addr, policy_type):
-    sockets, dags, kvs = utils.Sockets(), {}, AnnaTcpClient(route_addr, ip)
+    sockets, dags, kvs = utils.Sockets(zmq.Poller()), {}, AnnaTcpClient(route_addr, ip)
     policy = DefaultCloudburstSchedulerPolicy(None, sockets, kvs, ip, policy_type, local=not mgmt_ip)
     updated_at = time.monotonic()
 

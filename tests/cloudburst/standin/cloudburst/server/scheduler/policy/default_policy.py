@@ -8,6 +8,8 @@ import zmq
 
 from cloudburst.server import utils
 
+sys_random = None
+
 
 class DefaultCloudburstSchedulerPolicy:
     def __init__(
@@ -26,7 +28,12 @@ class DefaultCloudburstSchedulerPolicy:
     def pick_executor(self, references, function_name=None):
         if function_name:
             return self.function_locations[function_name][0]
-        return self._next_free()
+        if not self.unpinned_cpu_executors:
+            return None
+        executor = self._next_free()
+        if utils.TAKES_EXECUTORS:
+            self.unpinned_cpu_executors.remove(executor)
+        return executor
 
     def pin_function(self, dag_name, function_ref, colocated):
         if not self.unpinned_cpu_executors:
@@ -42,6 +49,12 @@ class DefaultCloudburstSchedulerPolicy:
     def commit_dag(self, dag_name):
         for name, executor in self.pending_dags.pop(dag_name):
             self.function_locations[name].append(executor)
+
+    def discard_dag(self, dag, pending=False):
+        self.pending_dags.pop(dag.name, None)
+
+    def update_function_locations(self, new_locations):
+        raise NotImplementedError("the schedulers of the stand-in send each other no reports")
 
     def process_status(self, status):
         """Follow the functions of an executor. After its restart, nothing here pins them again."""

@@ -1,0 +1,192 @@
+"""Turns the requests of clients, sinks and executors into calls."""
+
+import hashlib
+import logging
+import time
+from argparse import Namespace
+from typing import Any, Callable, Dict, Optional
+
+from .._protocol import future_keys
+from .._protocol.call_context import CallContext, CallId, transaction_id
+from .._protocol.control import PUT_OBJECT, RETRY_FUNCTION, STORED_AT
+from .._protocol.errors import Refused
+from .._protocol.retry_policy import label_of
+from .._protocol.session_tokens import encode
+from .._upstream.continuations import Unregistered
+from .calls import DagCall, PlacementContext, SingleCall
+from .dag_rewrite import RewrittenDag, with_branches
+from .dispatcher import Dispatcher
+from .main_loop import DeferredJobs
+from .pins.deployments import Deployments
+from .placer import Placer
+
+#: How often a call that cannot be refused looks for its DAG.
+_REGISTRATION_POLL_S = 0.25
+#: The logs have this much of a caller's id.
+_CLIENT_ID_CHARACTERS_MAX = 100
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Intake:
+    """Replaces Cloudburst's two functions that place calls. Only its main loop uses this object."""
+
+    def __init__(
+        self,
+        shared: PlacementContext,
+        dispatcher: Dispatcher,
+        placer: Placer,
+        jobs: DeferredJobs,
+        deployments: Deployments,
+        ip: str,
+        options: Namespace,
+    ) -> None:
+        self._shared = shared
+        self._messages = shared.cloudburst.messages
+        self._dispatcher = dispatcher
+        self._placer = placer
+        self._jobs = jobs
+        self._deployments = deployments
+        self._ip = ip
+        self._options = options
+        self._rewritten: Dict[str, RewrittenDag] = {}
+
+    def call_function(self, socket: Any) -> None:
+        """Take the call of a single function, or a ``put_object``."""
+        request = socket.recv()
+        parsed = self._messages.FunctionCall.FromString(request)
+        if parsed.name == PUT_OBJECT:
+            socket.send(self._put_object(parsed).SerializeToString())
+            return
+        key = parsed.response_key or future_keys.new_key(self._options.future_lifetime)
+        if not parsed.response_key:
+            request += self._messages.FunctionCall(response_key=key).SerializeToString()
+        context = CallContext(
+            CallId(scheduler=self._ip, registration=self._deployments.mark_of(parsed.name))
+        )
+        refusal = self._placer.enter(SingleCall(self._shared, request, parsed.name, key, context))
+        socket.send((refusal or self._accepted(key)).SerializeToString())
+
+    def call_dag(self, request: Any, continued_id: Optional[str] = None) -> Any:
+        """Take the call of a DAG, and give the response. ``continued_id``: it is a continuation."""
+        dags = self._shared.dags
+        if isinstance(dags[request.name][0], Unregistered):
+            self._continue_later(dags.pop(request.name)[0].continuation)
+            return None
+        dag = self._rewrite(request.name)
+        context = self._first_context(request, dag.context)
+        # Without an output key, the id of a call is the key of its future.
+        lifetime_s = None if request.response_address else self._options.future_lifetime
+        call_id = continued_id or future_keys.new_key(lifetime_s)
+        # A refusal travels through each function to the sink, which answers the caller.
+        request.consistency = self._messages.NORMAL
+        call = DagCall(self._shared, request, dag, call_id, context)
+        if continued_id:
+            call.is_id_used = True
+            self._placer.accept(call)
+            return None
+        if context.ids.fingerprint and self._has_too_many_duplicates(context):
+            return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR)
+        # A direct response names its call by the id. An output key may serve many calls.
+        return self._placer.enter(call) or self._accepted(
+            call_id if call.response_address else call.output_key
+        )
+
+    def adopt(self, kind: bytes, context: CallContext, encoded: bytes) -> None:
+        """Take the retry of a call from before this scheduler's start."""
+        if kind == RETRY_FUNCTION:
+            single = self._messages.FunctionCall.FromString(encoded)
+            self._placer.accept(
+                SingleCall(self._shared, encoded, single.name, single.response_key, context)
+            )
+            return
+        request = self._messages.DagCall.FromString(encoded)
+        call_id = context.ids.call_id
+
+        def fail(why: str) -> None:
+            label = label_of(context, call_id, request.name, request.output_key)
+            self._placer.send_error(request, call_id, label, context.with_retry(is_in_doubt=True), why)
+
+        def go_on() -> None:
+            # The failed try has run earlier code, which may take other arguments.
+            if self._deployments.registered.keys() & set(context.shape.functions):
+                fail("one of its functions was registered again before the call had ended")
+                return
+            call = DagCall(self._shared, request, self._rewrite(request.name), call_id, context)
+            call.is_id_used = True
+            self._placer.accept(call)
+
+        why = "the scheduler has refused the next try: register the DAG, and repeat the call"
+        self._await_dag(
+            request.name, go_on, lambda: fail(why), time.monotonic() + self._options.deadline
+        )
+
+    def _continue_later(self, continuation: Any) -> None:
+        request = continuation.call
+        label = label_of(CallContext(), continuation.id, request.name, request.output_key)
+        _log.warning("%s is a continuation, and waits for the registration of its DAG", label)
+
+        def go_on() -> None:
+            for source in self._shared.dags[request.name][1]:
+                request.function_args[source].values.add().ParseFromString(continuation.result)
+            self.call_dag(request, continuation.id)
+
+        def fail() -> None:
+            why = (
+                f"the call has taken effect, but its continuation {request.name!r} is no registered DAG"
+            )
+            self._placer.send_error(request, continuation.id, label, CallContext(), why)
+
+        self._await_dag(request.name, go_on, fail, time.monotonic() + self._options.deadline)
+
+    def _await_dag(
+        self, name: str, go_on: Callable[[], None], fail: Callable[[], None], until: float
+    ) -> None:
+        if name in self._shared.dags:
+            go_on()
+        elif time.monotonic() < until:
+            self._jobs.add(lambda: self._await_dag(name, go_on, fail, until), _REGISTRATION_POLL_S)
+        else:
+            fail()
+
+    def _accepted(self, response_id: str) -> Any:
+        return self._messages.GenericResponse(success=True, response_id=response_id)
+
+    def _has_too_many_duplicates(self, context: CallContext) -> bool:
+        with self._dispatcher.rules() as rules:
+            return rules.admission.duplicates.is_full(context.ids.transaction_id)
+
+    def _first_context(self, request: Any, context: CallContext) -> CallContext:
+        if request.consistency != self._messages.NORMAL:
+            why = "transactions replace causal consistency; call the DAG with the consistency NORMAL"
+            context = context._replace(refusal=why)
+        if request.client_id and self._options.client_id != "client":
+            return context.with_ids(
+                transaction_id=transaction_id("dag", request.name, request.client_id),
+                fingerprint=_fingerprint(request),
+                client_id=request.client_id[:_CLIENT_ID_CHARACTERS_MAX],
+            )
+        return context
+
+    def _rewrite(self, name: str) -> RewrittenDag:
+        dags = self._shared.dags
+        dag = self._rewritten.get(name)
+        if dag is None or dag.registered is not dags[name][0]:
+            self._rewritten = {other: one for other, one in self._rewritten.items() if other in dags}
+            dag = self._rewritten[name] = with_branches(self._messages, dags[name][0], self._ip)
+        return dag
+
+    def _put_object(self, call: Any) -> Any:
+        try:
+            key, value = (argument.body for argument in call.arguments.values)
+            timestamp = self._dispatcher.put(key.decode(), value)
+        except (Refused, ValueError) as error:
+            return self._messages.GenericResponse(success=False, response_id=f"{STORED_AT}{error}")
+        return self._accepted(f"{STORED_AT}{timestamp}")
+
+
+def _fingerprint(call: Any) -> str:
+    digest = hashlib.sha256()
+    for name in sorted(call.function_args):
+        for value in call.function_args[name].values:
+            digest.update(f"{name!r} {value.type} {len(value.body)} ".encode() + value.body)
+    return encode(digest.digest())

@@ -1,0 +1,96 @@
+"""The adapter's work in Cloudburst's main loop, which alone may use the policy and Anna's client.
+
+That loop waits only in its poller. So the adapter's poller does this work before each wait.
+"""
+
+import heapq
+import itertools
+import logging
+import math
+import threading
+import time
+import types
+from typing import Any, Callable, Collection, List, Optional, Tuple
+
+import zmq
+
+from .dispatcher import Wakeup
+
+_log = logging.getLogger("aft_cloudburst")
+
+
+class DeferredJobs:
+    """Any thread may add a job."""
+
+    def __init__(self) -> None:
+        self.wakeup = Wakeup()
+        self._lock = threading.Lock()
+        self._numbers = itertools.count()
+        self._jobs: List[Tuple[float, int, Callable[[], Any]]] = []
+
+    def add(self, job: Callable[[], Any], after_s: float = 0.0) -> None:
+        """Run a job in the main loop, after a pause."""
+        with self._lock:
+            heapq.heappush(self._jobs, (time.monotonic() + after_s, next(self._numbers), job))
+        self.wakeup.set()
+
+    def run_due(self) -> float:
+        """Run the jobs whose pause is over, and return the time of the next one."""
+        while self._jobs and self._jobs[0][0] <= time.monotonic():
+            with self._lock:
+                job = heapq.heappop(self._jobs)[2]
+            try:
+                job()
+            except Exception:
+                _log.exception("a call that has waited for its DAG gets no answer")
+        return self._jobs[0][0] if self._jobs else math.inf
+
+
+class _Poller:
+    """Stands for ZeroMQ's poller."""
+
+    def __init__(
+        self,
+        wakeup: Wakeup,
+        work: Callable[[], float],
+        takes_calls: Callable[[], bool],
+        call_ports: Collection[int],
+    ) -> None:
+        self._poller = zmq.Poller()
+        self._poller.register(wakeup.fd, zmq.POLLIN)
+        self._wakeup = wakeup
+        self._work = work
+        self._takes_calls = takes_calls
+        self._call_ports = call_ports
+        self._call_sockets: List[Any] = []
+        self._is_open = True
+
+    def register(self, socket: Any, flags: int) -> None:
+        self._poller.register(socket, flags)
+        if int(socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2]) in self._call_ports:
+            self._call_sockets.append(socket)
+
+    def poll(self, timeout: Optional[float] = None) -> List[Tuple[Any, int]]:
+        next_work_ms = 1000 * max(0.0, self._work() - time.monotonic())
+        if self._takes_calls() != self._is_open:
+            self._is_open = not self._is_open
+            # Callers then wait for their response, while the loop serves all its other sockets.
+            for socket in self._call_sockets:
+                self._poller.register(socket, zmq.POLLIN if self._is_open else 0)
+        timeout_ms = min(next_work_ms, math.inf if timeout is None else timeout)
+        ready = dict(self._poller.poll(None if timeout_ms == math.inf else math.ceil(timeout_ms)))
+        if ready.pop(self._wakeup.fd, None):
+            self._wakeup.clear()
+        return list(ready.items())
+
+
+def zmq_for_main_loop(
+    wakeup: Wakeup,
+    work: Callable[[], float],
+    takes_calls: Callable[[], bool],
+    call_ports: Collection[int],
+) -> Any:
+    """Give the module ``zmq`` with another poller. ``work`` returns when it is due again."""
+    members = {name: member for name, member in vars(zmq).items() if not name.startswith("_")}
+    members["Poller"] = lambda: _Poller(wakeup, work, takes_calls, call_ports)
+    return types.SimpleNamespace(**members)

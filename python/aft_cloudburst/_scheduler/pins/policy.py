@@ -1,0 +1,176 @@
+"""Keeps Cloudburst's policy from choosing executors without a sidecar, and replaces lost pins."""
+
+import contextlib
+import logging
+import time
+from typing import Any, Collection, Dict, Iterator, List, Optional, Sequence, Set
+
+from ..membership import Membership
+from .deployments import Deployments
+from .slow_pins import Executor, NoExecutor, location_of
+
+#: A function gets another executor after this time. A quick restart should use up no free executor.
+_PINNED_ELSEWHERE_AFTER_S = 3.0
+#: A report may be older than a pin. So a pin is lost only if reports lack it for this long.
+_UNREPORTED_S = 3.0
+#: Cloudburst's number for an executor without a GPU.
+_CPU = 0
+#: Cloudburst's policy, which is known only at run time, follows this class among the bases.
+_Policy: Any = object
+_log = logging.getLogger("aft_cloudburst")
+
+
+class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
+    """Picks and pins on executors with a sidecar, as long as there are some."""
+
+    def __init__(
+        self, membership: Membership, deployments: Deployments, *given: Any, **named: Any
+    ) -> None:
+        super().__init__(*given, **named)
+        self._membership = membership
+        self._deployments = deployments
+        deployments.pins = self.function_locations
+        self._pinned_here: Set[str] = set()
+        #: For each executor, since when its reports lack each of its pins.
+        self._unreported: Dict[Executor, Dict[str, float]] = {}
+        #: In cluster mode, an executor with a single function is not free until its next report.
+        self._taken: Set[Executor] = set()
+
+    def replicas_of(self, name: Optional[str]) -> List[str]:
+        """List the executors with a sidecar for a function of a DAG, or for any single function."""
+        executors = (
+            self.function_locations.get(name, ()) if name else self.unpinned_cpu_executors | self._taken
+        )
+        return [one for one in map(location_of, set(executors)) if one not in self._membership.away]
+
+    def are_all_taken(self) -> bool:
+        """Whether a single function must wait for an executor that will be free again."""
+        away = self._membership.away
+        will_be_free = any(location_of(one) not in away for one in self._taken)
+        return will_be_free and all(location_of(one) in away for one in self.unpinned_cpu_executors)
+
+    def pick_avoiding(
+        self, avoided: Sequence[Collection[str]], references: Any, name: Optional[str], *more: Any
+    ) -> Any:
+        """Let Cloudburst pick an executor. It gets one of ``avoided`` only if there is no other."""
+        membership = self._membership
+        executors = self.function_locations.get(name, []) if name else self.unpinned_cpu_executors
+        if len(executors) > 1 and (avoided or membership.away or membership.silent):
+            with _without(executors, membership.dead, membership.away, membership.silent, *avoided):
+                executor = self.pick_executor(references, name, *more)
+        else:
+            executor = self.pick_executor(references, name, *more)
+        if not name and executor is not None and executor not in executors:
+            self._taken.add(executor)
+        return executor
+
+    def pin_function(self, dag_name: str, function: Any, *more: Any) -> Any:
+        membership = self._membership
+        self._deployments.note_pin(dag_name, function.name)
+        free = self._free_for(function)
+        # Cloudburst would wait for a dead executor for ever.
+        if membership.dead.issuperset(map(location_of, free)):
+            return function.name not in self._pinned_here and self._adopt_pin(dag_name, function.name)
+        self._pinned_here.add(function.name)
+        watching = self._deployments.slow_pins.watching(self, membership, function.name, free)
+        try:
+            with _without(free, membership.dead, membership.away), watching:
+                return super().pin_function(dag_name, function, *more)
+        except NoExecutor:
+            return False
+        except ValueError:
+            # Cloudburst draws from the executors that are left, also from none.
+            _log.warning("all free executors have refused the function %s", function.name)
+            return False
+
+    def discard_dag(self, dag: Any, *more: Any) -> None:
+        for function in dag.functions:
+            self._deployments.slow_pins.unpin(self, function.name)
+        super().discard_dag(dag, *more)
+
+    def process_status(self, status: Any) -> None:
+        executor = status.ip, status.tid
+        self._taken.discard(executor)
+        # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
+        for locations in self.function_locations.values():
+            locations[:] = dict.fromkeys(locations)
+        self._deployments.note_report(status)
+        super().process_status(status)
+        self._forget_lost_pins(executor, status.functions)
+        # In local mode, an executor with functions is free. A restarted scheduler would not know that.
+        if self.local and status.running and status.type == _CPU:
+            self.unpinned_cpu_executors.add(executor)
+
+    def update_function_locations(self, locations: Any) -> None:
+        self._deployments.undo_stale_report()
+        super().update_function_locations(locations)
+
+    def pin_elsewhere(self, dag: Any) -> None:
+        """Give each function that has no executor with a sidecar a free executor that has one.
+
+        An executor that restarts has lost its function, and Cloudburst's scheduler never pins it again.
+        """
+        away = self._membership.away
+        for function in dag.functions:
+            locations = self.function_locations.get(function.name, ())
+            # A pin of the old code would stay beside that of the next registration.
+            if (locations and not away) or function.name in self._deployments.deleted:
+                continue
+            now = time.monotonic()
+            is_stranded = all(
+                now - away.get(location_of(one), now) >= _PINNED_ELSEWHERE_AFTER_S for one in locations
+            )
+            # In local mode, the pin of a batching function ends an executor that has other functions.
+            is_harmful = (function.batching and self.local) or self._deployments.slow_pins.is_fatal(
+                function.name
+            )
+            if is_stranded and not is_harmful:
+                self._pin_again(dag.name, function)
+
+    def _pin_again(self, dag_name: str, function: Any) -> None:
+        free = self._free_for(function)
+        # Cloudburst would wait for a dead executor for ever.
+        unfit = set(map(location_of, free)).difference(self._membership.present())
+        if len(unfit) == len(free):
+            return
+        with _without(free, unfit):
+            if self.pin_function(dag_name, function, []):
+                self.commit_dag(dag_name)
+                _log.warning("pinned %s again, because it has no executor with a sidecar", function.name)
+
+    def _forget_lost_pins(self, executor: Executor, reported: Collection[str]) -> None:
+        """Drop the pins that an executor lost before its report. Cloudburst only compares reports."""
+        missed_at = self._unreported.setdefault(executor, {})
+        now = time.monotonic()
+        for name, locations in self.function_locations.items():
+            if name in reported or executor not in locations:
+                missed_at.pop(name, None)
+            elif now >= missed_at.setdefault(name, now) + _UNREPORTED_S:
+                locations.remove(executor)
+                del missed_at[name]
+
+    def _free_for(self, function: Any) -> Any:
+        return self.unpinned_gpu_executors if function.gpu else self.unpinned_cpu_executors
+
+    def _adopt_pin(self, dag_name: str, function_name: str) -> bool:
+        """Use the executors that still have a function from before this scheduler's restart, if any."""
+        if not self.function_locations.get(function_name):
+            return False
+        self.pending_dags.setdefault(dag_name, [])
+        return True
+
+
+@contextlib.contextmanager
+def _without(executors: Any, *unfit: Collection[str]) -> Iterator[None]:
+    """Hide members of a list or a set: each group of ``unfit`` in turn, unless none is left then."""
+    hidden: List[Executor] = []
+    for locations in filter(None, unfit):
+        found = [one for one in executors if location_of(one) in locations]
+        if len(found) < len(executors):
+            hidden += found
+            for one in found:
+                executors.remove(one)
+    try:
+        yield
+    finally:
+        (executors.update if isinstance(executors, set) else executors.extend)(hidden)

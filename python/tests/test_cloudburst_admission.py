@@ -1,0 +1,144 @@
+"""The scheduler's rules drain each batch and starve no call, in thousands of seeded schedules."""
+
+import itertools
+import logging
+import random
+import tracemalloc
+
+import pytest
+
+from aft_cloudburst._protocol import backoff
+from tests.cloudburst_simulation import DEADLINE_S, Job, SingleJob, World
+
+#: The replicas of each function of a DAG. Each letter is an executor.
+DAGS = [["a"], ["b"], ["a", "b"], ["ab", "c"], ["c", "ab"], ["abc"]]
+SEEDS = 1000
+
+
+@pytest.fixture(autouse=True)
+def without_logs():
+    logging.disable()
+    yield
+    logging.disable(logging.NOTSET)
+
+
+@pytest.fixture
+def new_world(monkeypatch):
+    def make(seed, schedulers, executors):
+        monkeypatch.setattr(backoff, "_random", random.Random(seed))
+        return World(seed, schedulers, executors)
+
+    return make
+
+
+def with_random_calls(new_world, seed):
+    world = new_world(seed, 1 + seed % 3, "abcde")
+    draw = world.random
+    keys, spread_s = ["x", "y", "z"][: draw.randint(1, 3)], draw.choice([0, 0.05, 0.5])
+    for number in range(draw.randint(2, 16)):
+        kind, functions = (SingleJob, ["de"]) if draw.random() < 0.25 else (Job, draw.choice(DAGS))
+        updates = draw.sample(keys, draw.randint(0, len(keys))) or [f"own {number}"]
+        puts = draw.choices([[], ["last call"], ["x"]], [6, 3, 1])[0]
+        puts = [key for key in puts if key not in updates]
+        job = kind(
+            draw.choice(world.schedulers), functions, updates, puts, draw.choice([0.002, 0.02, 0.1])
+        )
+        world.submit(job, draw.uniform(0, spread_s))
+    return world
+
+
+def test_without_faults_a_call_runs_about_twice_and_an_unrelated_one_once(new_world):
+    runs = []
+    for seed in range(SEEDS):
+        world = with_random_calls(new_world, seed)
+        world.drain(DEADLINE_S / 4)
+        for job in world.jobs:
+            assert (job.effects, job.errors) == (1, []), seed
+            is_unrelated = not {"x", "y", "z"} & {*job.updates, *job.puts}
+            assert job.runs <= (1 if is_unrelated else 3 if len(world.schedulers) == 1 else 5), seed
+            runs.append(job.runs)
+    assert 1.2 < sum(runs) / len(runs) < 2
+
+
+def test_each_call_takes_effect_once_while_executors_and_a_scheduler_die(new_world):
+    retried = 0
+    for seed in range(SEEDS):
+        world = with_random_calls(new_world, seed)
+        draw = world.random
+        # The third death of an executor fails a call.
+        for executor in draw.sample(list(world.executors.values()), draw.randint(1, 2)):
+            dies_at = world.now + draw.uniform(0, 0.4)
+            world.at(dies_at, executor.kill)
+            world.at(dies_at + draw.choice([0.05, 2]), executor.start)
+        if len(world.schedulers) > 1 and draw.random() < 0.3:
+            world.at(world.now + draw.uniform(0, 0.4), setattr, world.schedulers[0], "is_alive", False)
+        # No turn may have to expire.
+        world.drain(DEADLINE_S / 2)
+        for job in world.jobs:
+            assert job.effects <= 1, seed
+            assert (job.effects, job.errors) == (1, []) or not job.scheduler.is_alive, seed
+            retried += bool(job.context.ids.transaction_id)
+        for scheduler in world.schedulers:
+            assert not (scheduler.is_alive and scheduler.rules.admission.reservations.claims()), seed
+    assert retried > SEEDS / 4
+
+
+@pytest.mark.parametrize(("kind", "functions"), [(Job, ["a", "b"]), (Job, ["ab"]), (SingleJob, ["ab"])])
+@pytest.mark.parametrize("schedulers", [1, 2])
+def test_a_batch_on_one_key_commits_at_a_steady_rate(new_world, kind, functions, schedulers):
+    world = new_world(1, schedulers, "ab")
+    for number in range(1500):
+        world.submit(kind(world.schedulers[number % schedulers], functions, ["total"], seconds=0.02))
+    began = world.now
+    world.drain(1500)
+    ends = [began, *sorted(job.answered_at for job in world.jobs)[99::100]]
+    took = [end - start for start, end in itertools.pairwise(ends)]
+    assert world.store["total"] == 1500
+    assert max(took) < 100 * 4 * 0.02, took
+    # A try that has begun before the first conflict is a run in vain, and the next one is its turn.
+    assert sum(job.runs for job in world.jobs) < 2.05 * 1500
+
+
+def test_a_few_hundred_calls_without_conflicts_are_placed_at_once_and_no_more(new_world):
+    world = new_world(1, 1, "ab")
+    for number in range(2000):
+        world.submit(Job(world.schedulers[0], ["a", "b"], [f"own {number}"]))
+    world.run_for(0)
+    assert len(world.schedulers[0].rules.tries.running) >= 500
+    world.drain(100)
+    assert max(executor.longest_queue for executor in world.executors.values()) < 1000
+    assert {job.runs for job in world.jobs} == {1}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_slow_turn_stops_no_call_of_its_dag_on_another_key(new_world, seed):
+    world = new_world(seed, 1, "abc")
+    [scheduler], functions = world.schedulers, ["a", "bc"]
+    slow = world.submit(Job(scheduler, functions, ["total"], seconds=20))
+    for _ in range(5):
+        world.submit(Job(scheduler, functions, ["total"]))
+    while slow.runs < 2:
+        world.run_for(0.1)
+    for _ in range(3000):
+        world.submit(Job(scheduler, functions, ["total"]))
+    world.run_for(0.5)
+    for number in range(20):
+        quiet = world.submit(Job(scheduler, functions, [f"own {number}"], is_direct=True))
+        world.run_for(0.3)
+        assert (quiet.effects, quiet.runs, slow.effects) == (1, 1, 0)
+
+
+def test_the_backlog_takes_the_same_memory_for_each_call(new_world):
+    world = new_world(1, 1, "a")
+    [scheduler], sizes = world.schedulers, []
+    tracemalloc.start()
+    try:
+        for _ in range(2):
+            for _ in range(5000):
+                job = Job(scheduler, ["a"], ["total"])
+                world.jobs.append(job)
+                scheduler.rules.admission.enter(job)
+            sizes.append(tracemalloc.get_traced_memory()[0])
+    finally:
+        tracemalloc.stop()
+    assert sizes[1] < 2.2 * sizes[0] < 2.2 * 5000 * 1500
