@@ -12,7 +12,7 @@ from ._executor.serve import serve as serve_executor
 from ._protocol.errors import UnknownCloudburst
 from ._scheduler.admission.admission import Limits
 from ._scheduler.serve import serve as serve_scheduler
-from ._sidecar.requests import Sidecar
+from ._sidecar.requests import TRANSPORTS, Sidecar
 from ._upstream.patches import IPC_CLIENT, supply_module
 from ._upstream.variants import load
 
@@ -29,7 +29,7 @@ def main(program: str = "python -m aft_cloudburst") -> None:
         return
     options = _options(program)
     outside = Outside(options.outside_function, tuple(options.outside_prefix))
-    store = Store(Sidecar(options.ipc_dir), options.deadline, outside)
+    store = Store(Sidecar(options.ipc_dir, options.transport), options.deadline, outside)
     # On the branch aft-support, the file of this module does not even parse.
     supply_module(IPC_CLIENT, AnnaIpcClient=lambda *_: store)
     # Cloudburst's start script restarts an executor after each exit status but 1.
@@ -101,6 +101,13 @@ def _parser(program: str) -> argparse.ArgumentParser:
         metavar="DIR",
         default=os.environ.get("AFT_IPC_DIR") or "/requests",
         help="the directory with the sidecar's sockets (default: $AFT_IPC_DIR, or /requests)",
+    )
+    parser.add_argument(
+        "--transport",
+        choices=sorted(TRANSPORTS),
+        default="call",
+        help="how to reach the sidecar: over its socket `call`, which is faster, or over its ZeroMQ "
+        "sockets (default: %(default)s)",
     )
     parser.add_argument(
         "--deadline",

@@ -90,7 +90,7 @@ SCHEMA: Schema = {
         ("error", 3, "int32"),
         ("payload", 4, "bytes"),
     ],
-    "KeyRequest": [("tuples", 2, "*KeyTuple")],
+    "KeyRequest": [("tuples", 2, "*KeyTuple"), ("response_address", 3, "string")],
     "KeyResponse": [("tuples", 2, "*KeyTuple"), ("error", 4, "int32"), ("detail", 16, "string")],
 }
 

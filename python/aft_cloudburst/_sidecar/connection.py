@@ -1,12 +1,15 @@
-"""A connection to the sidecar's socket ``call``."""
+"""A connection to the sidecar, and its default transport: the socket ``call``."""
 
 import os
 import socket
 import struct
 import threading
-from typing import Callable, Dict, Optional
+from typing import Any, Callable, Dict, Optional
 
 from .._protocol.errors import SidecarAway
+
+#: The kinds of requests that the adapter sends.
+PUT, TRANSACT = 3, 8
 
 _REQUEST = struct.Struct(">IIB")
 _REPLY = struct.Struct(">II")
@@ -24,22 +27,24 @@ Meanwhile = Optional[Callable[[], None]]
 class Connection:
     """Gives each process a socket of its own: a function may fork, and use its library in the child."""
 
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._by_pid: Dict[int, _Stream] = {}
+    def __init__(self, new_stream: Callable[[], Any]) -> None:
+        #: Makes a `CallStream` or a ``ZeromqStream``.
+        self._new_stream = new_stream
+        self._by_pid: Dict[int, Any] = {}
 
     def ask(self, kind: int, message: bytes, timeout_s: float, meanwhile: Meanwhile = None) -> bytes:
         """Return the reply to a request. Raises ``SidecarAway`` if there is no reply."""
         pid = os.getpid()
-        stream = self._by_pid.get(pid) or self._by_pid.setdefault(pid, _Stream(self._path))
-        return stream.ask(kind, message, timeout_s, meanwhile)
+        stream = self._by_pid.get(pid) or self._by_pid.setdefault(pid, self._new_stream())
+        reply: bytes = stream.ask(kind, message, timeout_s, meanwhile)
+        return reply
 
 
-class _Stream:
+class CallStream:
     """Sends one request at a time. Connects again after a failure, so a late reply is never read."""
 
-    def __init__(self, path: str) -> None:
-        self._path = path
+    def __init__(self, ipc_dir: str) -> None:
+        self._path = os.path.join(ipc_dir, "call")
         self._socket: Optional[socket.socket] = None
         # A function may start threads that share its library.
         self._lock = threading.Lock()

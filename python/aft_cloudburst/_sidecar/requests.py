@@ -1,6 +1,5 @@
 """The requests to the sidecar, and the meaning of their failures."""
 
-import os
 import time
 from typing import Any, Callable, List, Sequence
 
@@ -9,9 +8,11 @@ from .._protocol.backoff import ANSWER_S, OUTCOME_S
 from .._protocol.errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, decode
-from .connection import Connection, Meanwhile
+from .connection import PUT, TRANSACT, CallStream, Connection, Meanwhile
+from .zeromq import ZeromqStream
 
-_PUT, _TRANSACT = 3, 8
+#: The values of the option ``--transport``.
+TRANSPORTS = {"call": CallStream, "zeromq": ZeromqStream}
 #: The end of an attempt without effect only frees memory, so its answer is not worth a long wait.
 END_S = 1.0
 #: Commits have at least this version. Cloudburst's own writes have smaller ones.
@@ -46,9 +47,10 @@ _HOPELESS, _OF_FUTURE = "a retry cannot succeed: ", " is the key of a future"
 class Sidecar:
     """The sidecar of this machine."""
 
-    def __init__(self, ipc_dir: str) -> None:
+    def __init__(self, ipc_dir: str, transport: str = "call") -> None:
+        self._transport = transport
         self._ipc_dir = ipc_dir
-        self._connection = Connection(os.path.join(ipc_dir, "call"))
+        self._connection = Connection(lambda: TRANSPORTS[transport](ipc_dir))
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
         self._next_id, self._next_id_until = "", 0.0
@@ -57,12 +59,12 @@ class Sidecar:
 
     def another(self) -> "Sidecar":
         """Give the same sidecar on a connection of its own, for another thread."""
-        return Sidecar(self._ipc_dir)
+        return Sidecar(self._ipc_dir, self._transport)
 
     def ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
         try:
-            answer = self._connection.ask(_TRANSACT, request.SerializeToString(), timeout_s, meanwhile)
+            answer = self._connection.ask(TRANSACT, request.SerializeToString(), timeout_s, meanwhile)
             response = wire.TransactResponse.FromString(answer)
             if response.HasField("error"):
                 raise _error_of(response.error)
@@ -125,7 +127,7 @@ class Sidecar:
         """Let the store merge a value, such as a set. The batched request has no step for this."""
         request = wire.KeyRequest()
         request.tuples.add(key=key, lattice_type=lattice_type, payload=payload)
-        answer = self._connection.ask(_PUT, request.SerializeToString(), ANSWER_S)
+        answer = self._connection.ask(PUT, request.SerializeToString(), ANSWER_S)
         reply = wire.KeyResponse.FromString(answer)
         for error in filter(None, [reply.error, *(one.error for one in reply.tuples)]):
             raise (Refused if error in _ANNA_REFUSALS else TemporaryError)(reply.detail)

@@ -43,12 +43,13 @@ SHAPES = {
 }
 
 
-@pytest.fixture(scope="module", params=["master", "aft-support", "checkout"])
+@pytest.fixture(scope="module", params=["master", "aft-support", "zeromq", "checkout"])
 def cloudburst(request: pytest.FixtureRequest) -> Iterator[Cloudburst]:
-    python = OLD_PYTHON if OLD_PYTHON and request.param == "aft-support" else sys.executable
+    python = OLD_PYTHON if OLD_PYTHON and request.param in ("aft-support", "zeromq") else sys.executable
     standin = Installation(variant=request.param, python=python)
     installation = checkout() if request.param == "checkout" else standin
-    with running(installation, "--deadline", str(PATIENCE_S)) as started:
+    transport = "zeromq" if request.param == "zeromq" else "call"
+    with running(installation, "--deadline", str(PATIENCE_S), "--transport", transport) as started:
         yield started
 
 

@@ -23,13 +23,19 @@ from daemon import until
 @pytest.fixture(params=["master", "checkout"])
 def cloudburst(request):
     installation = checkout() if request.param == "checkout" else Installation()
-    of_sidecars = ["--anna-isolation"] if request.param == "isolation" else []
-    with running(installation, "--deadline", str(PATIENCE_S), of_sidecars=of_sidecars) as started:
+    of_sidecars = ["--anna-isolation"] if request.param in ("isolation", "zeromq") else []
+    options = (
+        "--deadline",
+        str(PATIENCE_S),
+        "--transport",
+        "zeromq" if request.param == "zeromq" else "call",
+    )
+    with running(installation, *options, of_sidecars=of_sidecars) as started:
         yield started
 
 
-at_both_levels = pytest.mark.parametrize(
-    "cloudburst", ["master", "isolation", "checkout"], indirect=True
+in_all_setups = pytest.mark.parametrize(
+    "cloudburst", ["master", "isolation", "zeromq", "checkout"], indirect=True
 )
 
 
@@ -111,7 +117,7 @@ def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, pr
     assert runs(tmp_path / "arrived") == 1
 
 
-@at_both_levels
+@in_all_setups
 @pytest.mark.parametrize("is_forgotten", [False, True], ids=["same scheduler", "new scheduler"])
 def test_an_executor_that_only_seemed_dead_commits_nothing(cloudburst, prefix, tmp_path, is_forgotten):
     dag = cloudburst.dag("a")
@@ -129,7 +135,7 @@ def test_an_executor_that_only_seemed_dead_commits_nothing(cloudburst, prefix, t
     assert (cloudburst.result(prefix), cloudburst.result(future)) == (1, result)
 
 
-@at_both_levels
+@in_all_setups
 def test_a_commit_whose_executor_dies_is_not_repeated(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("a")
     process = process_of(cloudburst, dag, "a")
