@@ -90,8 +90,8 @@ def test_duplicates_that_need_a_silent_executor_wait_until_the_deadline(schedule
 
 
 def test_a_duplicate_with_a_healthy_replica_overtakes_and_gets_twice_the_time(scheduler):
-    scheduler.call(first="ab", second="ba", third="ab")
-    assert scheduler.started_within(4, reporting="b") == ["first", "second"]
+    scheduler.call(first="ac", second="ca", third="ac")
+    assert scheduler.started_within(4, reporting="c") == ["first", "second"]
     assert scheduler.started_within(5, reporting="a") == []
     assert scheduler.started_within(2, reporting="a") == ["third"]
 
