@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aft_anna::client::KEY_BYTES_MAX;
 use aft_options::units::seconds;
 use aft_store_open::{FillReport, fill_anna};
 use clap::{Arg, Args};
@@ -16,7 +17,7 @@ use super::store::{self, StoreArgs};
 ///
 /// Anna sends a node that returns only 50 of its names. This command reads each name that aft knows from all replicas,
 /// and writes the name again where it is missing or older. It repeats that until no name is missing. Calls may go on
-/// meanwhile, if the sidecars have --anna-durability living or all.
+/// meanwhile, if the sidecars have --anna-durability living, majority or all.
 ///
 /// aft knows its own objects, each key that was read or written through a sidecar, and the functions and DAGs of Cloudburst.
 /// Anna cannot list the other keys. So if other programs are known to write to Anna, the command needs --keys or --no-other-keys.
@@ -62,16 +63,12 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
         Ok(started) => started,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
-    let lines = match args.keys.as_deref().map(read_keys).transpose() {
+    let text = match args.keys.as_deref().map(read_keys).transpose() {
         // An empty file confirms nothing: the command that should write it may have failed.
-        Ok(lines) => lines
-            .filter(|lines| !lines.iter().all(|line| is_blank(line)))
-            .or(args.no_other_keys.then(Vec::new)),
+        Ok(text) => text.filter(|text| !is_blank(text)).or(args.no_other_keys.then(String::new)),
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
-    let keys: Option<Vec<_>> = lines
-        .as_ref()
-        .map(|lines| lines.iter().flat_map(|line| spellings(line)).map(str::to_owned).collect());
+    let keys = text.as_deref().map(keys_in);
     let runtime = match tokio::runtime::Builder::new_current_thread().build() {
         Ok(runtime) => runtime,
         Err(error) => return super::fail(&error, 1),
@@ -79,7 +76,7 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
     let print = |pass: &FillReport| {
         output::print_line(summary(pass, args.check));
         if pass.lacking == 0 {
-            warn_of_missing(lines.as_deref().unwrap_or_default(), &pass.missing);
+            warn_of_missing(text.as_deref().unwrap_or_default(), &pass.missing);
         }
     };
     match runtime.block_on(fill_anna(
@@ -104,15 +101,25 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
     }
 }
 
-fn read_keys(file: &Path) -> std::io::Result<Vec<String>> {
-    let text = std::fs::read_to_string(file).map_err(|error| {
+fn read_keys(file: &Path) -> std::io::Result<String> {
+    std::fs::read_to_string(file).map_err(|error| {
         std::io::Error::new(error.kind(), format!("cannot read --keys {}: {error}", file.display()))
-    })?;
-    Ok(text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect())
+    })
 }
 
-fn is_blank(line: &str) -> bool {
-    line.chars().all(|letter| letter.is_whitespace() || matches!(letter, '\u{feff}' | '"'))
+/// The lines that are not empty. A line ends in LF, CRLF or CR.
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split(['\n', '\r']).filter(|line| !line.is_empty())
+}
+
+/// All keys that the file can mean. A key may contain a CR, so such a line is also filled as a whole, if it can be a key.
+fn keys_in(text: &str) -> Vec<String> {
+    let with_cr = text.lines().filter(|line| line.contains('\r') && line.len() <= KEY_BYTES_MAX);
+    lines(text).chain(with_cr).flat_map(spellings).map(str::to_owned).collect()
+}
+
+fn is_blank(text: &str) -> bool {
+    text.chars().all(|letter| letter.is_whitespace() || matches!(letter, '\u{feff}' | '"'))
 }
 
 /// The keys that a line can mean. Editors and spreadsheets add spaces, quotes and a byte order mark, but a key may have them, too.
@@ -126,9 +133,9 @@ fn spellings(line: &str) -> BTreeSet<&str> {
 }
 
 /// A list may name deleted keys, so a missing one is no error.
-fn warn_of_missing(lines: &[String], missing: &[String]) {
+fn warn_of_missing(text: &str, missing: &[String]) {
     let missing: BTreeSet<_> = missing.iter().map(String::as_str).collect();
-    let unknown: Vec<_> = lines.iter().filter(|line| spellings(line).is_subset(&missing)).collect();
+    let unknown: Vec<_> = lines(text).filter(|line| spellings(line).is_subset(&missing)).collect();
     if !unknown.is_empty() {
         output::print_line(format!(
             "warning: no replica has {} of the keys in --keys, such as {:?}. A misspelled key is not filled: correct it before a restart.",

@@ -108,6 +108,22 @@ def test_a_fill_finds_used_keys_and_dags_and_asks_for_the_rest(replicas, start):
         assert client.get_many(list(used | dags)) == used | dags
 
 
+@pytest.mark.parametrize(("line_end", "last"), [("\r", "\r"), ("\r", "\n"), ("\r\n", ""), ("\n", "\n")])
+def test_each_line_of_the_file_is_a_key_whatever_ends_it(tmp_path, line_end, last):
+    keys = ["first", "second", "third"]
+    (tmp_path / "keys").write_bytes((line_end.join(keys) + last).encode())
+    with (
+        replicas_with(NEVER_S) as replicas,
+        ReaderAt(replicas.one) as whole,
+        ReaderAt(replicas.two) as empty,
+    ):
+        for key in keys:
+            whole.put_object(key, b"uploaded")
+        filled = fill(replicas.routing, "--keys", str(tmp_path / "keys"))
+        assert (filled.returncode, "warning" in filled.stdout) == (0, False)
+        assert [key for key in keys if empty.lww(key)] == keys
+
+
 def test_a_read_unites_the_parts_of_a_set_and_repairs_the_replicas(start):
     kinds = {"set": anna_pb2.SET, "ordered set": anna_pb2.ORDERED_SET}
     with (

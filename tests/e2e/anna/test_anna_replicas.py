@@ -27,14 +27,14 @@ NEVER_S = "3600"
 
 
 class Replicas:
-    """Two servers that keep every key in memory."""
+    """Servers that keep every key in memory."""
 
-    def __init__(self, gossip: str = GOSSIP_S, more: tuple[str, ...] = ()) -> None:
-        offsets = [free_anna_offset(), free_anna_offset()]
+    def __init__(self, gossip: str = GOSSIP_S, more: tuple[str, ...] = (), count: int = 2) -> None:
+        offsets = [free_anna_offset() for _ in range(count)]
         members = ",".join(f"{IP}+{offset}" for offset in offsets)
-        more = ("--members", members, "--replication", "2", "--gossip", gossip, *more)
+        more = ("--members", members, "--replication", str(count), "--gossip", gossip, *more)
         self.servers = [Server(offset=offset, more=more) for offset in offsets]
-        self.one, self.two = self.servers
+        self.one, self.two = self.servers[:2]
 
     @property
     def routing(self) -> str:

@@ -1,8 +1,13 @@
 //! Implements [`KeyValue`] with a client of a real Anna.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use async_trait::async_trait;
 
+use super::durability::{Durability, DurabilityChoice};
 use super::kv::KeyValue;
+use super::names;
+use super::objects::{read_max, write_max};
 use aft_anna::client::{Acks, Client, ClientError, is_deletion};
 use aft_storage::{StorageError, StoreMetric};
 use aft_wire::lattice::Lattice;
@@ -13,20 +18,56 @@ const REPAIR_TRIES: usize = 3;
 /// A client of Anna that serves as a store of objects.
 pub struct Connection {
     client: Client,
-    acks: Acks,
+    choice: DurabilityChoice,
+    has_levels: AtomicBool,
+    /// Whether the log has said that the durability is too weak for isolation levels.
+    has_warned: AtomicBool,
     /// Whether a read of the newest value waits until all replicas have that value.
     is_repairing: bool,
 }
 
 impl Connection {
-    /// Creates a connection. `acks` says which replicas must acknowledge a write before it is complete.
-    pub fn new(client: Client, acks: Acks) -> Self {
-        Self { client, acks, is_repairing: false }
+    /// Creates a connection. `choice` says which replicas must acknowledge a write before it is complete.
+    pub fn new(client: Client, choice: impl Into<DurabilityChoice>) -> Self {
+        // Each process reads this name first, and too seldom for Anna to take it for a hot one.
+        client.count_replicas_at(names::FORMAT);
+        Self {
+            client,
+            choice: choice.into(),
+            has_levels: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
+            is_repairing: false,
+        }
     }
 
     /// Creates a connection for [`read_all_names`](super::read_all_names). Each read needs the answers of all replicas.
     pub fn repairing(client: Client) -> Self {
-        Self { client, acks: Acks::All, is_repairing: true }
+        Self { is_repairing: true, ..Self::new(client, Acks::All) }
+    }
+
+    fn has_levels(&self) -> bool {
+        self.has_levels.load(Ordering::Relaxed)
+    }
+
+    fn durability(&self) -> Durability {
+        if self.has_levels() { self.choice.with_levels } else { self.choice.without_levels }
+    }
+
+    /// Whether one replica may have missed an acknowledged write, so that its value alone proves nothing.
+    fn reads_several(&self) -> bool {
+        self.durability() == Durability::Majority && self.client.counters().replicas_max > 2
+    }
+
+    fn warn_if_weak(&self) {
+        let replicas = self.client.counters().replicas_max;
+        let is_weak = self.has_levels() && self.durability() == Durability::Living && replicas > 1;
+        if is_weak && !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                event = "anna.durability_weak",
+                "the store has isolation levels and {replicas} replicas, but --anna-durability is any or living: if replicas \
+                 pause in turn, a counter can go back, and a lock or an id can be granted twice. Use majority"
+            );
+        }
     }
 
     async fn repair(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
@@ -41,7 +82,7 @@ impl Connection {
 
     /// Which replicas must acknowledge the write of this value.
     fn acks(&self, value: &Lattice) -> Acks {
-        match self.acks {
+        match self.durability().acks() {
             // Anna's replicas forward values to each other, but not empty values. So every live replica must receive a
             // deletion from the client.
             Acks::Any if is_deletion(value) => Acks::Living,
@@ -56,12 +97,18 @@ impl KeyValue for Connection {
         if self.is_repairing {
             return self.repair(key).await;
         }
+        if self.reads_several() {
+            return self.client.get_merged(key).await.map_err(read_failed);
+        }
         // Replicas forward values to each other with a delay, so another replica may have a value that the first one
         // lacks.
         self.client.get_until_found(key).await.map_err(read_failed)
     }
 
     async fn get_or_deletion(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if self.reads_several() {
+            return self.client.get_merged_or_deletion(key).await.map_err(read_failed);
+        }
         self.client.get_or_deletion(key).await.map_err(read_failed)
     }
 
@@ -84,7 +131,7 @@ impl KeyValue for Connection {
     }
 
     async fn put_everywhere(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
-        let acks = if self.acks == Acks::Any { Acks::Living } else { self.acks };
+        let acks = if self.durability() == Durability::All { Acks::All } else { Acks::Living };
         self.client.put(key, value, acks).await.map_err(write_failed)
     }
 
@@ -92,8 +139,41 @@ impl KeyValue for Connection {
         self.client.put_detached(key, &value);
     }
 
+    async fn choose_durability(&self, has_levels: bool) -> Result<(), StorageError> {
+        self.has_levels.store(has_levels, Ordering::Relaxed);
+        if self.durability() == Durability::Majority {
+            // Routing may name fewer replicas now than it named to earlier processes.
+            let recorded = read_max(self, names::REPLICAS).await?;
+            self.client.require_quorum(usize::try_from(recorded).unwrap_or(usize::MAX));
+        }
+        Ok(())
+    }
+
+    async fn record_replicas(&self) -> Result<(), StorageError> {
+        self.warn_if_weak();
+        let replicas = self.client.counters().replicas;
+        if self.durability() == Durability::Majority && replicas > 1 {
+            write_max(self, names::REPLICAS, replicas).await?;
+        }
+        Ok(())
+    }
+
+    fn needs_write_back(&self) -> bool {
+        let has_quorum = match self.durability() {
+            Durability::Any | Durability::Living => false,
+            Durability::Majority => true,
+            // Without isolation levels, `all` lets sidecars start and read beside a dead replica instead.
+            Durability::All => self.has_levels(),
+        };
+        has_quorum && self.client.counters().replicas_max > 1
+    }
+
+    fn lacks_majority(&self) -> bool {
+        self.client.counters().lacks_majority
+    }
+
     fn is_read_only(&self) -> bool {
-        self.acks == Acks::All && self.silent_threads() > 0
+        self.lacks_majority() || self.durability() == Durability::All && self.silent_threads() > 0
     }
 
     fn silent_threads(&self) -> u64 {

@@ -76,7 +76,9 @@ impl Walk<'_> {
         let period = names::period(wall_ns);
         let periods = period.saturating_sub(1)..=period + 1;
         self.names([names::HORIZON, names::FOREIGN, names::CHANGES].map(str::to_owned)).await?;
-        self.names(self.has_claims.then(|| names::PROPOSERS.to_owned())).await?;
+        if self.has_claims {
+            self.names([names::PROPOSERS, names::REPLICAS].map(str::to_owned)).await?;
+        }
         self.names((0..witnesses::WITNESSES).map(names::witness)).await?;
         self.names(periods.flat_map(names::watermarks)).await
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::kv::KeyValue;
 use super::objects::{read_max, write_max};
-use super::{AnnaStore, names};
+use super::{AnnaOptions, AnnaStore, isolation, names};
 use aft_core::refuse_newer;
 use aft_storage::StorageError;
 
@@ -36,14 +36,49 @@ async fn read_format(kv: &dyn KeyValue) -> Result<u64, StorageError> {
 }
 
 /// Why a process that claims no keys must not write.
-pub(super) const NEEDS_CLAIMS: &str = "this store in Anna has isolation levels, which a process without --anna-isolation would ignore; \
-                                       start it with that option";
+pub(super) const NEEDS_CLAIMS: &str = "this store in Anna has isolation levels, which this process would ignore; start it \
+                                       with --anna-isolation, and not with --anna-isolation=false";
+/// A process that only reads checks the format again after this many log scans, because the store may get isolation levels.
+const SCANS_PER_CHECK: u64 = 16;
+
+/// Decides whether a process claims its keys, and leaves [`AnnaOptions::isolation`] set only if it does.
+pub(super) async fn follow_store(
+    kv: &dyn KeyValue,
+    options: &mut AnnaOptions,
+) -> Result<(), StorageError> {
+    let has_claims = has_claims(kv).await?;
+    if has_claims && options.isolation.is_none() {
+        return Err(StorageError::Unsuitable(NEEDS_CLAIMS.into()));
+    }
+    if !has_claims && options.follows_store {
+        options.isolation = None;
+    }
+    kv.choose_durability(options.isolation.is_some()).await
+}
+
+/// Checks whether [`AnnaStore::open`] would accept these options, and changes nothing.
+///
+/// # Errors
+/// As for [`AnnaStore::open`].
+pub async fn check_options(
+    kv: &dyn KeyValue,
+    mut options: AnnaOptions,
+) -> Result<(), StorageError> {
+    follow_store(kv, &mut options).await?;
+    match &options.isolation {
+        Some(runtime) => isolation::check_switch(kv, &**runtime).await,
+        None => Ok(()),
+    }
+}
 
 impl AnnaStore {
-    /// Checks the store's format before the first read of the logs, because [`AnnaStore::open_to_read`] does not ask Anna.
+    /// Checks the store's format and chooses the durability before the first read of the logs, because
+    /// [`AnnaStore::open_to_read`] does not ask Anna.
     pub(super) async fn ensure_readable(&self) -> Result<(), StorageError> {
-        if !self.is_readable.load(Ordering::Relaxed) {
-            check_format(&*self.kv).await?;
+        let scans = self.followed.load(Ordering::Relaxed);
+        let is_due = self.duties.is_none() && (scans + 1).is_multiple_of(SCANS_PER_CHECK);
+        if is_due || !self.is_readable.load(Ordering::Relaxed) {
+            self.kv.choose_durability(has_claims(&*self.kv).await?).await?;
             self.is_readable.store(true, Ordering::Relaxed);
         }
         Ok(())

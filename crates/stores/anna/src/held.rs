@@ -23,23 +23,43 @@ pub(super) struct Source {
     log: LogName,
     name: String,
     object: Lattice,
-    is_sealed: OnceCell<bool>,
+    secured: OnceCell<Result<Secured, StorageError>>,
+}
+
+/// What a reader has achieved by writing a bucket back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Secured {
+    /// Each later search finds the bucket.
+    Stored {
+        /// Whether the log was sealed by then.
+        is_sealed: bool,
+    },
+    /// Too few replicas have the bucket, so a later search may miss it.
+    WithoutQuorum,
 }
 
 impl Source {
     pub(super) fn new(log: LogName, name: String, object: Lattice) -> Self {
-        Self { log, name, object, is_sealed: OnceCell::new() }
+        Self { log, name, object, secured: OnceCell::new() }
     }
 
-    /// Makes sure that each later search finds the bucket. Returns whether its log was sealed by then.
-    async fn secure(&self, kv: &dyn KeyValue) -> Result<bool, StorageError> {
+    /// Makes sure that each later search finds the bucket. All entries of the bucket share one try.
+    pub(super) async fn secure(&self, kv: &dyn KeyValue) -> Result<Secured, StorageError> {
+        self.secured.get_or_init(|| self.write_back(kv)).await.clone()
+    }
+
+    async fn write_back(&self, kv: &dyn KeyValue) -> Result<Secured, StorageError> {
         // So far, a single replica may have this generation of the bucket.
         match kv.put(&self.name, self.object.clone()).await {
-            // The living replicas have it now.
-            Err(StorageError::Unconfirmed(_)) if kv.is_read_only() => {}
+            Err(StorageError::Unconfirmed(_)) if kv.is_read_only() => {
+                // Only the living replicas have it now, and a later reader may not reach these.
+                if kv.needs_write_back() {
+                    return Ok(Secured::WithoutQuorum);
+                }
+            }
             written => written?,
         }
-        is_sealed(kv, &self.log).await
+        Ok(Secured::Stored { is_sealed: is_sealed(kv, &self.log).await? })
     }
 }
 
@@ -88,7 +108,9 @@ impl Proposer {
         let Some(source) = open_in else {
             return Ok(ConsensusState::Held { outcome, is_published });
         };
-        let is_sealed = *source.is_sealed.get_or_try_init(|| source.secure(&*self.kv)).await?;
+        let Secured::Stored { is_sealed } = source.secure(&*self.kv).await? else {
+            return Ok(ConsensusState::Contested);
+        };
         let promised = self.promised_if_marked(id).await?;
         if promised == 0 && !is_sealed {
             return Ok(ConsensusState::Held { outcome, is_published });

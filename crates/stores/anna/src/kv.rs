@@ -61,6 +61,32 @@ pub trait KeyValue: Send + Sync + 'static {
     /// Starts a write whose loss does no harm, and does not wait for it. The default loses each such write.
     fn put_detached(&self, _key: &str, _value: Lattice) {}
 
+    /// Chooses the durability for a store with or without isolation levels. Call this before any operation on a commit.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get).
+    async fn choose_durability(&self, _has_levels: bool) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Stores the number of replicas, so that later processes need the same quorum. Warns if the durability is too weak for them.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    async fn record_replicas(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Whether a reader must write a commit back to a quorum before it reports the commit.
+    fn needs_write_back(&self) -> bool {
+        false
+    }
+
+    /// Whether writes wait because fewer than a majority of their replicas can be reached.
+    fn lacks_majority(&self) -> bool {
+        false
+    }
+
     /// Whether the store cannot confirm writes because a replica is dead. Reads still work without this replica.
     fn is_read_only(&self) -> bool {
         false

@@ -50,6 +50,7 @@
 //! | `aft~a~<node>` | the lease: which incarnation of a node is alive |
 //! | `aft~horizon` | the longest times that any sidecar has asked for |
 //! | `aft~format` | the number of this format (the object's timestamp) |
+//! | `aft~replicas` | the greatest number of replicas that a sidecar with a quorum has seen (the object's timestamp) |
 //! | `aft~changes` | a counter that each writer raises, for idle sidecars (`signal.rs`) |
 //! | `aft~x~<number>` | a witness, whose absence shows a loss of data (`witnesses.rs`) |
 //! | `aft~foreign` | exists if a sidecar has met a value of another program |
@@ -63,6 +64,7 @@ mod chain;
 mod commit;
 mod compact;
 mod connection;
+mod durability;
 mod entry;
 mod fill;
 mod foreign;
@@ -115,9 +117,10 @@ use futures_util::future::join4;
 use parking_lot::Mutex;
 
 pub use connection::Connection;
+pub use durability::{Durability, DurabilityChoice};
 pub use fill::read_all_names;
 pub use foreign::known_foreign;
-pub use format::check_format;
+pub use format::{check_format, check_options};
 pub use inspect::{ids_in, published_value, stored_outcome, stored_values};
 pub use kv::KeyValue;
 pub use names::{RESERVED, is_claims, is_head, is_promise, is_witness, outcome_id};
@@ -187,6 +190,8 @@ pub struct AnnaOptions {
     pub started_ns: u64,
     /// Gives the store isolation levels, for good. Their claims need the time and pauses. Default: `None`.
     pub isolation: Option<Arc<dyn Runtime>>,
+    /// Whether `isolation` applies only if the store has isolation levels already. Default: `false`.
+    pub follows_store: bool,
 }
 
 impl Default for AnnaOptions {
@@ -202,6 +207,7 @@ impl Default for AnnaOptions {
             foreign_bytes_max: 0,
             started_ns: 0,
             isolation: None,
+            follows_store: false,
         }
     }
 }
@@ -273,9 +279,7 @@ impl AnnaStore {
         kv: Arc<dyn KeyValue>,
         mut options: AnnaOptions,
     ) -> Result<Self, StorageError> {
-        if format::has_claims(&*kv).await? && options.isolation.is_none() {
-            return Err(StorageError::Unsuitable(format::NEEDS_CLAIMS.into()));
-        }
+        format::follow_store(&*kv, &mut options).await?;
         if options.isolation.is_some() {
             options.incarnation.push_str(isolation::CLAIMING_SUFFIX);
         }
@@ -387,10 +391,11 @@ impl Storage for AnnaStore {
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.exclusion().or_else(|| self.outage.lock().cause()).or_else(|| self.unserved_log())
+        self.exclusion().or_else(|| self.outage_cause()).or_else(|| self.unserved_log())
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
+        self.ensure_readable().await?;
         let _turn = self.ids.lock(id).await;
         self.decided(id).await
     }

@@ -25,6 +25,8 @@ pub(super) const NODES: &str = "aft~nodes";
 
 /// The number of the store's format (the object's timestamp).
 pub(super) const FORMAT: &str = "aft~format";
+/// The greatest number of replicas that a sidecar with a quorum has seen.
+pub(super) const REPLICAS: &str = "aft~replicas";
 
 /// The record of the horizon.
 pub(super) const HORIZON: &str = "aft~horizon";

@@ -12,6 +12,9 @@ const CAUSE: &str = "a storage node of Anna is silent, and Anna does not answer 
 const EMPTY_ROUTING: &str = "Anna's routing knows no storage node, as after its restart; new keys and ids of callers need it, so \
                              announce the storage nodes to it again";
 
+const NO_MAJORITY: &str = "commits wait, because fewer than a majority of a key's replicas in Anna answer or are named by its routing \
+                           (--anna-durability majority); bring the missing storage nodes back";
+
 /// The result of the last probe.
 #[derive(Default)]
 pub(super) struct Outage {
@@ -45,6 +48,12 @@ impl Outage {
 }
 
 impl AnnaStore {
+    /// Why commits fail because of Anna's nodes, if they do.
+    pub(super) fn outage_cause(&self) -> Option<String> {
+        let no_majority = self.kv.lacks_majority().then(|| NO_MAJORITY.to_owned());
+        no_majority.or_else(|| self.outage.lock().cause())
+    }
+
     /// Reads new names after a storage thread has fallen silent, until Anna answers for all of them.
     pub(super) async fn probe_new_names(&self) {
         self.probe_routing().await;

@@ -128,8 +128,12 @@ impl Proposer {
         // So far, a single replica may have this outcome. If that replica failed, a later proposer would not find it. So
         // the outcome is written again before the promises are read.
         match self.accept(ballot, id, &outcome).await {
-            // The living replicas have it now.
-            Err(StorageError::Unconfirmed(_)) if self.kv.is_read_only() => {}
+            Err(StorageError::Unconfirmed(_)) if self.kv.is_read_only() => {
+                // Only the living replicas have it now, and a later reader may not reach these.
+                if self.kv.needs_write_back() {
+                    return Ok(ConsensusState::Contested);
+                }
+            }
             written => written?,
         }
         let promised = self.promised(id).await?;

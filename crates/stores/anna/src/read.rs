@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::Held;
 use super::chain::Chain;
-use super::held::Source;
+use super::held::{Secured, Source};
 use super::kv::KeyValue;
 use super::log::{BUCKETS_OPEN_MAX, READ_AHEAD};
 use super::names::{self, LogName};
@@ -378,7 +378,8 @@ async fn read_bucket(
     let entries: Vec<_> =
         indices.filter_map(|index| Some((index, bucket.entries.get(index)?))).collect();
     let states =
-        join_all(entries.iter().map(|(_, entry)| resolve(proposer, entry, Some(&source)))).await;
+        join_all(entries.iter().map(|(_, entry)| resolve_to_report(proposer, entry, &source)))
+            .await;
     let mut part = Part::default();
     part.seen.entries = bucket.entries.len();
     for ((index, entry), state) in entries.into_iter().zip(states) {
@@ -459,6 +460,24 @@ pub(super) enum Resolved {
     Open,
     /// Other processes are deciding the outcome of this id now.
     Contested(TransactionId),
+}
+
+/// Finds the state of an entry for a scan. A commit that one scan reports must be found by each later scan.
+async fn resolve_to_report(
+    proposer: &Proposer,
+    entry: &LogEntry,
+    source: &Arc<Source>,
+) -> Result<Resolved, StorageError> {
+    let resolved = resolve(proposer, entry, Some(source)).await?;
+    // An outcome may be on a quorum while its entry is not. A writer publishes only after a quorum has confirmed the entry.
+    if let Resolved::Committed(commit, _) = &resolved
+        && entry.state() != LogState::Published
+        && proposer.kv.needs_write_back()
+        && source.secure(&*proposer.kv).await? == Secured::WithoutQuorum
+    {
+        return Ok(Resolved::Contested(commit.version.writer.transaction_id()));
+    }
+    Ok(resolved)
 }
 
 /// Finds the state of an entry. Without its `source`, an open entry that holds its outcome stays open.

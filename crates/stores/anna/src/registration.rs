@@ -70,6 +70,7 @@ impl AnnaStore {
         self.kv.put_everywhere(names::NODES, Lattice::Set(vec![node.clone().into()])).await?;
         // A switch raises the format, and then looks for new logs. In this order, one of the two sees the other.
         self.keep_format().await?;
+        self.kv.record_replicas().await?;
         self.registration.is_confirmed.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -35,6 +35,8 @@ struct Objects {
     unconfirmed: Mutex<Option<&'static str>>,
     /// Only a silent replica has the names with this prefix.
     hidden: Mutex<Option<&'static str>>,
+    /// Whether readers must write a commit back to a quorum.
+    has_quorum: AtomicBool,
     puts: Mutex<Vec<String>>,
     gets: Mutex<Vec<String>>,
     factors: look_ahead::Factors,
@@ -76,6 +78,10 @@ impl KeyValue for Objects {
 
     fn put_detached(&self, key: &str, value: Lattice) {
         merge(&mut self.map.lock(), key, value).unwrap();
+    }
+
+    fn needs_write_back(&self) -> bool {
+        self.has_quorum.load(Ordering::Relaxed)
     }
 
     fn is_read_only(&self) -> bool {

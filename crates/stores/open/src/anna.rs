@@ -18,26 +18,22 @@ pub struct Anna {
     /// Addresses of Anna's routing tier
     ///
     /// Without a port, the sidecar tries the ports 6450 to 6453. Give several addresses with commas or by repeating the
-    /// option.
+    /// option. A host name is resolved again every 5 s, and the sidecar uses those of its first eight addresses that answer.
     #[arg(id = "anna-routing", long = "anna-routing", value_name = "HOST[:PORT],...", default_value = "127.0.0.1",
           value_delimiter = ',', action = ArgAction::Append)]
     pub routing: Vec<String>,
     /// Replicas that must acknowledge a write to Anna
-    #[arg(
-        id = "anna-durability",
-        long = "anna-durability",
-        value_name = "REPLICAS",
-        value_enum,
-        default_value = "any"
-    )]
-    pub durability: AnnaDurability,
-    /// Support all isolation levels, but no serializable scans. The store keeps them for good, and then refuses sidecars without this option
     ///
-    /// Stop all sidecars before the first one gets the option. Each commit takes four more trips to Anna, and each key two more
-    /// names. The durability is at least `living`.
-    #[arg(id = "anna-isolation", long = "anna-isolation", value_name = "BOOL", default_value = "false",
+    /// Without the option, it is `majority` on a store with isolation levels, and `any` on other stores.
+    #[arg(id = "anna-durability", long = "anna-durability", value_name = "REPLICAS", value_enum)]
+    pub durability: Option<AnnaDurability>,
+    /// Support all isolation levels, but no serializable scans. The store keeps them permanently
+    ///
+    /// Stop all sidecars before the first one gets the option. Each commit takes four more round trips to Anna, and each key two
+    /// more Anna keys. Without the option, a sidecar uses the levels if the store has them. With `false`, it refuses such a store.
+    #[arg(id = "anna-isolation", long = "anna-isolation", value_name = "BOOL",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
-    pub isolation: bool,
+    pub isolation: Option<bool>,
     /// Form of the committed values that the sidecar publishes in Anna under their plain keys
     ///
     /// The sidecar reads both forms.
@@ -76,10 +72,12 @@ pub struct Anna {
 /// Replicas that must acknowledge a write to Anna.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum AnnaDurability {
-    /// One replica. A node of Anna that dies before it passed the write on takes the write with it
+    /// One replica. A node of Anna that dies before it passed the write on takes the write with it. With isolation levels, this is treated as `living`
     Any,
-    /// All replicas that answer. A replica that has been silent for long does not count
+    /// All replicas that answer. A replica that has been silent for a second is skipped, so replicas that pause in turn can lose updates
     Living,
+    /// All replicas that answer, and at least a majority, which each read overlaps. Commits continue while one of three replicas is silent, and wait while one of two is
+    Majority,
     /// All replicas. While one is dead, nothing is committed until Anna's routing drops that replica
     All,
 }
@@ -133,11 +131,12 @@ pub(super) use with_client::{client, open, open_to_read, probe, routing};
 
 #[cfg(feature = "anna")]
 mod with_client {
-    use aft_anna::client::{Acks, Client, ClientConfig, OpenError, parse_routing};
+    use aft_anna::client::{Client, ClientConfig, OpenError, parse_routing};
     use aft_storage::StorageError;
     use aft_storage::runtime::TokioRuntime;
     use aft_store_anna::{
-        AnnaOptions, AnnaStore, Connection, Publication, PublishedForm, check_format,
+        AnnaOptions, AnnaStore, Connection, Durability, DurabilityChoice, Publication,
+        PublishedForm, check_options,
     };
 
     use super::super::wait;
@@ -168,18 +167,11 @@ mod with_client {
         if !anna.cache_report.is_zero() {
             client.take_updates();
         }
-        let acks = match anna.durability {
-            // The death of one replica must not take a commit on which others have relied.
-            AnnaDurability::Any if anna.isolation => Acks::Living,
-            AnnaDurability::Any => Acks::Any,
-            AnnaDurability::Living => Acks::Living,
-            AnnaDurability::All => Acks::All,
-        };
         let form = match anna.publish {
             AnnaPublish::Bytes => PublishedForm::Bytes,
             AnnaPublish::KeyValuePair => PublishedForm::KeyValuePair,
         };
-        let kv = Arc::new(Connection::new(client, acks));
+        let kv = Arc::new(Connection::new(client, DurabilityChoice::for_writer(durability(anna))));
         let unpublished = anna.unpublished.iter().filter(|prefix| !prefix.is_empty());
         let options = AnnaOptions {
             node: config.node.clone(),
@@ -190,8 +182,7 @@ mod with_client {
             write_delay_max: anna.lands_within,
             foreign_bytes_max: anna.foreign_bytes_max,
             started_ns: aft_storage::clock::wall_ns(),
-            isolation: anna.isolation.then(|| Arc::new(TokioRuntime) as _),
-            ..AnnaOptions::default()
+            ..with_isolation(anna)
         };
         let open = async || AnnaStore::open(kv.clone(), options.clone()).await;
         let servers = format!("Anna at {}", anna.routing());
@@ -213,6 +204,24 @@ mod with_client {
         }
     }
 
+    fn durability(anna: &Anna) -> Option<Durability> {
+        anna.durability.map(|asked| match asked {
+            AnnaDurability::Any => Durability::Any,
+            AnnaDurability::Living => Durability::Living,
+            AnnaDurability::Majority => Durability::Majority,
+            AnnaDurability::All => Durability::All,
+        })
+    }
+
+    /// The default options, with what `--anna-isolation` says.
+    fn with_isolation(anna: &Anna) -> AnnaOptions {
+        AnnaOptions {
+            isolation: (anna.isolation != Some(false)).then(|| Arc::new(TokioRuntime) as _),
+            follows_store: anna.isolation.is_none(),
+            ..AnnaOptions::default()
+        }
+    }
+
     /// Opens the store to read the logs. Other nodes do not learn of this process.
     pub fn open_to_read(
         ip: IpAddr,
@@ -231,23 +240,28 @@ mod with_client {
             collects: false,
             ..AnnaOptions::default()
         };
-        Ok(Arc::new(AnnaStore::open_to_read(Arc::new(Connection::new(client, Acks::Any)), options)))
+        let kv = Connection::new(client, DurabilityChoice::for_reader(durability(anna)));
+        Ok(Arc::new(AnnaStore::open_to_read(Arc::new(kv), options)))
     }
 
-    /// Asks Anna for a key.
+    /// Asks Anna for a key, and checks that a sidecar with these options could open the store.
     pub async fn probe(config: &StoreConfig<'_>) -> Result<String, StoreError> {
         let anna = &config.store.anna;
         let routing = routing(anna)?;
         let client = client(ClientConfig { ip: config.ip, routing, ..ClientConfig::default() })?;
         let failed = |why: String| StoreError::Unusable(format!("--anna-routing: {why}"));
         client.get(PROBE).await.map_err(|why| failed(why.to_string()))?;
-        let format = check_format(&Connection::new(client, Acks::Any)).await;
-        format.map_err(|why| failed(why.to_string()))?;
+        let kv = Connection::new(client, DurabilityChoice::for_writer(durability(anna)));
+        check_options(&kv, with_isolation(anna)).await.map_err(|why| match why {
+            StorageError::Unsuitable(_) => StoreError::Unusable(why.to_string()),
+            _ => failed(why.to_string()),
+        })?;
         Ok(format!("Anna answers at {}", anna.routing()))
     }
 
+    /// Opens the client of a command. Anna keeps a socket for each reply address forever, so commands reuse theirs.
     pub fn client(config: ClientConfig) -> Result<Client, StoreError> {
-        Client::open(config).map_err(not_opened)
+        Client::open_for_command(config).map_err(not_opened)
     }
 
     fn not_opened(why: OpenError) -> StoreError {

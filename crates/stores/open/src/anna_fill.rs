@@ -67,7 +67,7 @@ pub async fn fill_anna(
     Err(unsafe_because(match is_check {
         true => "a replica lacks names; run the command without --check",
         false => {
-            "a replica lacks new names after each pass; stop the calls, or give the sidecars --anna-durability living"
+            "a replica lacks new names after each pass; stop the calls, or give the sidecars --anna-durability living or majority"
         }
     }))
 }

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use async_trait::async_trait;
 
 use super::ClientError;
-use super::core::{Counters, Operation};
+use super::core::{Counters, Operation, QuorumSetting};
 use aft_wire::lattice::Lattice;
 
 /// The result of an operation. The result of a successful write is `None`.
@@ -22,6 +22,9 @@ pub trait Driver: Debug + Send + Sync + 'static {
 
     /// Looks up the key's addresses ahead of their use.
     fn prefetch(&self, key: &str);
+
+    /// Changes how the operations that start afterwards count replicas.
+    fn set_quorum(&self, setting: QuorumSetting);
 
     /// Takes the updates that the store sends to this machine from now on.
     fn take_updates(&self) {}

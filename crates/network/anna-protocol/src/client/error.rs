@@ -85,6 +85,17 @@ pub enum Unresponsive {
     Factor,
     /// The storage thread at this endpoint.
     Storage(String),
+    /// Too many of the key's replicas for a quorum.
+    Quorum {
+        /// Number of replicas that the operation needs.
+        needed: usize,
+        /// Number of replicas that the key should have.
+        of: usize,
+        /// Number of replicas that the routing tier names.
+        named: usize,
+        /// Endpoint of a storage thread that has left a request unanswered.
+        silent: Option<String>,
+    },
 }
 
 impl std::fmt::Display for Unresponsive {
@@ -93,6 +104,16 @@ impl std::fmt::Display for Unresponsive {
             Self::Routing => write!(f, "the store's routing tier"),
             Self::Factor => write!(f, "the storage server with the key's replication factor"),
             Self::Storage(endpoint) => write!(f, "the storage server at {endpoint}"),
+            Self::Quorum { needed, of, named, silent } => {
+                write!(f, "a majority of Anna's replicas ({needed} of {of}")?;
+                if named < of {
+                    write!(f, "; routing names only {named}")?;
+                }
+                if let Some(endpoint) = silent {
+                    write!(f, "; the storage server at {endpoint} is silent")?;
+                }
+                write!(f, ")")
+            }
         }
     }
 }

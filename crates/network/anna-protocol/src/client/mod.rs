@@ -30,6 +30,7 @@
 //! - The client bounds the open answers of each thread, so that its death blocks no thread. Further requests wait.
 //! - The client bounds the unanswered look-ups, so that a dead storage node blocks no routing thread.
 //! - With [`ClientConfig::repairs`], a read writes the value again to the replicas that lack it.
+//! - After [`Client::require_quorum`], a read of all replicas overlaps each write that all live replicas have acknowledged.
 //!
 //! The logic is a state machine without I/O ([`core`]). A [`Driver`] runs the state machine: [`Client::open`] uses a thread
 //! with ZeroMQ sockets, and the simulator uses a simulated network ([`Client::with_driver`]).
@@ -77,7 +78,7 @@ pub use self::error::{ClientError, Damage, DamageKind, KeyError, NoServers, Unre
 #[cfg(feature = "client")]
 pub use self::sockets::OpenError;
 
-use self::core::{Operation, ReadPolicy};
+use self::core::{Operation, QuorumSetting, ReadPolicy};
 use aft_wire::lattice::Lattice;
 
 /// Longest allowed key, in bytes.
@@ -89,7 +90,7 @@ pub enum Acks {
     /// One replica. It sends the value to the other replicas later.
     Any,
     /// All replicas that the routing tier names, except replicas that have not answered for a long time. At least one
-    /// replica must acknowledge the write.
+    /// replica must acknowledge the write, or a majority after [`Client::require_quorum`].
     Living,
     /// All replicas that the routing tier names.
     All,
@@ -113,6 +114,12 @@ impl Client {
     #[cfg(feature = "client")]
     pub fn open_as(config: ClientConfig, name: &str) -> Result<Self, OpenError> {
         Ok(Self(Arc::new(sockets::start(config, Some(name))?)))
+    }
+
+    /// Like [`open_as`](Self::open_as), for short commands. All commands of a machine share one list of reply ports.
+    #[cfg(feature = "client")]
+    pub fn open_for_command(config: ClientConfig) -> Result<Self, OpenError> {
+        Self::open_as(config, "aft-command")
     }
 
     /// Creates a client with another driver than sockets.
@@ -150,6 +157,23 @@ impl Client {
     pub async fn get_merged(&self, key: &str) -> Result<Option<Lattice>, ClientError> {
         check(key)?;
         self.0.run(key, Operation::Get { policy: ReadPolicy::All }).await
+    }
+
+    /// Like [`get_merged`](Self::get_merged), but returns the empty value of a deleted key, with its timestamp.
+    pub async fn get_merged_or_deletion(&self, key: &str) -> Result<Option<Lattice>, ClientError> {
+        check(key)?;
+        self.0.run(key, Operation::Get { policy: ReadPolicy::AllWithDeletion }).await
+    }
+
+    /// Takes the greatest number of replicas that routing names for this key as that of the store ([`Counters::replicas`]).
+    pub fn count_replicas_at(&self, key: &str) {
+        self.0.set_quorum(QuorumSetting::CountAt(key.into()));
+    }
+
+    /// From now on, operations that ask all replicas leave out silent ones only if a quorum has answered. The store counts
+    /// as having at least `replicas`, even if routing names fewer.
+    pub fn require_quorum(&self, replicas: usize) {
+        self.0.set_quorum(QuorumSetting::Require { replicas });
     }
 
     /// Writes a value. The store merges it into the key's present value.

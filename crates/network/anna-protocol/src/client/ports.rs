@@ -10,8 +10,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const CHOSEN_BY_SYSTEM: std::ops::Range<u16> = 32_768..61_000;
 /// The port to which Anna's storage threads send the new values of the keys that a machine has reported as cached.
 const UPDATES: u16 = 7150;
-/// Number of ports that belong to one reply socket of a name. Any connection of the machine may occupy one.
-const PORTS_OF_A_NAME: u64 = 8;
+/// Number of ports that belong to one reply socket of a name. Any connection of the machine may occupy one, and so does each
+/// command that runs at the same time.
+const PORTS_OF_A_NAME: u64 = 256;
 /// Time between two tries to bind [`UPDATES`].
 const UPDATES_PAUSE: Duration = Duration::from_secs(1);
 

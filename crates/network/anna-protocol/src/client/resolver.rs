@@ -2,6 +2,9 @@
 //!
 //! libzmq would look a name up in the thread that serves all its connections. While DNS does not answer, libzmq would
 //! send nothing to any server. Therefore a separate thread looks the names up, and libzmq gets only IP addresses.
+//!
+//! A name may have several addresses, and some of them may be dead. So the core gets several endpoints for each name, its
+//! *slots*, and finds out which of them answer, as it does for any list of endpoints. A slot without an address never answers.
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -17,11 +20,27 @@ use super::endpoint::is_address;
 /// Interval between two look-ups of the same name. The client finds a server that has moved within this time.
 const LOOKED_UP_EACH: Duration = Duration::from_secs(5);
 
+/// Largest number of addresses of one name that the client uses.
+const SLOTS: usize = 8;
+
 /// Finds the addresses of `host:port`.
 type LookUp = Box<dyn Fn(&str) -> std::io::Result<Vec<SocketAddr>> + Send>;
 type Found = Arc<Mutex<HashMap<String, String, FixedState>>>;
 
-/// Maps endpoints with a host name to endpoints with an IP address.
+/// The endpoints for the core: each one with a host name is replaced by its slots.
+pub(super) fn slots(endpoints: &[String]) -> Vec<String> {
+    let of_one = |endpoint: &String| match is_address(endpoint) {
+        true => vec![endpoint.clone()],
+        false => slots_of(endpoint).collect(),
+    };
+    endpoints.iter().flat_map(of_one).collect()
+}
+
+fn slots_of(endpoint: &str) -> impl Iterator<Item = String> {
+    (0..SLOTS).map(move |slot| format!("{endpoint}#{slot}"))
+}
+
+/// Maps the slots of host names to endpoints with an IP address.
 pub(super) struct Resolver {
     found: Found,
     /// Receives a message when every name has been looked up once.
@@ -62,7 +81,7 @@ impl Resolver {
         let _ = self.first.recv_timeout(most);
     }
 
-    /// The endpoint with an IP address instead of a host name. Returns `None` if the name has never been found.
+    /// The endpoint with an IP address instead of a slot. Returns `None` if the slot has no address.
     pub(super) fn address_of(&self, endpoint: &str) -> Option<String> {
         if is_address(endpoint) {
             return Some(endpoint.to_owned());
@@ -71,10 +90,10 @@ impl Resolver {
     }
 }
 
-/// Looks up one name. If the look-up fails, the name keeps its last address.
+/// Looks up one name. If the look-up fails, the name keeps its last addresses.
 fn look_up_one(endpoint: &str, look_up: &LookUp, found: &Found) {
     let name = endpoint.trim_start_matches("tcp://");
-    let addresses = match look_up(name) {
+    let mut addresses = match look_up(name) {
         Ok(addresses) => addresses,
         Err(why) => {
             return tracing::warn!(
@@ -83,16 +102,28 @@ fn look_up_one(endpoint: &str, look_up: &LookUp, found: &Found) {
             );
         }
     };
-    let mut found = found.lock();
-    let endpoints: Vec<_> = addresses.iter().map(|address| format!("tcp://{address}")).collect();
-    if found.get(endpoint).is_some_and(|known| endpoints.contains(known)) {
+    // Prefer IPv4, because a server that listens on only one kind of address uses IPv4. The order also gives all clients
+    // the same slots, so that they choose the same routing thread for a key.
+    addresses.sort_unstable();
+    addresses.dedup();
+    if addresses.is_empty() {
         return;
     }
-    // Prefer IPv4, because a server that listens on only one kind of address uses IPv4.
-    let older = addresses.iter().position(SocketAddr::is_ipv4);
-    if let Some(chosen) = endpoints.into_iter().nth(older.unwrap_or_default()) {
-        found.insert(endpoint.to_owned(), chosen);
+    let listed: Vec<_> = addresses.iter().map(|address| format!("tcp://{address}")).collect();
+    let mut found = found.lock();
+    // An address keeps its slot, because the core remembers which slots answer.
+    let mut unplaced = listed.clone();
+    let mut free = Vec::new();
+    for slot in slots_of(endpoint) {
+        match found.get(&slot).filter(|known| listed.contains(known)) {
+            Some(known) => unplaced.retain(|address| address != known),
+            None => {
+                found.remove(&slot);
+                free.push(slot);
+            }
+        }
     }
+    found.extend(free.into_iter().zip(unplaced));
 }
 
 #[cfg(test)]
@@ -119,19 +150,19 @@ mod tests {
             Ok(Vec::new())
         });
         names.wait_for_first(OFTEN);
-        assert_eq!(names.address_of("tcp://anna:6450"), None);
+        assert_eq!(names.address_of("tcp://anna:6450#0"), None);
         assert_eq!(names.address_of("tcp://10.0.0.1:6450"), Some("tcp://10.0.0.1:6450".to_owned()));
         drop(dns);
     }
 
     #[test]
-    fn a_name_keeps_its_address_until_it_has_another_one() {
-        // Each answer of DNS, and the address that the resolver uses after it.
+    fn each_address_of_a_name_keeps_its_slot_while_it_is_listed() {
+        // Each answer of DNS, and the addresses in the first two slots after it.
         let turns = [
-            ("[::1]:6450 10.0.0.1:6450", "tcp://10.0.0.1:6450"),
-            ("", "tcp://10.0.0.1:6450"),
-            ("10.0.0.2:6450 10.0.0.1:6450", "tcp://10.0.0.1:6450"),
-            ("10.0.0.2:6450", "tcp://10.0.0.2:6450"),
+            ("[::1]:6450 10.0.0.2:6450", ["tcp://10.0.0.2:6450", "tcp://[::1]:6450"]),
+            ("", ["tcp://10.0.0.2:6450", "tcp://[::1]:6450"]),
+            ("10.0.0.1:6450 10.0.0.2:6450", ["tcp://10.0.0.2:6450", "tcp://10.0.0.1:6450"]),
+            ("10.0.0.1:6450", ["", "tcp://10.0.0.1:6450"]),
         ];
         let (says, dns) = mpsc::channel::<&str>();
         let (asks, asked) = mpsc::channel();
@@ -149,7 +180,9 @@ mod tests {
             says.send(said).unwrap();
             // The next look-up begins only after the resolver has used the last answer.
             asked.recv_timeout(LONG).unwrap();
-            assert_eq!(names.address_of("tcp://anna:6450").as_deref(), Some(used), "{said}");
+            let slots = slots(&["tcp://anna:6450".to_owned()]);
+            let in_slot = |slot: usize| names.address_of(&slots[slot]).unwrap_or_default();
+            assert_eq!([in_slot(0), in_slot(1)], used, "{said}");
         }
     }
 }

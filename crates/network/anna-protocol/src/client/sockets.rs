@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::sync::oneshot;
 
-use super::core::{Core, Counters, Effect, Event, OpId, Operation, ReplyTo};
+use super::core::{Core, Counters, Effect, Event, OpId, Operation, QuorumSetting, ReplyTo};
 use super::driver::{Driver, OperationResult};
 use super::endpoint::is_tcp;
 use super::ports::{self, Updates};
-use super::resolver::Resolver;
+use super::resolver::{self, Resolver};
 use super::{ClientConfig, ClientError};
 use aft_transport::{DeliveryTag, Inbox, OutboxLimits, Sockets, TransportError, Wake};
 
@@ -57,6 +57,7 @@ enum Command {
     Start { op: OpId, key: Arc<str>, operation: Operation, waiter: Waiter },
     Cancel(OpId),
     Prefetch(Arc<str>),
+    Quorum(QuorumSetting),
     TakeUpdates,
     Close,
 }
@@ -150,6 +151,10 @@ impl Driver for Handle {
         self.shared.send(Command::Start { op, key: key.into(), operation, waiter });
     }
 
+    fn set_quorum(&self, setting: QuorumSetting) {
+        self.shared.send(Command::Quorum(setting));
+    }
+
     fn take_updates(&self) {
         self.shared.send(Command::TakeUpdates);
     }
@@ -230,8 +235,9 @@ pub(super) fn start(config: ClientConfig, name: Option<&str>) -> Result<Handle, 
         ids: AtomicU64::new(0),
         counters: Mutex::new(Counters::default()),
     });
+    let with_slots = ClientConfig { routing: resolver::slots(&config.routing), ..config.clone() };
     let body = Loop {
-        core: Core::new(&config, reply_to, u64::from_le_bytes(seed)),
+        core: Core::new(&with_slots, reply_to, u64::from_le_bytes(seed)),
         resolver: Resolver::follow(&config.routing)?,
         sockets,
         updates: Updates::new(config.ip, config.message_bytes_max),
@@ -338,6 +344,7 @@ impl Loop {
                     self.shared.prefetches.fetch_sub(1, Ordering::Relaxed);
                     Event::Prefetch(key)
                 }
+                Command::Quorum(setting) => Event::Quorum(setting),
                 Command::TakeUpdates => {
                     self.updates.want();
                     continue;

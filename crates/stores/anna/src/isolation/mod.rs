@@ -25,7 +25,7 @@ use aft_storage::runtime::Runtime;
 use aft_storage::{CommitBatch, StorageError, codec};
 use claims::CommitClaims;
 use registers::Registers;
-pub(super) use switch::CLAIMING_SUFFIX;
+pub(super) use switch::{CLAIMING_SUFFIX, check_switch};
 
 /// The keys of Cloudburst's adapter: one that all calls write, and the large results of calls.
 const ADAPTER: &str = "_aft.cloudburst/";

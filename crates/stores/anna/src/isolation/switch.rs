@@ -14,6 +14,7 @@ use crate::{AnnaStore, read, together};
 use aft_core::{Key, Version};
 use aft_storage::StorageError;
 use aft_storage::claims::KeyClaims;
+use aft_storage::runtime::Runtime;
 
 /// Ends the name of each incarnation that claims its keys.
 pub(crate) const CLAIMING_SUFFIX: &str = "-c";
@@ -50,6 +51,23 @@ impl OldLogs {
         Ok(Some(found))
     }
 
+    /// Watches the leases for the time `quiet`. Returns and fails as [`Self::is_switched_since`] does.
+    async fn watch(
+        &self,
+        kv: &dyn KeyValue,
+        runtime: &dyn Runtime,
+        quiet: Duration,
+    ) -> Result<bool, StorageError> {
+        let quiet_at = runtime.since_boot() + quiet;
+        while !self.leases.is_empty() && runtime.since_boot() < quiet_at {
+            runtime.sleep(LEASE_POLL_PAUSE).await;
+            if self.is_switched_since(kv).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether another sidecar has completed the switch. Fails if a sidecar without claims has shown that it runs.
     async fn is_switched_since(&self, kv: &dyn KeyValue) -> Result<bool, StorageError> {
         let Some(now) = Self::find(kv).await? else { return Ok(true) };
@@ -66,18 +84,24 @@ impl OldLogs {
     }
 }
 
+/// Fails if a running sidecar would stop the switch. Changes nothing.
+pub(crate) async fn check_switch(
+    kv: &dyn KeyValue,
+    runtime: &dyn Runtime,
+) -> Result<(), StorageError> {
+    match OldLogs::find(kv).await? {
+        Some(old) => old.watch(kv, runtime, QUIET_MIN).await.map(drop),
+        None => Ok(()),
+    }
+}
+
 impl AnnaStore {
     /// Switches the isolation levels on, unless the store has them.
     pub(crate) async fn switch_on(&self, isolation: &Isolation) -> Result<(), StorageError> {
         let kv = &*self.kv;
         let Some(old) = OldLogs::find(kv).await? else { return Ok(()) };
-        let runtime = &isolation.runtime;
-        let quiet_at = runtime.since_boot() + self.options.write_delay_max.max(QUIET_MIN);
-        while !old.leases.is_empty() && runtime.since_boot() < quiet_at {
-            runtime.sleep(LEASE_POLL_PAUSE).await;
-            if old.is_switched_since(kv).await? {
-                return Ok(());
-            }
+        if old.watch(kv, &*isolation.runtime, self.options.write_delay_max.max(QUIET_MIN)).await? {
+            return Ok(());
         }
         self.store_format().await?;
         let newest = self.newest_versions(&old.logs).await?;
@@ -93,7 +117,7 @@ impl AnnaStore {
         tracing::info!(
             event = "anna.isolation_enabled",
             keys = newest.len(),
-            "the store has isolation levels from now on, so each sidecar needs --anna-isolation"
+            "the store has isolation levels from now on"
         );
         Ok(())
     }

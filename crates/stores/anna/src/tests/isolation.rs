@@ -175,6 +175,26 @@ async fn a_switch_guards_the_versions_from_before_also_after_an_interruption() {
 }
 
 #[tokio::test]
+async fn a_sidecar_that_follows_the_store_completes_a_switch_but_begins_none() {
+    let rig = Rig::default();
+    let follow = async |node| {
+        let isolation = Some(rig.clock.clone() as _);
+        open_with(&rig.kv, AnnaOptions { isolation, follows_store: true, ..options(node, "1") })
+            .await
+    };
+    let old = follow("old").await;
+    assert!(matches!(old.profile().guards, GuardSupport::Nothing(_)));
+    let newest = commit(&old, CommitBatch { guards: None, ..update(0, None) }).await;
+    *rig.kv.refused.lock() = Some("aft~c~");
+    assert!(rig.try_open("a").await.is_err());
+    *rig.kv.refused.lock() = None;
+
+    let store = follow("b").await;
+    assert_eq!(store.commit(update(1, None)).await, conflict(&newest));
+    commit(&store, update(2, Some(&newest))).await;
+}
+
+#[tokio::test]
 async fn a_sidecar_that_has_slept_through_the_switch_stops_committing() {
     let rig = Rig::default();
     let sleeper = open_as(&rig.kv, "old", "1").await;

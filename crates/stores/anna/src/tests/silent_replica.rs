@@ -52,3 +52,26 @@ async fn a_sweep_gives_up_no_tombstones_that_seem_missing() {
         assert_eq!(sweep_twice(&store, &all_are_old).await.outcomes, 10, "{is_inherited}");
     }
 }
+
+#[tokio::test]
+async fn no_commit_is_reported_that_cannot_be_written_back_to_a_quorum() {
+    // The log holds the outcome of the first commit, and the second one has an object of its own.
+    for commit in [super::held::generated(0), batch("order-17", 1, &[("k", "v".into())])] {
+        let kv = Arc::new(Objects::default());
+        kv.has_quorum.store(true, Ordering::Relaxed);
+        let writer = open_as(&kv, "writer", "1").await;
+        let reader = open_as(&kv, "reader", "1").await;
+        writer.commit(commit.clone()).await.unwrap();
+        let id = commit.commit.version.writer.transaction_id();
+
+        *kv.unconfirmed.lock() = Some("");
+        let page = reader.commits_since(&LogPosition::default(), LogScope::All).await;
+        assert!(matches!(page, Err(StorageError::Unconfirmed(_))), "{page:?}");
+        assert!(matches!(reader.outcome(&id).await, Err(StorageError::Unconfirmed(_))));
+        // A later scan needs the entry, too.
+        *kv.unconfirmed.lock() = Some("aft~l~");
+        reader.commits_since(&LogPosition::default(), LogScope::All).await.unwrap_err();
+        *kv.unconfirmed.lock() = None;
+        assert_eq!(log(&reader).await, [commit.commit]);
+    }
+}

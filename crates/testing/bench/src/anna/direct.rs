@@ -74,7 +74,7 @@ impl Direct {
     /// Opens the store as `node`. The store sees only the logs of earlier incarnations of the same node.
     pub(super) fn open(bench: &Bench<'_>, node: &str) -> Result<Self, BenchError> {
         let routing = parse_routing(&bench.anna.routing);
-        let client = Client::open(ClientConfig {
+        let client = Client::open_for_command(ClientConfig {
             ip: bench.anna.ip,
             routing: routing.map_err(cannot("read the routing tier's address"))?,
             operation_timeout: OPERATION_MAX,

@@ -20,7 +20,7 @@ pub(super) fn open(run: &Run, routing: Option<&str>) -> Result<Store, BenchError
     let routing =
         parse_routing(&anna.routing).map_err(cannot("read the routing tier's address"))?;
     let config = ClientConfig { ip: anna.ip, routing, ..ClientConfig::default() };
-    let client = Client::open(config).map_err(cannot("open a client of Anna"))?;
+    let client = Client::open_for_command(config).map_err(cannot("open a client of Anna"))?;
     let args = anna.args();
     Ok(Store { direct: Arc::new(client), args, is_shared: true, _server: anna.server })
 }

@@ -20,6 +20,7 @@ mod operations;
 mod peers;
 mod probes;
 mod questions;
+mod quorum;
 mod repairs;
 mod routing;
 mod storage;
@@ -45,6 +46,8 @@ use self::op::PendingOperation;
 pub use self::op::{Operation, ReadPolicy};
 use self::peers::Peers;
 use self::questions::Questions;
+pub use self::quorum::QuorumSetting;
+use self::quorum::Quorums;
 use self::repairs::Repairs;
 use self::timers::Timer;
 use self::vetting::Vetting;
@@ -75,6 +78,8 @@ pub enum Event {
     Cancel(OpId),
     /// Requests a look-up of the key's addresses ahead of their use.
     Prefetch(Arc<str>),
+    /// Changes how later tries count replicas.
+    Quorum(QuorumSetting),
     /// A message arrived at the reply socket for storage threads.
     KeyAnswer(Bytes),
     /// A message arrived at the reply socket for routing threads.
@@ -148,6 +153,12 @@ pub struct Counters {
     pub lag_percent: u64,
     /// Number of storage threads that are given up now: they did not answer, and reads do not wait for them.
     pub replicas_given_up: u64,
+    /// Number of replicas of the store; see [`QuorumSetting`]. It never shrinks, and is 0 while it is unknown.
+    pub replicas: u64,
+    /// The greatest number of replicas that any key has had.
+    pub replicas_max: u64,
+    /// Whether writes wait now because fewer than a majority of their replicas answer, or are named by routing.
+    pub lacks_majority: bool,
     /// Number of keys whose addresses are in the cache now.
     pub addresses_cached: u64,
     /// Number of operations that are running now.
@@ -200,6 +211,7 @@ pub struct Core {
     /// Keys of the look-ups that wait for room among the open questions, oldest first.
     parked: VecDeque<Arc<str>>,
     questions: Questions,
+    quorums: Quorums,
     vetting: Vetting,
     /// Keys that have passed their vetting since the last [`flush`](Self::flush).
     vetted: Vec<Arc<str>>,
@@ -233,6 +245,7 @@ impl Core {
             lookup_numbers: HashMap::default(),
             parked: VecDeque::new(),
             questions: Questions::new(config.routing.len()),
+            quorums: Quorums::default(),
             vetting: Vetting::new(config.routing.len()),
             vetted: Vec::new(),
             repairs: Repairs::new(config.repairs),
@@ -254,6 +267,7 @@ impl Core {
             Event::Start { op, key, operation } => self.start(now, op, key, operation, effects),
             Event::Cancel(op) => drop(self.forget(op)),
             Event::Prefetch(key) => self.prefetch(now, key, effects),
+            Event::Quorum(setting) => self.quorums.set(setting),
             Event::KeyAnswer(bytes) => self.key_answer(now, bytes, effects),
             Event::AddressAnswer(bytes) => self.address_answer(now, bytes, effects),
             Event::Departed(number) => self.departed(number),
@@ -271,6 +285,7 @@ impl Core {
     /// Sends the collected requests to storage threads. Call this after all events that arrived together, so that their
     /// requests share messages.
     pub fn flush(&mut self, now: Duration, effects: &mut Vec<Effect>) {
+        self.quorums.expire(now);
         self.start_repairs(now, effects);
         self.ask_for_vetted(now, effects);
         self.unpark(now, effects);
@@ -298,6 +313,9 @@ impl Core {
             addresses_cached: self.cache.len() as u64,
             operations_open: self.ops.len() as u64,
             replicas_given_up: self.peers.given_up() as u64,
+            replicas: self.quorums.replicas() as u64,
+            replicas_max: self.quorums.replicas_max() as u64,
+            lacks_majority: self.quorums.lacks_majority(&self.peers),
             lag_percent: self.repairs.lag_percent(),
             ..self.counters
         }

@@ -10,6 +10,7 @@ use super::addresses::{Addr, Addrs};
 use super::batch::Kind;
 use super::merge::merged;
 use super::peers::Peers;
+use super::quorum::Quorum;
 use crate::client::{Acks, ClientError, NoServers, Unresponsive};
 use aft_core::timers::TimerId;
 use aft_wire::anna::LatticeType;
@@ -24,6 +25,8 @@ pub enum ReadPolicy {
     UntilFound,
     /// All replicas at once.
     All,
+    /// Like [`Self::All`], but the result for a deleted key is its empty value.
+    AllWithDeletion,
     /// All replicas at once, also silent ones. The read ends after its repair, which also replaces older values.
     Repair,
 }
@@ -59,7 +62,7 @@ impl Operation {
     /// Whether the operation asks all replicas at once.
     pub(super) fn is_broadcast(&self) -> bool {
         match self {
-            Self::Get { policy } => matches!(policy, ReadPolicy::All | ReadPolicy::Repair),
+            Self::Get { policy } => !matches!(policy, ReadPolicy::Any | ReadPolicy::UntilFound),
             Self::Put { acks, .. } => *acks != Acks::Any,
         }
     }
@@ -119,6 +122,8 @@ pub(super) struct PendingOperation {
     pub(super) replicas: Addrs,
     /// The [epoch](Peers::epoch) in which the operation got `replicas`.
     pub(super) routed_in: u64,
+    /// How many of `replicas` must answer, however long they stay silent.
+    pub(super) quorum: Quorum,
     /// Replicas that have answered. Used only if the operation may need an answer from every replica.
     pub(super) responded: Addrs,
     /// Number of replicas that refused the value. `refusal` is the error of the last one.
@@ -140,11 +145,16 @@ pub(super) struct PendingOperation {
 
 impl PendingOperation {
     /// Whether all needed replicas have answered. Replicas that are given up may be missing, unless the operation is a
-    /// write to all replicas. At least one replica must have answered.
+    /// write to all replicas. A quorum must have answered.
     pub(super) fn has_all_replies(&self, peers: &Peers) -> bool {
         let has_responded = |addr: &Addr| self.responded.contains(addr);
         let is_over = |addr: &Addr| has_responded(addr) || self.tolerates_silence(peers, addr);
-        self.replicas.iter().any(has_responded) && self.replicas.iter().all(is_over)
+        self.votes() >= self.quorum.needed && self.replicas.iter().all(is_over)
+    }
+
+    /// Number of the key's present replicas that have answered.
+    fn votes(&self) -> usize {
+        self.replicas.iter().filter(|addr| self.responded.contains(addr)).count()
     }
 
     /// Takes note of a new look-up. A read that now does without a replica asks the others again: one that was empty after its
@@ -163,17 +173,14 @@ impl PendingOperation {
         self.operation.tolerates_silence() && peers.is_given_up_since(addr, self.routed_in)
     }
 
-    /// Replicas that the operation still waits for. Replicas that are given up are among them only if no others are
-    /// left.
+    /// Replicas that the operation still waits for. Replicas that are given up are among them only if the others are
+    /// too few.
     pub(super) fn awaited(&self, peers: &Peers) -> Addrs {
         let open = self.replicas.iter().filter(|addr| !self.responded.contains(addr));
         let living: Addrs =
             open.clone().filter(|addr| !self.tolerates_silence(peers, addr)).cloned().collect();
-        match living.is_empty() {
-            false => living,
-            // Only replicas that are given up are left, so the operation has to ask these.
-            true => open.cloned().collect(),
-        }
+        let are_enough = !living.is_empty() && self.votes() + living.len() >= self.quorum.needed;
+        if are_enough { living } else { open.cloned().collect() }
     }
 
     pub(super) fn mark_responded(&mut self, addr: &Addr) {
@@ -208,7 +215,16 @@ impl PendingOperation {
         if no_servers && !self.sent {
             return ClientError::NoServers(NoServers { waited });
         }
+        let lacks_quorum = self.quorum.needed > 1 && self.votes() < self.quorum.needed;
         let silent = match (self.stage, self.silent.last().or(self.replicas.first())) {
+            (Stage::AwaitingReplies | Stage::BackingOff, _) if lacks_quorum => {
+                Unresponsive::Quorum {
+                    needed: self.quorum.needed,
+                    of: self.quorum.of,
+                    named: self.replicas.len(),
+                    silent: self.silent.last().map(ToString::to_string),
+                }
+            }
             (Stage::AwaitingReplies | Stage::BackingOff, Some(addr)) => {
                 Unresponsive::Storage(addr.to_string())
             }

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use super::addresses::{Addr, Addrs};
 use super::op::{Operation, PendingOperation, ReadPolicy, Stage};
 use super::peers::Unanswered;
+use super::quorum::Quorum;
 use super::timers::Timer;
 use super::vetting::is_vetting;
 use super::{Core, Effect, OpId, PAUSE_MAX, Request, Tuple};
@@ -54,6 +55,7 @@ impl Core {
             redirects: 0,
             replicas: Addrs::new(),
             routed_in: 0,
+            quorum: Quorum::ONE,
             responded: Addrs::new(),
             refusals: 0,
             refusal: None,
@@ -107,6 +109,7 @@ impl Core {
             return;
         };
         op.replicas = replicas;
+        op.quorum = self.quorums.for_try(now, op, &self.peers);
         if op.replicas.len() > 1 && op.round == 0 && op.answers.is_empty() {
             let has_stored = |addr: &&Addr| self.repairs.has_stored(addr, &op.key);
             op.stored_before = op.replicas.iter().filter(has_stored).cloned().collect();
@@ -298,8 +301,10 @@ impl Core {
             let partly = ClientError::PartlyStored { key: op.key.to_string() };
             return self.done(id, Err(if is_nowhere { refusal } else { partly }), effects);
         }
-        let keeps_deletion =
-            matches!(op.operation, Operation::Get { policy: ReadPolicy::UntilFound });
+        let keeps_deletion = matches!(
+            op.operation,
+            Operation::Get { policy: ReadPolicy::UntilFound | ReadPolicy::AllWithDeletion }
+        );
         let found = op.found.take().filter(|value| keeps_deletion || !is_deletion(value));
         self.done(id, Ok(found), effects);
     }

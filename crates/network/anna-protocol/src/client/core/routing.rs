@@ -313,6 +313,7 @@ impl Core {
         addrs: Addrs,
         effects: &mut Vec<Effect>,
     ) {
+        self.quorums.note_route(now, &key, addrs.len());
         // A factor is read once. The route of a deferred key serves only the operations that its vetting has covered.
         if key_of_factor(&key).is_none() && !self.questions.is_deferred(&key) {
             self.cache.insert(key.clone(), addrs.clone());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aft_anna::client::core::{Core, Effect, Event, OpId, Operation, ReplyTo};
+use aft_anna::client::core::{Core, Effect, Event, OpId, Operation, QuorumSetting, ReplyTo};
 use aft_anna::client::{Client, ClientConfig, ClientError, Counters, Driver, OperationResult};
 use aft_storage::runtime::{Runtime, within};
 use async_trait::async_trait;
@@ -104,6 +104,10 @@ impl Driver for Handle {
 
     fn prefetch(&self, key: &str) {
         self.0.push([Event::Prefetch(key.into())]);
+    }
+
+    fn set_quorum(&self, setting: QuorumSetting) {
+        self.0.push([Event::Quorum(setting)]);
     }
 
     fn counters(&self) -> Counters {

@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_anna::client::Acks;
 use aft_anna::client::core::Event;
 use aft_anna::server::{ClusterOptions, Member, Misbehaviour, Placement, Server, Socket, Store};
+use aft_store_anna::Durability;
 use aft_wire::anna::{KeyAddressRequest, KeyRequest, KeyTuple, RequestType};
 use aft_wire::lattice::Lattice;
 use bytes::Bytes;
@@ -28,6 +28,17 @@ use crate::world::EPOCH_NS;
 const THREADS: usize = 2;
 /// Longest delay of a message between two servers, in milliseconds.
 pub(super) const LATENCY_MS_MAX: u64 = 300;
+/// The durabilities among which a run draws.
+const WITHOUT_ISOLATION: &[Durability] = &[Durability::Any, Durability::Living, Durability::All];
+/// With isolation levels, `any` is the same as `living`, and most stores have the default.
+const WITH_ISOLATION: &[Durability] = &[
+    Durability::Majority,
+    Durability::Majority,
+    Durability::Majority,
+    Durability::Majority,
+    Durability::Living,
+    Durability::All,
+];
 
 /// Time since the begin of the run, from the time of a service.
 pub(super) fn elapsed(service_ns: u64) -> Duration {
@@ -128,7 +139,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, has_isolation: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
         let count = rng.u8(2..=3);
         let ip = |number| Ipv4Addr::new(10, 0, 0, number);
@@ -141,14 +152,15 @@ impl Cluster {
         let wrong_thread = if rng.bool() { rng.f64() * 0.05 } else { 0.0 };
         let misbehaviour =
             Misbehaviour { wrong_thread, seed: Some(seed), ..Misbehaviour::default() };
-        let acks = [Acks::Any, Acks::Living, Acks::All][rng.usize(0..3)];
+        let durabilities = if has_isolation { WITH_ISOLATION } else { WITHOUT_ISOLATION };
+        let durability = durabilities[rng.usize(0..durabilities.len())];
         let first = options.members[0];
         let placement = Placement::new(first, &options.members, options.replication, THREADS);
         let mut cluster = Self {
             now: Duration::ZERO,
             servers: Vec::new(),
-            durable: Durable::new(placement, options.members.clone(), acks),
-            outages: Outages::default(),
+            durable: Durable::new(placement, options.members.clone(), durability),
+            outages: Outages::new(has_isolation && durability != Durability::Living),
             news: News::default(),
             endpoints: endpoints(&options.members),
             queue: BTreeMap::new(),
@@ -174,8 +186,8 @@ impl Cluster {
     }
 
     /// Replicas that must acknowledge a write.
-    pub(super) fn acks(&self) -> Acks {
-        self.durable.acks()
+    pub(super) fn durability(&self) -> Durability {
+        self.durable.durability()
     }
 
     /// Endpoints of the routing threads.
@@ -257,7 +269,7 @@ impl Cluster {
         let servers = &self.servers;
         let is_new = self
             .durable
-            .note(key, self.outages.last(), |server| servers[server].machine.stored(key));
+            .note(key, self.outages.rule(), |server| servers[server].machine.stored(key));
         if is_new && let Some(object) = self.durable.get(key) {
             self.news.may_be_decided.extend(aft_store_anna::ids_in(key, &object));
         }
@@ -316,7 +328,7 @@ impl Cluster {
         match happening {
             Happening::Arrives { at, socket, message } => self.arrives(at, socket, message),
             Happening::MayFail => self.may_fail(),
-            Happening::Returns(server) => self.returns(server),
+            Happening::Returns(server) => self.ends_outage(server),
             Happening::Departs { told, gone } => self.departs(told, gone),
             Happening::ShowsServers => self.hide_servers(false),
         }

@@ -2,33 +2,43 @@
 //!
 //! - If one replica acknowledges a write, the write is durable as soon as one replica has it. No replica fails in this
 //!   case.
+//! - While servers may pause in turn, a write is durable as soon as a quorum has it.
 //! - Otherwise at most one replica fails at a time. A write is durable as soon as all replicas have it except the one that
 //!   failed last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aft_anna::client::Acks;
 use aft_anna::server::{Member, Placement};
+use aft_store_anna::Durability;
 use aft_wire::lattice::Lattice;
+
+/// Which replicas must have a write, so that no later read misses it.
+#[derive(Clone, Copy)]
+pub(super) enum Rule {
+    /// As many as a write waits for.
+    Quorum,
+    /// All but the server that failed last. No other one fails before this one has caught up.
+    AllBut(Option<usize>),
+}
 
 pub(super) struct Durable {
     /// Where keys belong while all servers run.
     placement: Placement,
     members: Vec<Member>,
-    acks: Acks,
+    durability: Durability,
     values: BTreeMap<String, Lattice>,
     /// Keys with a replica that lacks the durable value.
     behind: BTreeSet<String>,
 }
 
 impl Durable {
-    pub(super) fn new(placement: Placement, members: Vec<Member>, acks: Acks) -> Self {
-        Self { placement, members, acks, values: BTreeMap::new(), behind: BTreeSet::new() }
+    pub(super) fn new(placement: Placement, members: Vec<Member>, durability: Durability) -> Self {
+        Self { placement, members, durability, values: BTreeMap::new(), behind: BTreeSet::new() }
     }
 
     /// Replicas that must acknowledge a write.
-    pub(super) fn acks(&self) -> Acks {
-        self.acks
+    pub(super) fn durability(&self) -> Durability {
+        self.durability
     }
 
     /// The durable value of a key.
@@ -46,25 +56,30 @@ impl Durable {
         self.behind.is_empty()
     }
 
-    /// Notes what the servers hold of a key after a change. `failed` is the server that failed last. Returns whether the
-    /// durable value has changed.
+    /// Notes what the servers hold of a key after a change. Returns whether the durable value has changed.
     pub(super) fn note(
         &mut self,
         key: &str,
-        failed: Option<usize>,
+        rule: Rule,
         stored: impl Fn(usize) -> Option<Lattice>,
     ) -> bool {
         let replicas = self.placement.replicas(key);
         let server = |member: &Member| self.members.iter().position(|other| other == member);
         let servers = replicas.iter().filter_map(server);
         let held: Vec<_> = servers.map(|server| (server, stored(server))).collect();
-        let counted = held.iter().filter(|(server, _)| Some(*server) != failed);
-        let mut counted = counted.map(|(_, value)| value.clone());
-        let reached = match self.acks {
-            Acks::Any => counted.flatten().reduce(Lattice::merge),
-            Acks::Living | Acks::All => counted
-                .next()
-                .and_then(|first| counted.try_fold(first?, |a, b| Some(common(a, b?)))),
+        let all_but = |left_out: Option<usize>| {
+            let counted = held.iter().filter(move |(server, _)| Some(*server) != left_out);
+            counted.map(|(_, value)| value.clone())
+        };
+        let reached = match (self.durability, rule) {
+            (Durability::Any, _) => all_but(None).flatten().reduce(Lattice::merge),
+            (_, Rule::AllBut(failed)) => common_to_all(all_but(failed)),
+            // A key has at most three replicas, so a majority leaves out at most one.
+            (Durability::Majority, Rule::Quorum) if held.len() > 2 => held
+                .iter()
+                .filter_map(|(server, _)| common_to_all(all_but(Some(*server))))
+                .reduce(Lattice::merge),
+            (_, Rule::Quorum) => common_to_all(all_but(None)),
         };
         let before = self.values.get(key);
         let is_new =
@@ -84,6 +99,12 @@ impl Durable {
         };
         is_new
     }
+}
+
+/// The part that all these replicas have.
+fn common_to_all(mut held: impl Iterator<Item = Option<Lattice>>) -> Option<Lattice> {
+    let first = held.next()??;
+    held.try_fold(first, |so_far, next| Some(common(so_far, next?)))
 }
 
 /// The part that two replicas have in common.

@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use aft_core::{Commit, Key, Outcome, TransactionId};
 use aft_storage::{StorageError, Usage};
 use aft_store_anna::{
-    AnnaOptions, AnnaStore, Connection, KeyValue, Publication, PublishedForm, RESERVED,
-    published_value, stored_outcome, stored_values,
+    AnnaOptions, AnnaStore, Connection, Durability, DurabilityChoice, KeyValue, Publication,
+    PublishedForm, RESERVED, published_value, stored_outcome, stored_values,
 };
 use aft_wire::lattice::Lattice;
 
@@ -48,13 +48,13 @@ pub(super) struct Anna {
 
 impl Anna {
     pub(super) fn new(options: &Options, seed: u64) -> Self {
-        let cluster = Arc::new(Mutex::new(Cluster::new(seed)));
+        let has_isolation = options.store == StoreKind::AnnaIsolation;
+        let cluster = Arc::new(Mutex::new(Cluster::new(seed, has_isolation)));
         let forms = Mutex::new(match seed % 3 {
             0 => [PublishedForm::Bytes; 2],
             1 => [PublishedForm::KeyValuePair; 2],
             _ => [PublishedForm::Bytes, PublishedForm::KeyValuePair],
         });
-        let has_isolation = options.store == StoreKind::AnnaIsolation;
         Self { cluster, has_isolation, collects: options.garbage, flaw: options.flaw, forms }
     }
 
@@ -77,7 +77,10 @@ impl SimulatedStore for Anna {
     fn open(&self, incarnation: Incarnation) -> Opening {
         let client = client::open(self.cluster.clone(), &incarnation);
         let Incarnation { node, name, runtime, .. } = incarnation;
-        let connection = Connection::new(client, self.cluster.lock().acks());
+        // The operator gives no option for a majority, because it is the default with isolation levels.
+        let asked =
+            Some(self.cluster.lock().durability()).filter(|one| *one != Durability::Majority);
+        let connection = Connection::new(client, DurabilityChoice::for_writer(asked));
         let options = AnnaOptions {
             node: node.clone(),
             host: node,
@@ -233,6 +236,18 @@ impl KeyValue for Flawed {
 
     async fn put_everywhere(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
         if self.loses(key) { Ok(()) } else { self.connection.put_everywhere(key, value).await }
+    }
+
+    async fn choose_durability(&self, has_levels: bool) -> Result<(), StorageError> {
+        self.connection.choose_durability(has_levels).await
+    }
+
+    async fn record_replicas(&self) -> Result<(), StorageError> {
+        self.connection.record_replicas().await
+    }
+
+    fn needs_write_back(&self) -> bool {
+        self.connection.needs_write_back()
     }
 
     fn is_read_only(&self) -> bool {

@@ -1,21 +1,25 @@
 //! Faults of the servers: they hang, die and restart with or without their values, and misplace keys.
 //!
-//! At most one server is out at a time. The next one follows only when every replica has all durable values again, and all
-//! clients use all replicas. More than that is not promised (ALGORITHM.md, "What a dead replica can lose"). Only at the end of
-//! a run is data lost for good.
+//! With a quorum, servers hang in turn, whatever they have missed and whichever replicas the clients skip (ALGORITHM.md,
+//! "The quorum"). A death may lose a server's data. So before and after it, and around each outage without a quorum, every
+//! replica has all durable values, and all clients use all replicas. More than that is not promised ("What a dead replica can
+//! lose"). Only at the end of a run is data lost for good.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use aft_anna::client::Acks;
 use aft_anna::server::{Misbehaviour, Store};
+use aft_store_anna::Durability;
 use foldhash::fast::FixedState;
 
 use super::cluster::{Cluster, Happening, LATENCY_MS_MAX, ServerState, Waiting};
+use super::durable::Rule;
 
 /// Longest outage of a server, in milliseconds.
 const OUT_MS_MAX: u64 = 12_000;
+/// Longest hang of a server that takes its turn, in milliseconds. Clients give a replica up after a second.
+const TURN_MS_MAX: u64 = 5_000;
 /// Longest time until the next fault, in milliseconds.
 const PAUSE_MS_MAX: u64 = 5_000;
 /// Longest time without a known storage server, in milliseconds. Operations take at most 3 s.
@@ -26,7 +30,9 @@ const LOST_FACTORS: f64 = 0.3;
 #[derive(Default)]
 pub(super) struct Outages {
     has_ended: bool,
-    /// The server that failed last.
+    /// Whether each read overlaps each acknowledged write.
+    has_quorum: bool,
+    /// The server that failed last. With a quorum, only a server that has died and has not caught up yet.
     last: Option<usize>,
     /// Number of threads that each client does without, if there are any.
     given_up: BTreeMap<u64, u64>,
@@ -37,8 +43,17 @@ pub(super) struct Outages {
 }
 
 impl Outages {
-    pub(super) fn last(&self) -> Option<usize> {
-        self.last
+    pub(super) fn new(has_quorum: bool) -> Self {
+        Self { has_quorum, ..Self::default() }
+    }
+
+    /// What makes a write durable now.
+    pub(super) fn rule(&self) -> Rule {
+        if self.may_take_turns() { Rule::Quorum } else { Rule::AllBut(self.last) }
+    }
+
+    fn may_take_turns(&self) -> bool {
+        self.has_quorum && self.last.is_none()
     }
 }
 
@@ -69,9 +84,16 @@ impl Cluster {
             return;
         }
         self.expect_outages();
+        if self.outages.has_quorum && self.can_lose_one() {
+            self.outages.last = None;
+        }
         match self.rng.u8(0..8) {
             0 if self.all_run() => self.rotate(),
             1 => self.hide_servers(true),
+            2 | 3 if self.outages.may_take_turns() && self.all_run() => {
+                let server = self.rng.usize(0..self.servers.len());
+                self.takes_turn(server);
+            }
             _ if self.can_lose_one() => self.fail(),
             _ => {}
         }
@@ -83,7 +105,7 @@ impl Cluster {
 
     /// Whether one server can fail without a loss.
     fn can_lose_one(&self) -> bool {
-        self.acks() != Acks::Any
+        self.durability() != Durability::Any
             && self.all_run()
             && self.now > self.outages.over_at
             && self.outages.given_up.is_empty()
@@ -93,9 +115,11 @@ impl Cluster {
     fn fail(&mut self) {
         let server = self.rng.usize(0..self.servers.len());
         let out = Duration::from_millis(self.rng.u64(100..OUT_MS_MAX));
-        self.outages.last = Some(server);
+        let hangs = self.rng.bool();
+        // With a quorum, nothing has to wait until a server that only hangs has caught up.
+        self.outages.last = Some(server).filter(|_| !(hangs && self.outages.has_quorum));
         self.schedule(out, Happening::Returns(server));
-        if self.rng.bool() {
+        if hangs {
             self.news.events.push("anna: a server hangs");
             self.servers[server].state = ServerState::Hangs(Vec::new());
         } else {
@@ -109,6 +133,26 @@ impl Cluster {
         }
         // A write that only this server lacked is durable now.
         self.note_all();
+    }
+
+    /// A server hangs, although the others may lack writes that it has.
+    fn takes_turn(&mut self, server: usize) {
+        self.news.events.push("anna: a server hangs");
+        if !self.durable.is_everywhere() || !self.outages.given_up.is_empty() {
+            self.news.events.push("anna: a server hangs before another has caught up");
+        }
+        self.servers[server].state = ServerState::Hangs(Vec::new());
+        let out = Duration::from_millis(self.rng.u64(100..TURN_MS_MAX));
+        self.schedule(out, Happening::Returns(server));
+    }
+
+    /// A server returns. With a quorum, another one may hang at the same moment.
+    pub(super) fn ends_outage(&mut self, server: usize) {
+        if self.outages.may_take_turns() && !self.outages.has_ended && self.rng.bool() {
+            let others = self.rng.usize(1..self.servers.len());
+            self.takes_turn((server + others) % self.servers.len());
+        }
+        self.returns(server);
     }
 
     /// Routing leaves look-ups of this fraction of the new names waiting for the dead server.
@@ -153,7 +197,7 @@ impl Cluster {
     }
 
     /// A server goes on, or starts again.
-    pub(super) fn returns(&mut self, number: usize) {
+    fn returns(&mut self, number: usize) {
         let state = std::mem::replace(&mut self.servers[number].state, ServerState::Runs);
         let waiting = match state {
             ServerState::Runs => return,

@@ -3,6 +3,7 @@
 mod bench;
 mod chaos;
 mod questions;
+mod quorum;
 mod replicas;
 mod routing;
 mod storage;

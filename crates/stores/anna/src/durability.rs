@@ -1,0 +1,64 @@
+//! Which replicas must acknowledge a write. ALGORITHM.md has the argument in "The quorum".
+
+use aft_anna::client::Acks;
+
+/// Replicas that must acknowledge a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// One replica.
+    Any,
+    /// All replicas that answer.
+    Living,
+    /// All replicas that answer, and at least a majority. Each read overlaps each majority.
+    Majority,
+    /// All replicas that routing names.
+    All,
+}
+
+impl Durability {
+    pub(super) fn acks(self) -> Acks {
+        match self {
+            Self::Any => Acks::Any,
+            Self::Living | Self::Majority => Acks::Living,
+            Self::All => Acks::All,
+        }
+    }
+}
+
+/// The durability of a process for either kind of store, because the process learns the kind only from the store.
+#[derive(Debug, Clone, Copy)]
+pub struct DurabilityChoice {
+    pub(super) without_levels: Durability,
+    pub(super) with_levels: Durability,
+}
+
+impl DurabilityChoice {
+    /// For a process that commits. `asked` is `None` if the operator has given no durability.
+    pub fn for_writer(asked: Option<Durability>) -> Self {
+        let with_levels = match asked {
+            // Claims are exact only if each read sees each acknowledged write.
+            None => Durability::Majority,
+            // The death of one replica must not take a commit on which others have relied.
+            Some(Durability::Any) => Durability::Living,
+            Some(asked) => asked,
+        };
+        Self { without_levels: asked.unwrap_or(Durability::Any), with_levels }
+    }
+
+    /// For a process that only reads. It still takes part in the consensus for the open entries that it finds, so it needs
+    /// the writers' quorum wherever they rely on one.
+    pub fn for_reader(asked: Option<Durability>) -> Self {
+        let majority = asked.filter(|asked| *asked == Durability::Majority);
+        Self { without_levels: majority.unwrap_or(Durability::Any), ..Self::for_writer(asked) }
+    }
+}
+
+impl From<Acks> for DurabilityChoice {
+    fn from(acks: Acks) -> Self {
+        Self::for_writer(Some(match acks {
+            Acks::Any => Durability::Any,
+            Acks::Living => Durability::Living,
+            Acks::All => Durability::All,
+        }))
+    }
+}
