@@ -8,6 +8,7 @@ import decimal
 import io
 import types
 from concurrent.futures import ThreadPoolExecutor
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -169,6 +170,9 @@ def test_a_plan_runs_no_code_of_its_arguments(client, calls):
         lambda number: Entry(bytearray(number)),
         lambda number: types.SimpleNamespace(lamp=number),
         lambda number: datetime.datetime(2030, 1, number, tzinfo=datetime.timezone.utc),
+        lambda number: datetime.datetime(2030, 1, 1, tzinfo=ZoneInfo(f"Etc/GMT+{number}")),
+        lambda number: datetime.datetime(2030, 1, 1, tzinfo=ZoneInfo.no_cache(f"Etc/GMT+{number}")),
+        lambda number: [float("nan"), number],
     ],
 )
 def test_plain_data_is_compared_by_its_contents(make):

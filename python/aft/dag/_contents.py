@@ -19,16 +19,26 @@ SCALARS = frozenset((type(None), bool, int, float, str, bytes))
 """The usual types whose objects never change."""
 
 _COMPARABLE = SCALARS | {complex, range, datetime.date, datetime.timedelta, datetime.timezone, uuid.UUID}
-_CONSTANTS = (enum.Enum, type, types.FunctionType)
+_CONSTANTS = (enum.Enum, type, types.FunctionType, datetime.tzinfo)
 _COLLECTIONS: tuple[Any, ...] = (list, tuple, set, frozenset, collections.deque)
 _RECORD_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
-_TIME_FIELDS = ("hour", "minute", "second", "microsecond", "fold", "tzinfo")
+_TIME_FIELDS = ("hour", "minute", "second", "microsecond", "fold")
+
+
+def _parts_of_time(value: datetime.time | datetime.datetime) -> list[object]:
+    zone: object = value.tzinfo
+    # Parsers such as pydantic's make a new zone for each value. A zone that is not written in Python
+    # runs no code of the user, so it may be asked for its offset.
+    if isinstance(getattr(type(zone), "utcoffset", None), types.MethodDescriptorType):
+        zone = (type(zone), str(zone), value.utcoffset())
+    return [*operator.attrgetter(*_TIME_FIELDS)(value), zone]
+
 
 _PARTS: dict[type, Callable[[Any], Iterable[Any]]] = {
     bytearray: lambda value: [bytes(value)],
     decimal.Decimal: lambda value: [str(value)],
-    datetime.time: operator.attrgetter(*_TIME_FIELDS),
-    datetime.datetime: operator.attrgetter("year", "month", "day", *_TIME_FIELDS),
+    datetime.time: _parts_of_time,
+    datetime.datetime: lambda value: [value.date(), *_parts_of_time(value)],
 }
 """Types whose own comparison would miss a change, or ask the user's time zone."""
 
@@ -64,7 +74,12 @@ class Contents:
 
 
 def _is_same(before: object, now: object) -> bool:
-    return before is now or (type(before) is type(now) and type(now) in _COMPARABLE and before == now)
+    if before is now:
+        return True
+    if type(before) is not type(now) or type(now) not in _COMPARABLE:
+        return False
+    # NaN does not equal itself.
+    return before == now or (type(now) is float and repr(before) == repr(now))
 
 
 def _parts_of(value: Any) -> list[Any] | None:
