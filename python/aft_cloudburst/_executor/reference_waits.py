@@ -1,9 +1,10 @@
 """Calls whose references have no value yet. They wait beside the executor, which runs other calls.
 
 The call that makes the value may stand behind the waiting one in the executor's queue. A wait ends
-at the deadline, unless one of its keys is the future of a call that is queued or running.
+at the deadline, unless its keys keep arriving, or one is the future of a call that is queued or running.
 """
 
+import itertools
 import logging
 import threading
 import time
@@ -34,6 +35,8 @@ class Wait:
         self.messages = messages
         self.since = time.monotonic()
         self.until = self.since
+        #: Until when this wait and all later ones go on, because the one before it has got its keys.
+        self.chain_until = self.since
         self.is_expired = False
         #: Whether the wait goes on only because a scheduler has not said which calls it has.
         self.is_in_doubt = False
@@ -79,7 +82,8 @@ class Waiting:
         if now < self._expire_at:
             return
         self._expire_at = now + _EXPIRY_S
-        overdue = [wait for wait in self._waits if wait.until <= now]
+        unchained = itertools.takewhile(lambda wait: wait.chain_until <= now, self._waits)
+        overdue = [wait for wait in unchained if wait.until <= now]
         if not overdue:
             return
         keys = list({key for wait in overdue for key in wait.keys})
@@ -88,11 +92,25 @@ class Waiting:
             is_coming = not coming.isdisjoint(wait.keys)
             # A scheduler that is slow once must not end the waits for its calls.
             wait.is_in_doubt = self._link.has_silent_scheduler and not (is_coming or wait.is_in_doubt)
-            if is_coming or wait.is_in_doubt:
+            if is_coming or wait.is_in_doubt or self._has_advanced(wait):
                 wait.until = now + self._deadline_s
             else:
                 wait.is_expired = True
                 self._resume(wait)
+
+    def _has_advanced(self, wait: Wait) -> bool:
+        """Drop the keys that have arrived unseen, since a look is only for the last one."""
+        missing: List[str] = []
+        try:
+            for start in range(0, len(wait.keys), _CALLS_AT_ONCE):
+                keys = wait.keys[start : start + _CALLS_AT_ONCE]
+                missing += [key for key, one in zip(keys, self._sidecar.get(keys)) if not has_value(one)]
+        except (TemporaryError, Refused):
+            return False
+        # Without a missing key, the call goes on at once.
+        has_advanced = 0 < len(missing) < len(wait.keys)
+        wait.keys = missing or wait.keys
+        return has_advanced
 
     def _look(self) -> bool:
         """Look for one key of some calls. Returns whether a key has appeared."""
@@ -112,10 +130,19 @@ class Waiting:
             return False
         found = {key for key, entry in zip(keys, entries) if has_value(entry)}
         for wait in waits:
-            wait.keys = [key for key in wait.keys if key not in found]
+            if wait.keys[-1] in found:
+                wait.keys = [key for key in wait.keys if key not in found]
+                wait.until = time.monotonic() + self._deadline_s
             if not wait.keys:
+                self._extend_later(wait)
                 self._resume(wait)
         return bool(found)
+
+    def _extend_later(self, wait: Wait) -> None:
+        """Give the later calls more time. They may be a chain that needs a key which this call puts."""
+        following = self._waits.index(wait) + 1
+        if following < len(self._waits):
+            self._waits[following].chain_until = time.monotonic() + self._deadline_s
 
     def _resume(self, wait: Wait) -> None:
         self._waits.remove(wait)

@@ -215,6 +215,19 @@ def test_a_wait_for_a_running_call_outlasts_the_deadline(impatient, prefix, tmp_
     assert (result["read"], result["inputs"]) == (({future: 7}, []) if how == "poll" else ({}, [8]))
 
 
+@pytest.mark.parametrize("how", ["one call", "chain"])
+def test_a_wait_for_keys_that_keep_arriving_outlasts_the_deadline(prefix, how):
+    with running(Installation(), "--deadline", "3") as cloudburst:
+        producer, consumer = cloudburst.dag("a"), cloudburst.dag("a")
+        keys = [f"{prefix}{number}" for number in range(10)]
+        awaited = [keys] if how == "one call" else [[key] for key in keys]
+        calls = [with_references(consumer.call({}), consumer.name + "a", *some) for some in awaited]
+        futures = list(map(cloudburst.submit, calls))
+        for key in keys:
+            cloudburst.submit(producer.call({"a": [["compute", 0.5], ["put", key, 1]]}))
+        assert_all_succeed(cloudburst, futures)
+
+
 def test_calls_that_wait_for_each_other_reach_the_deadline(impatient, prefix):
     dag, keys = impatient.dag("a"), [prefix + "hen", prefix + "egg"]
     for own, other in keys, keys[::-1]:
