@@ -162,6 +162,30 @@ def test_only_calls_without_executors_fill_the_backlog(limits):
     assert (scheduler.end("first"), scheduler.admission.is_full) == (["second"], False)
 
 
+def test_few_large_calls_are_placed_and_the_others_fill_the_backlog():
+    admission = Scheduler(Limits()).admission
+    calls = [Named("same DAG", CallContext()) for _ in range(200)]
+    for call in calls:
+        call.size = 4 << 20
+        admission.enter(call)
+    placed = list(iter(admission.take_next, None))
+    for call in placed:
+        admission.place(call, "try", ["a"], True)
+    assert (len(placed), admission.is_full) == (16, True)
+
+
+def test_calls_behind_a_polling_function_fill_the_backlog_unless_they_are_suspended():
+    scheduler = Scheduler(Limits(calls=2))
+    for name in "first", "second":
+        scheduler.enter(name, CallContext())
+    scheduler.started()
+    scheduler.admission.note_blocked("a", list(scheduler.calls.values()))
+    assert scheduler.admission.is_full
+    scheduler.admission.suspend(scheduler.calls["second"], ["key"])
+    scheduler.admission.note_blocked("a", list(scheduler.calls.values()))
+    assert not scheduler.admission.is_full
+
+
 def test_a_future_is_coming_unless_its_call_waits_for_a_cycle(scheduler):
     awaited = {
         "map": [],

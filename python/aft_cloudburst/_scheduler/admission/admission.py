@@ -44,7 +44,7 @@ class Admission:
         self._is_turn_of_new_call = False
         #: When a function has last said that it polls, for each executor.
         self._blocked_at: Dict[str, float] = {}
-        #: The number and the bytes of the calls that have no executors.
+        #: The count and size of the calls that have no executors, or stand behind a polling function.
         self.waiting_calls = 0
         self.waiting_size = 0
         #: Grows whenever `take_next` may have a further call.
@@ -123,6 +123,8 @@ class Admission:
         """Take note of the references that a try waits for. Without any, it goes on."""
         self.futures.suspend(call, keys)
         if keys:
+            # The call that it waits for may not have arrived yet, so it must not fill the backlog.
+            self._set_waiting(call, False)
             self._make_way(call)
             self._give_turns()
 
@@ -131,6 +133,8 @@ class Admission:
         self._blocked_at[location] = self._clock()
         for call in calls:
             self.futures.stall(call)
+            # Outside of the window, only the limits of the backlog bound the executor's queue.
+            self._set_waiting(call, not self.futures.is_suspended(call))
             self._make_way(call)
         self._give_turns()
 

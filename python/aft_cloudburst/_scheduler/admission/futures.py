@@ -35,6 +35,10 @@ class Futures:
         else:
             self._suspended.pop(call, None)
 
+    def is_suspended(self, call: Call) -> bool:
+        """Whether a call waits for references."""
+        return call in self._suspended
+
     def stall(self, call: Call) -> None:
         """Take note that a call may stand behind a function that polls."""
         self._stalled.add(call)

@@ -13,7 +13,9 @@ from typing import Collection, Counter, Dict, List, Optional, Set, Tuple
 from .call import Call, Clock
 
 #: The most calls for each replica. ZeroMQ's queues between executors take 1,000 messages.
-SHARE_MAX = 512
+_SHARE_MAX = 512
+#: Beyond this size, a window has only so many calls for each replica as keep it busy.
+_BYTES_MAX, _SHARE_OF_LARGE = 64 << 20, 2
 #: A window opens fully when it has had no conflict for this long, and no conflicted call is left.
 _QUIET_S = 1.0
 #: A recall spares this many of the oldest calls, which are likely to have begun.
@@ -23,11 +25,12 @@ _SPARED_MIN = 8
 class _Window:
     def __init__(self) -> None:
         #: The size of the window for each replica, and the number of replicas at the last look.
-        self.share = SHARE_MAX
+        self.share = _SHARE_MAX
         self.replicas = 1
         #: The calls in the window, oldest first, each with its executors while it is placed.
         self.slots: Dict[Call, Collection[str]] = collections.OrderedDict()
         self.load: Counter[str] = collections.Counter()
+        self.size = 0
         self.recalled: Set[Call] = set()
         #: A heap of waiting calls for each caller that waits for direct responses, and one for futures.
         self.backlog: Dict[str, List[Tuple[int, Call]]] = collections.OrderedDict()
@@ -40,10 +43,11 @@ class _Window:
         self.moved_at = 0.0
 
     def has_room(self, call: Call) -> bool:
-        if len(self.slots) < self.share:
+        share = self.share if self.size < _BYTES_MAX else min(self.share, _SHARE_OF_LARGE)
+        if len(self.slots) < share:
             return True
         self.replicas = max([1, *map(len, call.replicas())])
-        return len(self.slots) < self.share * self.replicas
+        return len(self.slots) < share * self.replicas
 
     def set_executors(self, call: Call, executors: Collection[str]) -> None:
         for location in self.slots[call]:
@@ -84,6 +88,7 @@ class Windows:
                 if window.backlog:
                     self._backlogged[group] = window
                 window.slots[call] = ()
+                window.size += call.size
                 window.moved_at = self._clock()
                 return call
         return None
@@ -108,6 +113,7 @@ class Windows:
             return False
         window.set_executors(call, ())
         del window.slots[call]
+        window.size -= call.size
         window.moved_at = self._clock()
         return True
 
@@ -116,7 +122,7 @@ class Windows:
         window = self._windows[call.group]
         window.conflicted.discard(call)
         if self.leave(call):
-            window.share = min(window.share + 1, SHARE_MAX)
+            window.share = min(window.share + 1, _SHARE_MAX)
             window.has_just_conflicted = False
 
     def note_conflict(self, call: Call) -> List[Call]:
@@ -147,6 +153,6 @@ class Windows:
                 for call in list(window.slots):
                     self.leave(call)
             if not window.conflicted and now >= window.conflict_at + _QUIET_S:
-                window.share = SHARE_MAX
+                window.share = _SHARE_MAX
                 if not (window.slots or window.backlog):
                     del self._windows[group]
