@@ -274,6 +274,66 @@ def test_each_kind_of_abort_stops_a_function_that_was_stuck(world):
     assert client.get("paid") is None
 
 
+def abort_chain(client, order="order"):
+    with client.step(id=order, name="reserve") as txn:
+        txn.abort()
+
+
+@pytest.mark.parametrize("name", ["cancel", None])
+@pytest.mark.parametrize(
+    "order", ["order", "order/17 é", "long " * 40], ids=["plain", "escaped", "hashed"]
+)
+def test_an_abort_in_an_earlier_attempt_stops_the_retries_that_have_begun(world, name, order):
+    client = world.client
+    with client.step(first(client, id=order), name=name) as straggler:
+        abort_chain(client, order)
+        abort_chain(client, order)
+        retry = first(client, charge, id=order)
+        straggler.abort()
+    with pytest.raises(aft.TransactionAborted):
+        client.finish(retry, nothing)
+    assert client.get("paid") is None
+    client.finish(first(client, charge, id=order), nothing)
+    assert client.get("paid") == b"30"
+
+
+def test_an_abort_in_an_earlier_attempt_raises_if_the_retry_has_committed(world):
+    client = world.client
+    with client.step(first(client), name="cancel") as straggler:
+        abort_chain(client)
+        client.finish(first(client, charge), nothing)
+        with pytest.raises(aft.AlreadyCommitted):
+            straggler.abort()
+
+
+@ON_ONE_WAY
+@pytest.mark.parametrize("name", ["charge", None])
+@pytest.mark.parametrize("error", [Declined, KeyboardInterrupt])
+def test_a_failure_in_an_earlier_attempt_leaves_the_retry_alone(world, name, error):
+    client = world.client
+    with pytest.raises(error), client.step(first(client), name=name, abort_on_error=True):
+        abort_chain(client)
+        retry = first(client, charge)
+        raise error
+    client.finish(retry, nothing)
+    assert client.get("paid") == b"30"
+
+
+@ON_ONE_WAY
+def test_an_abort_that_rests_on_an_outdated_read_does_not_return(world):
+    client, returned = world.client, []
+
+    def refuse_if_blocked(txn):
+        if txn.get("blocked") == b"yes":
+            world.client_with().put("blocked", b"no")
+            txn.abort()
+            returned.append(True)
+
+    client.put("blocked", b"yes")
+    done = client.finish(first(client, charge, isolation="update-atomic"), refuse_if_blocked)
+    assert (done.attempts, returned, client.get("paid")) == (2, [], b"30")
+
+
 @ON_ONE_WAY
 def test_an_exception_in_a_duplicate_of_the_first_step_stops_nothing(world):
     token = first(world.client, charge)

@@ -67,6 +67,23 @@ async fn an_abort_is_final_in_each_step() {
 }
 
 #[tokio::test]
+async fn a_step_of_an_earlier_attempt_ends_the_retry_by_an_abort_and_not_by_a_drop() {
+    for (_sidecar, client) in all_ways() {
+        for (id, aborts) in [("cancelled", true), ("dropped", false)] {
+            let straggler = client.step(&reserved(&client, id).await).await.unwrap();
+            reserve(&client, id).await.abort().await.unwrap();
+            let retry = reserved(&client, id).await;
+            if aborts {
+                straggler.abort().await.unwrap();
+            }
+            drop(straggler);
+            assert_eq!(confirm(&client, &retry, 1).await.is_err(), aborts);
+        }
+        assert_eq!(value_of(&client, "orders").await.unwrap(), "1");
+    }
+}
+
+#[tokio::test]
 async fn finish_repeats_its_function_only_for_a_conflict_of_that_function() {
     for (_sidecar, client) in all_ways() {
         let runs = AtomicU32::new(0);

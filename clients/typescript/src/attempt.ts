@@ -281,7 +281,8 @@ export class Attempt {
     if (!this.chainStep || this.#branch) return request;
     // A first step that a duplicate has replaced has decided nothing, and must leave the id to that duplicate.
     const isInterrupted = !this.chainStep.tokens && isRetryable(this.failure?.error);
-    return { ...request, function: this.#function(), keepOpen: this.chainStep.keepsOpen || isInterrupted };
+    const keepOpen = this.chainStep.keepsOpen || isInterrupted;
+    return { ...request, function: this.#function(), keepOpen, isCleanup: true };
   }
 
   #function(): Request["function"] {

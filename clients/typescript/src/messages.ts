@@ -76,7 +76,7 @@ export const TransactRequest = {
   tries: [20, "uint"], resume: [24, { tokens: [1, "string", "repeated"], isAlone: [2, "bool"], session: [3, "bytes", "repeated"],
     sessionTimes: [4, SessionTimes] }],
   seal: [25, { charsMax: [1, "uint"] }], keepOpen: [26, "bool"], function: [27, { name: [1, "string"] }],
-  sideCommits: [28, { session: [1, "bytes", "repeated"], sessionTimes: [2, SessionTimes] }],
+  sideCommits: [28, { session: [1, "bytes", "repeated"], sessionTimes: [2, SessionTimes] }], isCleanup: [29, "bool"],
 } as const;
 
 // prettier-ignore

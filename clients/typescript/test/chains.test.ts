@@ -57,6 +57,22 @@ onBoth("an abort is final in each step", async (client) => {
   assert.equal(await client.get("charged"), undefined);
 });
 
+onBoth("a step of an earlier attempt ends the retry by an abort, and not by an error", async (client) => {
+  for (const aborts of [true, false]) {
+    const id = `order-${aborts}`;
+    let retry = "";
+    const straggle = async (txn: Transaction) => {
+      await assert.rejects(first(client, (other) => other.abort(), id));
+      retry = await first(client, charge, id);
+      await (aborts ? txn.abort() : decline());
+    };
+    await assert.rejects(client.step(straggle, { tokens: await first(client, nothing, id) }));
+    const finished = client.finish(retry, nothing);
+    await (aborts ? assert.rejects(finished, { name: "AbortedError" }) : finished);
+  }
+  assert.equal(String(await client.get("charged")), "30");
+});
+
 onBoth("finish does not abort because of an outdated value", async (client) => {
   const { value } = await client.finish(await first(client), async (txn) => {
     if (await txn.get("stock")) return "sold";

@@ -661,7 +661,7 @@ impl Drop for Running {
         let phase = std::mem::replace(&mut self.progress.get_mut().phase, Phase::Open);
         let may_run = self.may_run(&phase);
         if let Some((attempt, _)) = self.place.get().filter(|_| may_run) {
-            self.client.abandon(self.abortion(attempt));
+            self.client.abandon(TransactRequest { is_cleanup: true, ..self.abortion(attempt) });
         }
     }
 }

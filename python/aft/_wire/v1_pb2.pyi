@@ -881,7 +881,7 @@ class StoredResult(_message.Message):
     def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_future", "isolation", "keep_open", "late_result", "once", "outcome", "reserved", "resume", "seal", "side_commits", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
+    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_cleanup", "is_future", "isolation", "keep_open", "late_result", "once", "outcome", "reserved", "resume", "seal", "side_commits", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
     ABORT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -895,6 +895,7 @@ class TransactRequest(_message.Message):
     FUNCTION_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
+    IS_CLEANUP_FIELD_NUMBER: _ClassVar[int]
     IS_FUTURE_FIELD_NUMBER: _ClassVar[int]
     KEEP_OPEN_FIELD_NUMBER: _ClassVar[int]
     LATE_RESULT_FIELD_NUMBER: _ClassVar[int]
@@ -922,6 +923,7 @@ class TransactRequest(_message.Message):
     from_node: str
     function: Function
     hand_on: Mark
+    is_cleanup: bool
     is_future: bool
     isolation: Isolation
     keep_open: bool
@@ -938,7 +940,7 @@ class TransactRequest(_message.Message):
     view: View
     wants_id: bool
     wants_limits: bool
-    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ..., side_commits: _Optional[_Union[SideCommits, _Mapping]] = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ..., side_commits: _Optional[_Union[SideCommits, _Mapping]] = ..., is_cleanup: bool = ...) -> None: ...
 
 class TransactResponse(_message.Message):
     __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view", "warnings"]

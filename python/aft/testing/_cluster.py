@@ -335,6 +335,8 @@ class Cluster:
         self._ends: collections.deque[tuple[str, int]] = collections.deque()
         #: The names of the ids that have lost an outcome.
         self.forgotten: set[str] = set()
+        #: The ids that are so long that their names are hashes, by these names.
+        self.long_ids: dict[str, str] = {}
         #: The attempts that their clients have aborted.
         self.given_up: set[str] = set()
         #: Why a chain has ended and the fingerprint of that work, by the name of its aborted id.

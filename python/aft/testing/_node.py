@@ -9,7 +9,16 @@ from typing import TypeAlias
 from aft._protocol.flow import Reply, Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import SidecarUnavailable
-from aft.ids import checked_nonce, created_ms, name_of_attempt, name_of_id, new_id, scoped, successor
+from aft.ids import (
+    checked_nonce,
+    created_ms,
+    id_of_attempt,
+    name_of_attempt,
+    name_of_id,
+    new_id,
+    scoped,
+    successor,
+)
 from aft.policy import Level
 from aft.results import Outcome
 from aft.testing import _limits as limits
@@ -175,6 +184,8 @@ class _Served:
                     self._cluster.end(earlier)
                     node.fenced.add(earlier)
                 view = View(self._cluster.now_ms(), id=self.reply.id, first=self._attempt)
+                if id_of_attempt(self._attempt) is None:
+                    self._cluster.long_ids[self._name] = view.id
                 view.run = Run(self._request.function)
                 if view.id in self._cluster.ways:
                     view.way, view.updated, view.last_steps = self._cluster.ways[view.id]
@@ -431,11 +442,25 @@ class _Served:
         is_final = not cluster.has_attempt(self._name) if view is None else view.moment is not None
         if (is_final or self._request.HasField("function")) and not self._request.keep_open:
             function = view.run.function if view else self._request.function
+            is_cleanup = self._request.is_cleanup or self._request.confirm
+            is_step = view is not None or self._request.HasField("function")
+            if is_step and self._outcome is Outcome.ABORTED and not is_cleanup:
+                self._turn_to_newest_try()
             tries.end(cluster, self._name, tries.aborted_by(function))
         if self._outcome is Outcome.COMMITTED:
             self._tell_commit()
         else:
             self.reply.state = v1.STATE_ABORTED
+
+    def _turn_to_newest_try(self) -> None:
+        """Go on under the successor in use, since a retry may have begun there."""
+        tried_id = id_of_attempt(self._attempt) or self._cluster.long_ids[self._name]
+        in_use = self._node.id_in_use(v1.Once(id=tried_id))
+        if in_use in self._cluster.ways:
+            self._cluster.ways[successor(in_use)] = self._cluster.ways[in_use]
+        self._attempt = name_of_id(in_use)
+        if self._outcome is Outcome.COMMITTED:
+            self.reply.id = in_use
 
     def _confirm(self) -> None:
         """Answer whether the reasons of a failure stand."""

@@ -29,6 +29,7 @@ fn chains_fork_join_and_repeat_functions_under_faults() {
         "chains: function: joins branches that overlap",
         "chains: function: joins two runs of one step",
         "chains: function: finds the abort",
+        "chains: function: aborts after a newer try has begun",
         "chains: function: looks for a job that has moved",
         "chains: report: agrees in a later try",
         "chains: sale: commits in a chain",

@@ -111,8 +111,8 @@ impl Transaction {
         self.0.keeps_open.store(true, SeqCst);
     }
 
-    /// Ends the transaction without effect, and its work does not run again. In a named step or after tokens, no token of this try
-    /// can commit afterwards. If a duplicate has committed first, the error is [`ErrorCode::AlreadyCommitted`].
+    /// Ends the transaction without effect, and its work does not run again. In a named step or after tokens, no attempt of the
+    /// id that has begun before can commit afterwards. If a duplicate has committed first, the error is [`ErrorCode::AlreadyCommitted`].
     ///
     /// Above read-atomic, [`Client::run_once`] and [`Client::finish`] first check the reads, and run the work again if one is outdated.
     pub async fn abort(&self) -> Result<(), Error> {

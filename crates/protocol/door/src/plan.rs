@@ -43,6 +43,8 @@ pub(crate) struct Plan {
     pub(crate) is_fresh: bool,
     /// The request asks whether the reasons of a failure stand.
     pub(crate) confirms: bool,
+    /// The request aborts because the function has failed, and not because it has decided to.
+    pub(crate) is_cleanup: bool,
     /// For how long the client has held the beginning back.
     pub(crate) age: Duration,
     pub(crate) view: Option<Box<View>>,
@@ -283,6 +285,7 @@ impl Plan {
             wants_id: request.wants_id,
             is_fresh: request.fresh || needs_latest || is_fenced,
             confirms: request.confirm,
+            is_cleanup: request.is_cleanup || request.confirm,
             age: Duration::from_millis(request.age_ms.into()),
             view,
             resume,
@@ -367,10 +370,10 @@ impl Past {
         }
     }
 
-    /// Only a request that seals needs more than the function.
+    /// Only a request that seals, or that aborts the id, needs more than the function.
     pub(crate) fn for_request(&self, end: &End) -> Self {
         match end {
-            End::HandOn(Some(_)) => self.clone(),
+            End::HandOn(Some(_)) | End::Abort { keeps_open: false } => self.clone(),
             _ => {
                 Self { function: self.function.clone(), role: self.role.clone(), ..Self::default() }
             }
@@ -390,6 +393,9 @@ impl End {
         }
         if request.keep_open && !matches!(request.end, Some(Ending::Abort(_))) {
             return Err(invalid("request", "keep_open needs abort"));
+        }
+        if request.is_cleanup && !matches!(request.end, Some(Ending::Abort(_))) {
+            return Err(invalid("request", "is_cleanup needs abort"));
         }
         Ok(match request.end.take() {
             Some(Ending::Commit(commit)) => Self::Commit(Commit::of(commit, shared)?),

@@ -85,6 +85,16 @@ impl Node {
         moment.is_some_and(|moment| transactions.replication.may_lack_versions_at(moment, keys))
     }
 
+    /// When the moment of an attempt was, as [`Now::elapsed`]. `None` if the attempt reads the newest versions.
+    pub fn time_of_moment(&self, txn: &AttemptId) -> Option<Duration> {
+        Some(self.parts.transactions.attempts.get(txn)?.moment()?.elapsed)
+    }
+
+    /// Whether a log scan has ended that began at `time` or later, as [`Now::elapsed`].
+    pub fn has_read_log_since(&self, time: Duration) -> bool {
+        self.parts.transactions.replication.has_read_log_since(time)
+    }
+
     /// Whether an attempt has passed over a newer version because of its moment.
     pub fn has_passed_over(&self, txn: &AttemptId) -> bool {
         let attempt = self.parts.transactions.attempts.get(txn);

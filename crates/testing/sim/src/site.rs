@@ -655,7 +655,8 @@ impl World<'_> {
 fn answered_within(event: &Event) -> Duration {
     match event {
         Event::Commit { .. } | Event::Outcome { .. } | Event::Abort { .. } => OUTCOME_WITHIN,
-        Event::Token { asked: aft_node::TokenRequest::Abort(_), .. } => OUTCOME_WITHIN,
+        Event::Token { asked: aft_node::TokenRequest::Abort(_), .. }
+        | Event::Token { asked: aft_node::TokenRequest::LookUp(_), .. } => OUTCOME_WITHIN,
         _ => REQUEST_WITHIN,
     }
 }

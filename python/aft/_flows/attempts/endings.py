@@ -85,7 +85,8 @@ def abort(attempt: Attempt) -> Flow[None]:
     is_asked = attempt.options.is_retried and (yield from confirm(attempt, aborts=not attempt.first))
     if is_asked and (attempt.objection is not None or not attempt.first):
         attempt.phase = Phase.ABORTED
-        if isinstance(attempt.objection, AlreadyCommitted):
+        # The abort of a step returns only if it is final, and this one has not ended the chain.
+        if attempt.objection and (attempt.first or isinstance(attempt.objection, AlreadyCommitted)):
             raise attempt.objection
         return
     attempt.keeps_open = False

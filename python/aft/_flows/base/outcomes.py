@@ -309,4 +309,5 @@ def abort_quietly(
     if attempt and not (isinstance(why, needs_none) and why.id is not None and why.id == id):
         with contextlib.suppress(AftError):
             request = Request(attempt=attempt, abort=v1.Mark(), keep_open=keeps_open, function=function)
+            request.is_cleanup = True
             yield request, QUIET_ABORT_S

@@ -346,7 +346,7 @@ pub struct TransactRequest {
     #[prost(message, optional, tag = "25")]
     pub seal: ::core::option::Option<Seal>,
     /// With `abort`: only this run of a function ends, and its tokens serve another run. Otherwise the abort of a resumed
-    /// attempt makes ABORTED the outcome of the id.
+    /// attempt makes ABORTED the outcome of the id, or of its successor in use, so that no attempt commits that has begun before.
     #[prost(bool, tag = "26")]
     pub keep_open: bool,
     /// With `begin`, `resume` or `abort`: the attempt is a step of a chain. The abort of a first step then makes ABORTED the
@@ -356,6 +356,10 @@ pub struct TransactRequest {
     /// With `attempt`, in a step of a chain. Needs the feature `steps`.
     #[prost(message, optional, tag = "28")]
     pub side_commits: ::core::option::Option<SideCommits>,
+    /// With `abort`: the client only cleans up after a failure of the step, so a newer attempt under a successor of the id
+    /// continues. `confirm` implies this.
+    #[prost(bool, tag = "29")]
+    pub is_cleanup: bool,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
     pub end: ::core::option::Option<transact_request::End>,
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::ancestry::Ancestry;
 use super::lineage::{Lineage, Run};
 use super::role::{Kind, culprit, label};
-use super::{Function, notes, overlaps, read_commits};
+use super::{Function, late_commits, notes, overlaps, read_commits};
 use crate::additions::OUT_OF_RANGE;
 use crate::attempt::Verdict;
 use crate::failure::is_fault_of_program;
@@ -24,9 +24,14 @@ use aft_node::{Isolation, Lifetime, NewValue, Refusal, ValueSource};
 const LOSES_VERSIONS_FROM: Duration = Duration::from_secs(1);
 /// The most keys and steps in a note.
 const NAMES_MAX: usize = 1_000;
-/// No further way lets branches agree, so the user has to act.
-const DISAGREED_AGAIN: &str = "; an earlier try has failed in the same way. Branches cannot agree while their clients write what they \
-                               read, or commit hundreds of times during the chain: give that work a client of its own";
+/// The advice if branches have read different versions from before their moment.
+const MET_LATE_COMMIT: &str = "; a commit of another client was still on its way to the store. Run all steps again under the \
+                               same id: the retry waits for such commits, for up to 2 seconds";
+/// The advice if a branch has left the moment. No further way lets the branches agree, so the user has to act.
+const LEFT_MOMENT: &str = "; an earlier attempt has failed in the same way, and a branch had to read a newer version than the \
+                           others. If the clients of the steps write what the branches read, or commit hundreds of times \
+                           during the chain, give that work a client of its own. Fresh reads, increments and clocks that \
+                           differ can have the same effect";
 
 impl Function {
     /// Names the step that has caused a failure, and says so if no run with the same tokens can commit.
@@ -55,8 +60,10 @@ impl Function {
         if Kind::of(role) > Kind::Unnamed {
             failure.detail += &format!(" (in the reads of {})", label(role));
         }
-        if self.header.way == Way::AtMoment && has_reason(failure, Refusal::Fractured) {
-            failure.detail += DISAGREED_AGAIN;
+        if self.has_met_late_commit(failure) {
+            failure.detail += MET_LATE_COMMIT;
+        } else if self.header.way == Way::AtMoment && has_reason(failure, Refusal::Fractured) {
+            failure.detail += LEFT_MOMENT;
         }
         if reader.is_some() {
             failure.culprit = Some(culprit(role));
@@ -85,33 +92,81 @@ impl Function {
             fingerprint: self.header.fingerprint.clone(),
             ..AbortNote::default()
         };
-        notes::abort(task, self.header.stored_id(), note).await
+        notes::abort(task, self.header.stored_id(), note.about(&self.header.id)).await
     }
 
     /// Does what lets the next try of the transaction succeed, after a request has failed.
     pub(crate) async fn prepare_retry(&self, task: &Task, failure: &Failure) {
+        let note = self.note_for_retry(failure);
+        // The next try reads its versions so late that they would be collected.
+        let waits_long =
+            note.as_ref().is_some_and(|note| note.read_delay_ms >= late_commits::LONG_DELAY_MS);
         let beginning = self.header.beginning;
-        if let Ok(age) = task.consult(move |now, node| node.age_of(now, beginning)).await {
-            keep_versions_for_retry(task, age, failure).await;
+        if let Ok(age) = task.consult(move |now, node| node.age_of(now, beginning)).await
+            && (waits_long || has_lacked_version(age, failure))
+        {
+            keep_versions_for_retry(task, age).await;
         }
-        let Some(note) = self.other_way(failure).filter(|_| self.has_relatives()) else { return };
+        let Some(note) = note else { return };
         if task.caller.is_read_only() {
             return;
         }
         // Without the outcome, the next try only fails as this one did.
-        let _ = notes::abort(task, self.header.stored_id(), note).await;
+        let _ = notes::abort(task, self.header.stored_id(), note.about(&self.header.id)).await;
+    }
+
+    /// What the next try must do differently. Only the first step under a successor looks for a note, so a note uses the id up.
+    fn note_for_retry(&self, failure: &Failure) -> Option<AbortNote> {
+        if !self.chooses_way() {
+            return None;
+        }
+        let same_way = || self.has_met_late_commit(failure).then(|| self.same_way());
+        let note = self.other_way(failure).or_else(same_way)?;
+        let read_delay_ms = match has_reason(failure, Refusal::Fractured) {
+            true => late_commits::next_delay_ms(&self.header),
+            false => self.header.read_delay_ms,
+        };
+        Some(AbortNote { read_delay_ms, ..note })
+    }
+
+    /// Whether the sidecar chooses how the next try reads. A plan and Cloudburst know their branches, and choose by themselves.
+    fn chooses_way(&self) -> bool {
+        let is_owned = self.role.as_ref().is_some_and(|role| role.call > 0 || role.has_siblings);
+        self.has_relatives() && !is_owned && !self.lineage().runs.iter().any(Run::knows_siblings)
+    }
+
+    /// Whether the branches of this try have preferred the versions at the moment.
+    fn branches_have_moment(&self) -> bool {
+        let has_names = self.lineage().runs.iter().any(|run| run.kind() == Kind::Named);
+        let way = self.header.way;
+        let has_read_newest = way == Way::Newest || (has_names && way == Way::Usual);
+        !has_read_newest && self.isolation < Isolation::Serializable
+    }
+
+    /// Whether branches have disagreed because a commit from before their moment has arrived between their reads.
+    fn has_met_late_commit(&self, failure: &Failure) -> bool {
+        has_reason(failure, Refusal::Fractured)
+            && self.chooses_way()
+            && self.branches_have_moment()
+            && !self.header.has_several_moments
+            && late_commits::explain_disagreement(&self.lineage(), self.header.moment, &failure.key)
+    }
+
+    /// The note with which the next try reads as this one has.
+    fn same_way(&self) -> AbortNote {
+        let lineage = self.lineage();
+        AbortNote {
+            updated: lineage.updated_keys().to_vec(),
+            last_steps: lineage.last_steps().to_vec(),
+            ..self.header.way.into()
+        }
     }
 
     /// How the next try must choose its versions, if this one has failed because of its choice.
     ///
-    /// Versions at the moment let branches agree, but an update of a busy key then always meets a conflict. Only the first step
-    /// under a successor looks for a note, so the change of the way uses the id up.
+    /// Versions at the moment let branches agree, but an update of a busy key then always meets a conflict.
     fn other_way(&self, failure: &Failure) -> Option<AbortNote> {
         let lineage = self.lineage();
-        let is_owned = self.role.as_ref().is_some_and(|role| role.call > 0 || role.has_siblings);
-        if is_owned || lineage.runs.iter().any(Run::knows_siblings) {
-            return None;
-        }
         let way = self.header.way;
         // A scan could not keep to the moment on a later page.
         if has_reason(failure, Refusal::Collected) {
@@ -128,9 +183,7 @@ impl Function {
         {
             return Some(Way::WithoutSessions.into());
         }
-        let has_names = lineage.runs.iter().any(|run| run.kind() == Kind::Named);
-        let has_read_newest = way == Way::Newest || (has_names && way == Way::Usual);
-        let has_disagreed = has_reason(failure, Refusal::Fractured) && has_read_newest;
+        let has_disagreed = has_reason(failure, Refusal::Fractured) && !self.branches_have_moment();
         (has_disagreed && self.isolation < Isolation::Serializable).then(|| Way::AtMoment.into())
     }
 }
@@ -199,14 +252,15 @@ fn has_reason(failure: &Failure, why: fn(Key) -> Refusal) -> bool {
     failure.reason == why(Key::unknown()).label()
 }
 
-/// After a transaction in tokens has lacked an old version, makes the sidecars keep such versions for its next try.
-async fn keep_versions_for_retry(task: &Task, age: Duration, failure: &Failure) {
-    let has_lacked = has_reason(failure, Refusal::Collected)
+/// Whether a transaction of this age may have failed because an old version was collected.
+fn has_lacked_version(age: Duration, failure: &Failure) -> bool {
+    has_reason(failure, Refusal::Collected)
         || has_reason(failure, Refusal::NoConsistentVersion)
-        || (has_reason(failure, Refusal::Fractured) && age >= LOSES_VERSIONS_FROM);
-    if !has_lacked {
-        return;
-    }
+        || (has_reason(failure, Refusal::Fractured) && age >= LOSES_VERSIONS_FROM)
+}
+
+/// Makes the sidecars keep old versions for the next try of a transaction in tokens.
+async fn keep_versions_for_retry(task: &Task, age: Duration) {
     task.consult(move |now, node| node.keep_versions_for_retry(now, age)).await;
     // No node asks this one before it deletes versions. But after a commit of a stranger, all wait for a transaction's lifetime.
     let node = &task.shared.node;

@@ -14,7 +14,9 @@ use super::opening::{Header, Opened, Tokens, of_two_transactions};
 use super::overlaps::{self, Tolerated};
 use super::record::{Ended, Increments, Record};
 use super::role::Kind;
-use super::{flat, logged, own_commits, read_commits, reads, side_commits, staging, writes};
+use super::{
+    flat, late_commits, logged, own_commits, read_commits, reads, side_commits, staging, writes,
+};
 use crate::additions::{self, Addition};
 use crate::attempt::Attempt;
 use crate::failure::refused;
@@ -316,6 +318,11 @@ impl Function {
         let beside = self.keys_beside(task, plan).await;
         let ends_moment = (plan.is_fresh && lists) || plan.has_late_session() || beside.is_none();
         newest.extend(beside.into_iter().flatten());
+        let delay_ms = self.header.read_delay_ms;
+        let reads_at_moment = !ends_moment && (lists || !read.is_empty());
+        if delay_ms > 0 && reads_at_moment {
+            late_commits::wait(task, txn, delay_ms).await;
+        }
         let txn = txn.clone();
         let read = (!lists).then_some(read);
         let known = task.consult(move |_, node| {

@@ -9,10 +9,12 @@
 //!   tells which are parallel. `reads`, with `read_commits`, and `writes` make one state of them.
 //! - **The rules of a join.** `overlaps` finds lost updates and duplicates, and `cycles` finds answers that no order explains.
 //! - **The attempt.** `function` is what the door remembers of it, and `role` is its name. `own_commits` keeps the promise of
-//!   sessions, with `side_commits`. `failures` prepares the next try, which reads the `notes`.
+//!   sessions, with `side_commits`. `failures` prepares the next try, which reads the `notes` and may wait for
+//!   `late_commits`. `aborts` ends all tries for a step that gives up.
 //! - **Out.** `record` makes the record of the run, with `contents`. `sealing` makes the token, and `layout` makes it fit.
 //! - **Older releases.** `flat` serves sidecars of 0.6.0, and `older_clients` serves programs that know no tokens.
 
+mod aborts;
 mod ancestry;
 mod contents;
 mod cycles;
@@ -20,6 +22,7 @@ mod envelope;
 mod failures;
 mod flat;
 mod function;
+mod late_commits;
 mod layout;
 mod lineage;
 mod loading;
@@ -41,8 +44,9 @@ mod writes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub(crate) use aborts::abort_by_step;
 pub(crate) use function::Function;
-pub(crate) use notes::{abort_by_step, why_aborted};
+pub(crate) use notes::why_aborted;
 pub(crate) use older_clients::send_retry_to_nodes;
 pub(crate) use opening::{Header, Opened, Tokens};
 pub(crate) use overlaps::FAULTS_OF_PROGRAM;

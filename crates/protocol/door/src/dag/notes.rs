@@ -3,20 +3,29 @@
 use prost::Message;
 
 use super::Header;
-use super::role::{Kind, culprit, label};
 use super::staging::read_own_keys;
 use crate::attempt::{Verdict, verdict};
-use crate::failure::{mismatch, refused};
+use crate::failure::mismatch;
+use crate::plan::name_of;
 use crate::records::{AbortNote, Way};
 use crate::task::Task;
+use aft_api::ids;
 use aft_api::reserved::TOKENS;
-use aft_api::v1::{self, Failure};
+use aft_api::v1::Failure;
 use aft_core::{Key, TransactionId};
-use aft_node::{Event, Lifetime, NewValue, Refusal, TokenRequest};
+use aft_node::{Event, Lifetime, NewValue, TokenRequest};
 
 impl From<Way> for AbortNote {
     fn from(next_way: Way) -> Self {
         Self { next_way: next_way.into(), ..Self::default() }
+    }
+}
+
+impl AbortNote {
+    /// Adds the text of the aborted id, unless the id's name spells it.
+    pub(super) fn about(self, id: &str) -> Self {
+        let is_spelled = name_of(id).is_ok_and(|name| ids::unescaped(name.as_str()) == id);
+        Self { long_id: if is_spelled { String::new() } else { id.to_owned() }, ..self }
     }
 }
 
@@ -52,20 +61,6 @@ async fn store(task: &Task, id: &TransactionId, note: Vec<u8>) -> Result<(), Fai
     }
     let lifetime = Lifetime::For(task.shared.node.lifetime_max);
     task.put(None, vec![(key_of(id)?, NewValue { value: note.into(), lifetime })]).await.map(drop)
-}
-
-/// Aborts an id because one of its steps has given up.
-pub(crate) async fn abort_by_step(
-    task: &Task,
-    id: TransactionId,
-    role: Option<&v1::Function>,
-) -> Result<Verdict, Failure> {
-    let failure = (Kind::of(role) == Kind::Named).then(|| Failure {
-        detail: format!("{} has aborted the transaction; nothing took effect", label(role)),
-        culprit: Some(culprit(role)),
-        ..refused(&Refusal::SettledAborted)
-    });
-    abort(task, id, AbortNote { failure, ..AbortNote::default() }).await
 }
 
 pub(super) async fn read(task: &Task, id: &TransactionId) -> Option<AbortNote> {

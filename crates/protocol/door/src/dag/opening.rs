@@ -44,9 +44,15 @@ pub(crate) struct Header {
     /// The fingerprint with which the first function has begun.
     pub(crate) fingerprint: Bytes,
     pub(super) moment: Timestamp,
+    /// Whether the joined branches have ended with different moments. `moment` is then the latest one.
+    pub(super) has_several_moments: bool,
     pub(super) way: Way,
+    /// The reads at the moment wait until this long after it, for [late commits](super::late_commits).
+    pub(super) read_delay_ms: u32,
     /// Whether an earlier function has passed over a newer version because of the moment.
     pub(super) has_passed_over: bool,
+    /// Whether a caller without an owner has taken the token of an owner. It cannot derive that owner's successors of the id.
+    pub(super) is_of_other_owner: bool,
 }
 
 /// The contents of the tokens of a request.
@@ -167,8 +173,11 @@ impl Header {
             remember: Duration::from_millis(sealed.remember_ms),
             fingerprint: sealed.fingerprint.clone(),
             moment: after_beginning(sealed.moment_ns),
+            has_several_moments: false,
             way: if sealed.prefers_newest { Way::Newest } else { sealed.way() },
+            read_delay_ms: sealed.read_delay_ms,
             has_passed_over: sealed.has_passed_over,
+            is_of_other_owner: caller.owner().is_none() && !sealed.stored_attempt.is_empty(),
         })
     }
 
@@ -195,6 +204,7 @@ impl Opened {
 
     fn add_header(&mut self, task: &Task, envelope: &Envelope, further: &Header) {
         let Self { header, demands, .. } = self;
+        header.has_several_moments |= header.moment != further.moment;
         header.moment = header.moment.max(further.moment);
         header.has_passed_over |= further.has_passed_over;
         demands.isolation = demands.isolation.max(envelope.isolation);

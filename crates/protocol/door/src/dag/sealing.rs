@@ -115,8 +115,11 @@ pub(crate) async fn seal(
             remember: plan.once.remember,
             fingerprint: plan.once.fingerprint.clone(),
             moment: now,
+            has_several_moments: false,
             way,
+            read_delay_ms: note.read_delay_ms,
             has_passed_over: false,
+            is_of_other_owner: false,
         },
     };
     let demands = demands_of(plan, function, &packed);
@@ -218,7 +221,7 @@ fn later_header(
 }
 
 /// The id under which an attempt has begun. If that is a successor, also the aborted id before it.
-fn id_in_use(plan: &Plan, attempt: &Attempt) -> (String, Option<TransactionId>) {
+pub(super) fn id_in_use(plan: &Plan, attempt: &Attempt) -> (String, Option<TransactionId>) {
     let given = plan.past.once.as_ref().unwrap_or(&plan.once).id.clone();
     let mut aborted = None;
     for id in std::iter::successors(given, |id| Some(ids::successor(id))).take(SUCCESSORS_MAX) {
@@ -268,6 +271,7 @@ fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Seal
         history: beginning.history,
         prefers_newest: header.way == Way::Newest,
         way: header.way.into(),
+        read_delay_ms: header.read_delay_ms,
         fingerprint: header.fingerprint.clone(),
         has_passed_over: header.has_passed_over,
         reads_fresh: demands.reads_fresh,

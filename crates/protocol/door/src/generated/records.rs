@@ -243,6 +243,9 @@ pub struct Sealed {
     /// That of the first function. Another try of the id may commit other work.
     #[prost(bytes = "bytes", tag = "14")]
     pub fingerprint: ::prost::bytes::Bytes,
+    /// As in AbortNote.
+    #[prost(uint32, tag = "15")]
+    pub read_delay_ms: u32,
 }
 /// Runs that wait in the store together. The fields are those of Sealed.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -346,6 +349,12 @@ pub struct AbortNote {
     /// The fingerprint of the work that has met the failure. Other work under the same id hears only of the abort.
     #[prost(bytes = "bytes", tag = "5")]
     pub fingerprint: ::prost::bytes::Bytes,
+    /// The reads at the moment of the next try wait until this long after the moment, for commits that were in flight then.
+    #[prost(uint32, tag = "6")]
+    pub read_delay_ms: u32,
+    /// The aborted id, if it is so long that its name is a hash. A step that aborts later derives the successors from it.
+    #[prost(string, tag = "7")]
+    pub long_id: ::prost::alloc::string::String,
 }
 /// An attempt id. The usual one, a UUID with a nonce, is packed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

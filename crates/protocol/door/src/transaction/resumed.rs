@@ -154,8 +154,13 @@ impl Request<'_> {
         }
         let mut verdict = self.task.abort(attempt).await?;
         if !keeps_open && self.may_have_tokens(attempt) && matches!(verdict, Verdict::Aborted(_)) {
-            let id = attempt.stored.transaction_id();
-            verdict = Box::pin(dag::abort_by_step(&self.task, id, self.plan.role())).await?;
+            let aborting =
+                dag::abort_by_step(&self.task, self.plan, attempt, self.function.as_deref());
+            let (successor, of_id) = Box::pin(aborting).await?;
+            if let Some(successor) = successor {
+                self.reply.id = successor;
+            }
+            verdict = of_id;
         }
         match verdict {
             Verdict::Committed(token) => {

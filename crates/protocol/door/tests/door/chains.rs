@@ -6,6 +6,7 @@ use std::time::Duration;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Isolation, State, TransactRequest, TransactResponse, step::Step};
 use aft_door::{Caller, Rights};
+use aft_node::StoreRequest;
 
 use crate::additions::{reason, value};
 use crate::driver::{Driver, alone, begin, commit, get, put};
@@ -172,5 +173,121 @@ fn a_step_that_fails_after_its_hand_over_or_a_restart_leaves_the_tokens_good() {
         abort.set_isolation(Isolation::UpdateAtomic);
         assert_ne!(reason(&driver.ask(1, abort)), "request");
         assert_eq!(driver.ask(1, last(&tokens)).error, None, "{has_restarted} {confirm}");
+    }
+}
+
+/// Begins a later step, and leaves it running.
+fn enter(driver: &mut Driver, tokens: &[String]) -> TransactResponse {
+    let step = sealing("cancel", resuming(tokens, put(["cancelled"])));
+    driver.ask(1, TransactRequest { end: None, seal: None, ..step })
+}
+
+fn aborting(running: &TransactResponse) -> TransactRequest {
+    TransactRequest {
+        attempt: running.attempt.clone(),
+        function: Some(v1::Function { name: "cancel".into(), ..Default::default() }),
+        end: Some(End::Abort(v1::Mark {})),
+        ..TransactRequest::default()
+    }
+}
+
+/// A running step whose try another step has aborted, and the token of the retry.
+fn straggler_and_retry(driver: &mut Driver, id: &str) -> (TransactResponse, [String; 1]) {
+    let tokens = token_of(driver.ask(1, first(id, "reserve", put(["order"]))));
+    let straggler = enter(driver, &tokens);
+    let sibling = enter(driver, &tokens);
+    assert_eq!(driver.ask(1, aborting(&sibling)).state(), State::Aborted);
+    (straggler, token_of(driver.ask(1, first(id, "reserve", put(["order"])))))
+}
+
+#[test]
+fn an_abort_in_an_earlier_try_ends_the_retry_also_after_a_restart() {
+    let long = "long".repeat(40);
+    for (id, has_restarted) in [("order/17", false), ("order/17", true), (&long, true)] {
+        let mut driver = child();
+        let (straggler, retry) = straggler_and_retry(&mut driver, id);
+        if has_restarted {
+            driver = driver.beside();
+        }
+        let aborted = driver.ask(1, aborting(&straggler));
+        assert_eq!((reason(&aborted), aborted.state()), ("", State::Aborted));
+        assert_eq!(reason(&driver.beside().ask(1, last(&retry))), "settled_aborted");
+        let later = token_of(driver.ask(1, first(id, "reserve", put(["order"]))));
+        assert_eq!(driver.ask(1, last(&later)).state(), State::Committed);
+    }
+}
+
+#[test]
+fn an_abort_that_cannot_find_the_retry_reports_no_success() {
+    let mut driver = child();
+    let id = "long".repeat(40);
+    let tokens = token_of(driver.ask(1, first(&id, "reserve", put(["order"]))));
+    let straggler = enter(&mut driver, &tokens);
+    // A question for the outcome aborts the id without a note.
+    let once = Some(v1::Once { id, ..Default::default() });
+    let end = Some(End::Outcome(v1::Outcome::default()));
+    let question = TransactRequest { once, end, ..TransactRequest::default() };
+    assert_eq!(driver.beside().ask(1, question).state(), State::Aborted);
+    let refused = driver.beside().ask(1, aborting(&straggler));
+    assert_eq!((reason(&refused), refused.state()), ("successors", State::None));
+}
+
+#[test]
+fn the_cleanup_of_an_earlier_try_leaves_the_retry_alone() {
+    for (is_cleanup, confirm) in [(true, false), (false, true)] {
+        let mut driver = child();
+        let (straggler, retry) = straggler_and_retry(&mut driver, "order");
+        driver.ask(1, TransactRequest { is_cleanup, confirm, ..aborting(&straggler) });
+        assert_eq!(driver.ask(1, last(&retry)).state(), State::Committed);
+    }
+}
+
+/// One try of two branches. A distant writer sends a commit just before the first step. That commit reaches the store after
+/// `late`, and at the latest between the branches.
+fn try_beside_commit_in_flight(
+    [reader, writer]: &mut [Driver; 2],
+    has_names: bool,
+    late: Duration,
+) -> TransactResponse {
+    let name = |name: &'static str| if has_names { name } else { "" };
+    writer.elapsed = reader.elapsed;
+    let write = writer.send(1, alone(put(["orders", "total"])));
+    while !writer.in_flight.iter().any(|(_, it)| matches!(it, StoreRequest::Commit(..))) {
+        writer.round();
+    }
+    reader.elapsed = writer.elapsed + Duration::from_millis(1);
+    let arrives_at = reader.elapsed + late;
+    let tokens = token_of(reader.ask(1, first("report", name("begin"), put(["report"]))));
+    let counting = reader.send(1, sealing(name("count"), resuming(&tokens, get(["orders"]))));
+    while !reader.responses.contains_key(&counting) && reader.elapsed < arrives_at {
+        reader.round();
+    }
+    assert_eq!(writer.response(write).error, None);
+    let counted = token_of(reader.response(counting));
+    let summed = token_of(reader.ask(1, sealing(name("sum"), resuming(&tokens, get(["total"])))));
+    reader.ask(1, last(&[counted, summed].concat()))
+}
+
+#[test]
+fn branches_agree_within_three_tries_beside_commits_in_flight() {
+    for has_names in [true, false] {
+        for (late_ms, tries) in [(30, 2), (1_900, 3)] {
+            let reader = child();
+            let writer = reader.beside();
+            let mut nodes = [reader, writer];
+            nodes[1].ask(1, alone(put(["orders", "total"])));
+            nodes[0].elapsed = nodes[1].elapsed + Duration::from_secs(1);
+            let late = Duration::from_millis(late_ms);
+            for number in 1..tries {
+                let failure =
+                    try_beside_commit_in_flight(&mut nodes, has_names, late).error.unwrap();
+                assert_eq!(failure.reason, "fractured");
+                let has_moment = number > 1 || !has_names;
+                assert_eq!(failure.detail.contains("on its way to the store"), has_moment);
+                assert!(!failure.detail.contains("a client of its own"), "{}", failure.detail);
+            }
+            let joined = try_beside_commit_in_flight(&mut nodes, has_names, late);
+            assert_eq!(joined.error, None, "{has_names} {late_ms}");
+        }
     }
 }

@@ -43,6 +43,9 @@ pub enum TokenRequest {
     /// Makes ABORTED the outcome of an id, although attempts of it may run: they may be siblings of the one that has failed. The
     /// reply has the form of the reply to a commit.
     Abort(TransactionId),
+    /// Looks for the outcome of an id, and leaves an id without one open. The reply is then undecided, with
+    /// [`Refusal::Superseded`]. Unlike a client's question for an outcome, this probes no other node.
+    LookUp(TransactionId),
 }
 
 impl Transactions {
@@ -79,6 +82,13 @@ impl Transactions {
                 match self.attempts.outcomes.decided(&id).is_some() || self.is_too_old(turn, &id) {
                     true => self.commit_again(turn, asked, &question),
                     false => self.settle_now(turn, question, SettleReason::Request(asked)),
+                }
+            }
+            TokenRequest::LookUp(id) => {
+                let question = AttemptId::question(&id, true);
+                match self.attempts.outcomes.decided(&id) {
+                    Some(_) => self.commit_again(turn, asked, &question),
+                    None => self.look_up(turn, asked, question),
                 }
             }
         }

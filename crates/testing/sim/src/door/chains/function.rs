@@ -1,12 +1,15 @@
 //! One run of a function of a chain, on any node.
 
+use std::time::Duration;
+
 use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Begin, Commit, Isolation, Mark, Resume, Seal, State, TransactRequest};
 
 use super::Platform;
 use super::record::{
-    ACCOUNT, REVENUE, Run, SOLD, STOCK, SUPPLY, TWINS, mark_of, pair_of, sum_of, tally_of,
+    ACCOUNT, FAILING_STRAGGLER, REVENUE, Run, SOLD, STOCK, SUPPLY, TWINS, mark_of, pair_of, sum_of,
+    tally_of,
 };
 use crate::door::line::Line;
 use crate::door::record::Exchange;
@@ -15,6 +18,8 @@ use crate::door::requests::{get, put, with_steps};
 /// The shortest token that a door makes. A long mark does not fit, and waits in the store.
 const SHORT_TOKEN_CHARS: u32 = 1_000;
 const LONG_MARK_BYTES: usize = 900;
+/// A straggler waits this long for a newer try.
+const STRAGGLES_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Role {
@@ -27,6 +32,10 @@ pub(super) enum Role {
     Last {
         also: Vec<usize>,
     },
+    /// It hangs until a newer try has begun. Then it aborts on purpose, or cleans up after a failure.
+    Straggler {
+        is_cleanup: bool,
+    },
 }
 
 impl Role {
@@ -35,6 +44,8 @@ impl Role {
             Self::First => "first".to_owned(),
             Self::Middle { depth, branch } => format!("middle/{depth}/{branch}"),
             Self::Last { .. } => "last".to_owned(),
+            Self::Straggler { is_cleanup: true } => FAILING_STRAGGLER.to_owned(),
+            Self::Straggler { is_cleanup: false } => "cancelling straggler".to_owned(),
         }
     }
 }
@@ -125,6 +136,34 @@ impl Function {
             let attempt = running.attempt.clone();
             self.fail(TransactRequest { attempt, ..with_steps([]) }, false).await;
         }
+    }
+
+    /// Acts as a run that aborts only when a try under a successor of its id has begun. Otherwise it leaves the chain open.
+    pub(super) async fn straggle(self) {
+        let entered = self.send(self.entry()).await;
+        let Some(running) = entered.success().filter(|reply| reply.state() == State::Running)
+        else {
+            return;
+        };
+        let until = self.line.now() + STRAGGLES_FOR;
+        while !self.is_overtaken() && self.line.now() < until {
+            self.line.pause(5..40).await;
+        }
+        let is_cleanup = self.role == Role::Straggler { is_cleanup: true };
+        let request =
+            TransactRequest { attempt: running.attempt.clone(), is_cleanup, ..with_steps([]) };
+        self.fail(request, !self.is_overtaken()).await;
+    }
+
+    fn is_overtaken(&self) -> bool {
+        self.line.record(|record| {
+            let all = &record.chains;
+            let mut later =
+                all.runs_of(self.chain).filter(|run| all.runs[*run].first > self.number);
+            later.any(|run| {
+                all.runs[run].token().is_some() && all.id_of(run) != all.id_of(self.number)
+            })
+        })
     }
 
     fn result(&self, last: &Exchange) -> (Option<usize>, State) {

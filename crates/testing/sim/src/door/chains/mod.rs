@@ -32,6 +32,8 @@ const CHAINS: usize = 2;
 const BUYERS: usize = 2;
 /// How often a platform tries a chain, and a function within a try.
 const TRIES: usize = 3;
+/// How often each probe runs. Few of them meet a commit in flight in two tries in a row.
+const PROBES: usize = 6;
 /// The commits of the writer beside the chains.
 const CHANGES: usize = 25;
 /// A platform begins no further try after this time.
@@ -77,12 +79,11 @@ async fn sell(line: Line) {
 async fn probe(line: Line) {
     line.pause(0..1_500).await;
     let may_scan = limits(&line).await.scans;
-    for number in 0..TRIES {
+    for number in 0..PROBES {
         Probe::new(&line, format!("job.{number}"), may_scan).look_for_job().await;
-        if Probe::new(&line, format!("report.{number}"), may_scan).report().await.is_some() {
-            return;
+        if Probe::new(&line, format!("report.{number}"), may_scan).report().await.is_none() {
+            line.pause(0..800).await;
         }
-        line.pause(0..800).await;
     }
 }
 
@@ -165,6 +166,10 @@ impl Platform {
     /// Returns the run that has learned of the commit.
     async fn try_chain(&self) -> Option<usize> {
         let mut last = vec![self.deliver(Role::First, Vec::new()).await?];
+        if self.line.chance(50) {
+            let role = Role::Straggler { is_cleanup: self.line.chance(40) };
+            self.line.spawn(Function::new(self, role, last.clone(), false).straggle());
+        }
         let depths = self.line.rng().usize(1..4);
         for depth in 0..depths {
             let width = if self.line.chance(50) { 1 } else { self.line.rng().usize(2..4) };

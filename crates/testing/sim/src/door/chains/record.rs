@@ -23,6 +23,8 @@ pub(crate) const SUPPLY: usize = 4;
 pub(crate) const JOB_STATES: [&str; 3] = ["new", "running", "done"];
 /// Branches must agree within this number of tries.
 pub(crate) const REPORT_TRIES: usize = 3;
+/// The name of the step that cleans up after a failure, when a newer try has begun.
+pub(crate) const FAILING_STRAGGLER: &str = "failing straggler";
 
 #[derive(Debug, Default)]
 pub(crate) struct Chains {
@@ -47,6 +49,8 @@ pub(crate) struct Report {
     /// The beginning of the first try.
     pub(crate) began: Duration,
     pub(crate) tries: usize,
+    /// The longest time that one of the writer's commits has taken so far.
+    pub(crate) slowest_order: Duration,
     pub(crate) counted: Exchange,
     pub(crate) listed: Exchange,
     pub(crate) joined: Exchange,
@@ -105,6 +109,12 @@ impl Chains {
     /// The id of a run's try: that of the chain, or a successor.
     pub(crate) fn id_of(&self, run: usize) -> Option<&str> {
         Some(&self.runs[self.runs[run].first].exchanges.first()?.response()?.id)
+    }
+
+    /// Whether the first function of a run's try had its answer before this time.
+    pub(crate) fn has_begun_before(&self, run: usize, time: Duration) -> bool {
+        let beginning = self.runs[self.runs[run].first].exchanges.first();
+        beginning.is_some_and(|it| it.success().is_some() && it.ended() < time)
     }
 
     pub(crate) fn precedes(&self, earlier: usize, later: usize) -> bool {

@@ -63,6 +63,9 @@ pub(super) struct Transact {
     seal: Option<Seal>,
     #[serde(default)]
     keep_open: bool,
+    /// With `abort`: the step has failed, and a newer attempt of its chain continues
+    #[serde(default)]
+    is_cleanup: bool,
     function: Option<Function>,
     side_commits: Option<SideCommits>,
     #[serde(default)]
@@ -407,6 +410,7 @@ impl TryFrom<Transact> for TransactRequest {
             function: asked.function.map(v1::Function::from),
             seal: asked.seal.map(|Seal { chars_max, insists }| v1::Seal { chars_max, insists }),
             keep_open: asked.keep_open,
+            is_cleanup: asked.is_cleanup,
             side_commits: asked.side_commits.map(SideCommits::into_message).transpose()?,
         })
     }

@@ -12,7 +12,9 @@ use aft_api::v1::{Entry, Isolation, State};
 
 use super::{Judge, committed_by};
 use crate::Counts;
-use crate::door::chains::record::{ACCOUNT, Chain, Chains, Run, TWINS, mark_of, sum_of};
+use crate::door::chains::record::{
+    ACCOUNT, Chain, Chains, REPORT_TRIES, Run, TWINS, mark_of, sum_of,
+};
 use crate::door::record::{Exchange, Record, number_in};
 
 const ATOMIC: &str = "no fractured reads across functions";
@@ -195,6 +197,9 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
         let has_failed = |why: &str| run.exchanges.iter().any(|exchange| exchange.reason() == why);
         let keeps_open =
             |it: &Exchange| matches!(it.request.end, Some(End::Abort(_))) && it.request.keep_open;
+        let has_aborted = |it: &Exchange| {
+            it.success().is_some() && it.state() == State::Aborted && !keeps_open(it)
+        };
         let chain = &all.chains[run.chain];
         let has_sold = chain.sells && run.commit().is_some();
         let is_later = !run.earlier.is_empty();
@@ -207,6 +212,10 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
             (has_failed("parallel_writes"), "function: joins branches that overlap"),
             (has_failed("duplicate_step"), "function: joins two runs of one step"),
             (has_failed("settled_aborted"), "function: finds the abort"),
+            (
+                run.name.ends_with("straggler") && run.exchanges.iter().any(has_aborted),
+                "function: aborts after a newer try has begun",
+            ),
             (sites.collect::<BTreeSet<_>>().len() > 1, "chain: commits after several nodes"),
             (any(&|run| run.earlier.len() > 1), "chain: commits after a join"),
             (any(&|run| !run.also.is_empty()), "chain: commits with further tokens"),
@@ -245,6 +254,9 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
             (State::Committed, 1) => counts.note("report: agrees at once"),
             (State::Committed, _) => counts.note("report: agrees in a later try"),
             _ => {}
+        }
+        if report.joined.state() == State::Committed && report.tries == REPORT_TRIES {
+            counts.note("report: agrees after the long wait for commits in flight");
         }
     }
 }

@@ -8,8 +8,9 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{Isolation, State};
 
 use super::{Judge, entries};
+use crate::clock::EXACT_TO;
 use crate::door::chains::record::{
-    Chains, JOB_STATES, Lookup, REPORT_TRIES, Report, mark_of, pair_of, tally_of,
+    Chains, FAILING_STRAGGLER, JOB_STATES, Lookup, REPORT_TRIES, Report, mark_of, pair_of, tally_of,
 };
 use crate::door::record::{Exchange, number_in};
 
@@ -21,8 +22,10 @@ const AGREE: &str = "branches agree beside a busy writer";
 const AT_ONCE: Duration = Duration::from_millis(100);
 /// A probe has made its first writes within this time.
 const PREPARES_WITHIN: Duration = Duration::from_secs(6);
-/// A slower report may find the versions of its moment collected.
+/// A report that is slower, apart from its wait for commits in flight, may find the versions of its moment collected.
 const QUICK_REPORT: Duration = Duration::from_secs(1);
+/// The third try waits this long for commits that were in flight at its moment.
+const WAIT_FOR_COMMITS: Duration = Duration::from_secs(2);
 
 impl Judge<'_> {
     pub(super) fn rule(&mut self) {
@@ -32,6 +35,7 @@ impl Judge<'_> {
                 self.abort_is_final(number, commit);
                 self.named_branches(number);
             }
+            self.survives_cleanup(number);
         }
         // These faults take acknowledged commits away.
         let around = self.circumstances;
@@ -41,7 +45,7 @@ impl Judge<'_> {
         }
     }
 
-    /// An id that has committed was aborted by no step, also by none of another try.
+    /// No step has aborted the id that has committed. Nor has a step of an earlier try aborted on purpose after this try began.
     fn abort_is_final(&mut self, last: usize, commit: &Exchange) {
         let all = &self.record.chains;
         let chain = all.runs[last].chain;
@@ -51,12 +55,32 @@ impl Judge<'_> {
             let is_done = exchange.success().is_some_and(|reply| reply.state() == State::Aborted);
             aborts && is_done && !request.keep_open
         };
-        for run in all.runs_of(chain).filter(|run| all.id_of(*run) == all.id_of(last)) {
+        let ends_last = |run: usize, abort: &Exchange| {
+            let ends_newer_try =
+                !abort.request.is_cleanup && all.has_begun_before(last, abort.sent);
+            ends_newer_try || all.id_of(run) == all.id_of(last)
+        };
+        for run in all.runs_of(chain) {
             if let Some(abort) = all.runs[run].exchanges.iter().find(is_final)
+                && ends_last(run, abort)
                 && !self.may_lack_outcome(&all.chains[chain], abort.ended().max(commit.ended()))
             {
                 self.broken(BLOCK, format!("run {run} has aborted, and run {last} has committed"));
             }
+        }
+    }
+
+    /// The clean-up of a failed step ends no try under another id. The refusal of an aborted try names the step that has ended it.
+    fn survives_cleanup(&mut self, number: usize) {
+        let all = &self.record.chains;
+        let run = &all.runs[number];
+        let failures = run.exchanges.iter().filter_map(|it| it.response()?.error.as_ref());
+        let is_ended =
+            failures.filter_map(|it| it.culprit.as_ref()).any(|it| it.name == FAILING_STRAGGLER);
+        let mut stragglers =
+            all.runs_of(run.chain).filter(|it| all.runs[*it].name == FAILING_STRAGGLER);
+        if is_ended && !stragglers.any(|straggler| all.id_of(straggler) == all.id_of(number)) {
+            self.broken(BLOCK, format!("the clean-up of an earlier try has ended run {number}"));
         }
     }
 
@@ -119,16 +143,19 @@ impl Judge<'_> {
         }
     }
 
-    fn report(&mut self, Report { began, tries, counted, listed, joined }: &Report) {
+    fn report(&mut self, report: &Report) {
+        let Report { began, tries, slowest_order, counted, listed, joined } = report;
         // The last order has the number of all orders.
         let greatest = |read: &Exchange| {
             read.entries().filter_map(|entry| number_in(entry.value.as_deref()?)).max()
         };
         let numbers = [counted, listed].map(greatest);
         let what = format!("try {tries} of the report from {began:?} has seen {numbers:?}");
+        let waited = (counted.ended() - counted.sent).min(WAIT_FOR_COMMITS);
+        let is_quick = joined.ended() < *began + waited + QUICK_REPORT;
+        let are_orders_in_time = *slowest_order + EXACT_TO < WAIT_FOR_COMMITS;
         // A moment is a time, so the clocks must agree on which commits came before it.
-        let has_moment =
-            self.circumstances.has_exact_clocks && joined.ended() < *began + QUICK_REPORT;
+        let has_moment = self.circumstances.has_exact_clocks && is_quick && are_orders_in_time;
         let is_wrong = match joined.state() {
             State::Committed => is_complete(listed) && numbers[0] != numbers[1],
             _ => joined.reason() == "fractured" && *tries == REPORT_TRIES && has_moment,
