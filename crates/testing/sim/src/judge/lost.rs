@@ -65,7 +65,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
-    use aft_core::Isolation;
+    use aft_node::Isolation;
 
     use super::*;
     use crate::history::{Floor, OperationKind};
