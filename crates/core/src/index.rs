@@ -483,6 +483,34 @@ impl VersionIndex {
         max: usize,
         may_go: impl Fn(&Key, &Version) -> bool,
     ) -> Vec<(Key, Version)> {
+        self.drop_ended_if(before, max, |_, key, commit| may_go(key, &commit.version))
+    }
+
+    /// Like [`drop_ended`](Self::drop_ended), but only for [single-use](Key::is_single_use) keys whose commit is of no more use.
+    /// A transaction that read another key of that commit would otherwise find no version that fits.
+    pub fn drop_single_use(
+        &mut self,
+        before: Timestamp,
+        max: usize,
+        may_go: impl Fn(&Key, &Version) -> bool,
+    ) -> Vec<(Key, Version)> {
+        self.drop_ended_if(before, max, |index, key, commit| {
+            let has_expired = |key: &Key| {
+                key.is_single_use() && commit.end_of(key).is_some_and(|end| end < before)
+            };
+            let is_over = |key: &Key| has_expired(key) || !index.has_at(key, &commit.version);
+            has_expired(key)
+                && commit.keys.iter().all(|written| is_over(&written.key))
+                && may_go(key, &commit.version)
+        })
+    }
+
+    fn drop_ended_if(
+        &mut self,
+        before: Timestamp,
+        max: usize,
+        may_go: impl Fn(&Self, &Key, &Commit) -> bool,
+    ) -> Vec<(Key, Version)> {
         let from = self.ended_up_to.take().map_or(Bound::Unbounded, Bound::Excluded);
         let examined: Vec<_> = (self.ending.range((from, Bound::Unbounded)).take(max))
             .take_while(|(end, _)| *end < before)
@@ -498,7 +526,7 @@ impl VersionIndex {
                 self.ending.remove(&(end, key));
                 continue;
             };
-            if versions.len() == 1 && may_go(&key, &commit.version) {
+            if versions.len() == 1 && may_go(self, &key, commit) {
                 let version = commit.version.clone();
                 self.remove(&key);
                 dropped.push((key, version));

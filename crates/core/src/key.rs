@@ -5,6 +5,8 @@ use std::fmt;
 
 use arcstr::ArcStr;
 
+use super::reserved::TOKENS;
+
 /// The longest user key, in bytes.
 pub const KEY_BYTES_MAX: usize = 32 * 1024;
 /// Longer keys are cut to this number of characters in error messages.
@@ -12,6 +14,10 @@ const SHOWN_CHARACTERS_MAX: usize = 100;
 
 /// The door stores the results of transaction ids under this prefix.
 pub(crate) const RESULTS: &str = "_aft.results/";
+/// The beginning of the keys of futures with a lifetime.
+const EXPIRING_FUTURES: &str = "aft-future-";
+/// The beginnings of the keys of stages and of notes about aborted chains, below [`TOKENS`].
+const OF_CHAINS: [&str; 2] = ["staged/", "aborted/"];
 
 /// Why a text is not a valid key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +63,18 @@ impl Key {
     /// Whether Cloudburst's scheduler has made this key for a future: a UUID of version 8, whose third group is `8af7`.
     pub fn is_future(&self) -> bool {
         self.0.len() == 36 && self.0.get(13..19) == Some("-8af7-")
+    }
+
+    /// Whether this is the key of a future with a lifetime.
+    pub fn is_expiring_future(&self) -> bool {
+        self.0.starts_with(EXPIRING_FUTURES)
+    }
+
+    /// Whether the key belongs to one call or function: a future with a lifetime, a stage, or a note about an aborted chain.
+    /// All versions of such a key have the same lifetime, so when one has expired, no older one has a value.
+    pub fn is_single_use(&self) -> bool {
+        let below_tokens = self.0.strip_prefix(TOKENS).unwrap_or_default();
+        self.is_expiring_future() || OF_CHAINS.iter().any(|prefix| below_tokens.starts_with(prefix))
     }
 
     /// The key as it appears in error messages: a long key is cut.

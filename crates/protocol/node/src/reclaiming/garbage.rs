@@ -329,16 +329,19 @@ impl GarbageCollector {
     }
 
     /// Drops deleted and expired keys from the index when no transaction can need them. The next sweep deletes them from
-    /// the store. If other programs use the store, the keys stay: there may be an older foreign value, which counts as
-    /// deleted, too.
+    /// the store. If other programs use the store, only single-use keys go: any other key may have an older foreign value,
+    /// which counts as deleted, too.
     ///
     /// Keys may end as fast as they are written. So the next part follows soon if this one was large.
     pub(crate) fn drop_ended(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
         self.next_ended.take().into_iter().for_each(|timer| turn.timers.cancel(timer));
-        if self.config.plain_keys || self.config.mode().looks_up_each_read() {
+        if self.config.mode().looks_up_each_read() {
             return;
         }
-        let dropped = replication.drop_ended(turn.now, KEYS_AT_ONCE);
+        let dropped = match self.config.plain_keys {
+            true => replication.drop_single_use(turn.now, KEYS_AT_ONCE),
+            false => replication.drop_ended(turn.now, KEYS_AT_ONCE),
+        };
         self.counts.ended += dropped;
         if dropped >= KEYS_AT_ONCE as u64 / 2 {
             self.next_ended =

@@ -62,6 +62,24 @@ impl Replication {
         dropped.len() as u64
     }
 
+    /// Like [`Self::drop_ended`], for a store with plain keys. An old commit may bring such a key back, but only as expired.
+    pub(crate) fn drop_single_use(&mut self, now: Now, max: usize) -> u64 {
+        if !self.config.collects || self.clock_off(now).is_some() {
+            return 0;
+        }
+        // As in a sweep, a transaction that still runs has begun after this time, and so finds the key expired.
+        let before = self.config.superseded_before(self.ids_age_by(now));
+        let (unconfirmed, latest_versions) = (&self.unconfirmed_commits, &self.latest_versions);
+        let may_go = |key: &Key, version: &Version| {
+            unconfirmed.get(version).is_none() && !latest_versions.is_looked_up(key)
+        };
+        let dropped = self.index.drop_single_use(before, max, may_go);
+        for (key, version) in &dropped {
+            self.values.remove(key, version);
+        }
+        dropped.len() as u64
+    }
+
     /// The keys of a commit that the index may have dropped after a newer deletion. A session token or a retry can bring such a
     /// commit back, and the store has its values until the next sweep.
     pub(super) fn keys_maybe_dropped<'a>(&self, commit: &'a Commit) -> Vec<&'a Key> {
@@ -151,6 +169,22 @@ mod tests {
         assert!(replication.drop_ended(later, 9) > 0);
         replication.learn_confirmed(&mut turns.at(LATER_MS), &old);
         assert!(replication.lacks_latest_version(later.elapsed, &key("k")));
+    }
+
+    #[test]
+    fn beside_plain_keys_only_a_future_leaves_and_only_after_the_other_keys_of_its_commit() {
+        let mut turns = Turns::new();
+        let config = NodeConfig { collects: true, plain_keys: true, ..NodeConfig::default() };
+        let mut replication = Replication::new(Arc::new(config), &FixedState::with_seed(1));
+        let newer = commit(3, &["k"]);
+        replication.learn_confirmed(&mut turns.at(0), &deletion(1, "ordinary", &[]));
+        replication.learn_confirmed(&mut turns.at(0), &deletion(2, "aft-future-1-a", &["k"]));
+        replication.learn_confirmed(&mut turns.at(0), &newer);
+        let later = turns.at(86_400_000).now;
+        assert_eq!(replication.drop_single_use(later, 9), 0);
+        replication.drop_superseded(&key("k"), &newer, 9);
+        assert_eq!(replication.drop_single_use(later, 9), 1);
+        assert!(replication.index().is_new(&key("aft-future-1-a")));
     }
 
     #[test]
