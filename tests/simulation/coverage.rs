@@ -19,6 +19,16 @@ fn every_fault_of_anna_happens() {
 }
 
 #[test]
+fn logs_on_anna_are_retired_while_their_owners_run() {
+    let floors = [
+        ("anna: a log is retired", 10),
+        ("anna: a retired log is emptied", 5),
+        ("anna: the owner of a retired log was only slow", 5),
+    ];
+    assert_happen(&Options { nodes: 3, dag: true, ..on_anna() }, &[&floors]);
+}
+
+#[test]
 fn every_fault_of_the_object_stores_happens() {
     for (store, name, claims) in
         [(StoreKind::S3, "s3", &[][..]), (StoreKind::DynamoDb, "dynamodb", CLAIMS)]

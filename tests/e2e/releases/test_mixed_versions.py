@@ -15,6 +15,7 @@ from pathlib import Path
 import aft
 import pytest
 
+from anna import Reader, Server
 from children import SHARED, Stores, options_of
 from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, Served, until
@@ -22,6 +23,7 @@ from ports import free_port
 from redis_server import Redis
 from releases import RELEASES, ROOT, extract, start_program
 from restarts import PATIENCE_S, Load, Site, sites_on
+from retirement import EMPTIED, Sidecars
 
 OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
 
@@ -373,3 +375,29 @@ def test_a_named_step_notices_a_rollback(start, launch, way):
         with pytest.raises(aft.Unsupported):
             client.run_dag(order)
         assert client.get("balance") == b"100"
+
+
+def test_on_anna_an_old_sidecar_outlasts_a_pause_and_reads_what_retired_logs_had(launch):
+    def put(sidecar, key):
+        with aft.Client(sidecar.ipc, deadline=PATIENCE_S) as client:
+            client.run(lambda txn: txn.put(key, b"1"))
+
+    with contextlib.ExitStack() as stack:
+        server = Server()
+        stack.callback(server.kill)
+        sidecars = Sidecars(server, stack.enter_context(Reader(server.routing)), launch)
+        paused, ended, killed = (sidecars.start(program) for program in (OLD, OLD, NEW))
+        for key, sidecar in {"paused": paused, "ended": ended, "killed": killed}.items():
+            put(sidecar, key)
+        paused.pause()
+        assert ended.terminate() == 0
+        killed.kill()
+        staying = sidecars.start(NEW)
+        until(lambda: all(set(sidecars.seals(one)) == {EMPTIED} for one in (ended, killed)), 120)
+        paused.resume()
+        put(paused, "resumed")
+        keys = ["paused", "ended", "killed", "resumed"]
+        for reader in (paused, staying, sidecars.start(OLD), sidecars.start(NEW)):
+            with aft.Client(reader.ipc, deadline=PATIENCE_S) as client:
+                assert [client.get(key, fresh=True) for key in keys] == [b"1"] * len(keys)
+            assert reader.counter("aft_store_data_lost") == 0

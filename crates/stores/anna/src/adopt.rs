@@ -1,13 +1,13 @@
-//! Takes over the logs of other nodes that do not come back.
+//! Finds the nodes that do not come back, and takes over their logs.
 //!
 //! Every running node increments the counter in its lease object about once per second. At the end of each sweep, this
 //! node compares the counters of the other nodes with those at the end of its previous sweep. If a counter has not
-//! changed, one of the running nodes takes over the closed log buckets and closed tombstone buckets of that node. It
-//! copies the live entries into its own log and deletes the buckets.
+//! changed, or the node has shut down cleanly, one of the running nodes retires its logs (`retire.rs`).
 //!
-//! An unchanged counter does not prove that the node is dead: the node may only be slow. Therefore the last bucket of
-//! each log and of each tombstone list stays, because its owner may still write to that bucket. No guarantee depends on
-//! the counter.
+//! An unchanged counter does not prove that the node is dead: the node may only be slow, and an older release would not
+//! notice a retirement. So the log of such a release is only *adopted*: the live entries of its closed buckets are copied, and
+//! these buckets are deleted. The last bucket of the log and of its tombstones stays, because its owner may still write to that
+//! bucket. No guarantee depends on the counter.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -15,11 +15,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::compact::left_before;
+use super::listing::NodeListing;
+use super::log::Log;
 use super::names::LogName;
-use super::objects::{delete, read_max, string_set, write_max};
+use super::objects::{delete, read_max, write_max};
 use super::pack::DecodedOutcome;
 use super::paxos::{self, ConsensusState};
+use super::read::Extent;
 use super::recover::DeadLogContents;
+use super::retire::{self, Stage};
+use super::sweep::pass_over_damage;
 use super::{AnnaStore, entry, held, names, read};
 use aft_core::Commit;
 use aft_storage::{StorageError, Sweep};
@@ -33,6 +38,8 @@ pub(super) type Sightings = HashMap<String, Sighting>;
 pub(super) struct Sighting {
     /// Value of the counter in the node's lease object.
     claim: u64,
+    /// Number of the node's incarnations. A new one registers its log before it renews the lease.
+    incarnations: usize,
     /// Number of complete scans of the other nodes' logs that had ended by then.
     followed: u64,
 }
@@ -41,28 +48,76 @@ impl AnnaStore {
     /// Looks for nodes that are gone and takes over their logs. `sweep.share` selects the nodes for which this process
     /// is responsible.
     pub(super) async fn adopt(&self, sweep: &Sweep) -> Result<(), StorageError> {
-        let nodes = string_set(self.kv.get_newest(names::NODES).await?)?;
-        for node in nodes.iter().filter(|node| **node != self.log.name.node) {
-            let claim = read_max(&*self.kv, &names::lease(node)).await?;
-            let followed = self.followed.load(Ordering::Relaxed);
-            if self.has_stood_still(node, Sighting { claim, followed }) && sweep.share.has(node) {
-                let (logs, about) = read::logs_of(&*self.kv, node).await?;
-                for log in logs {
-                    self.adopt_log(&log, sweep).await?;
-                    self.take_over_tombstones(&log, true).await?;
-                }
-                for list in read::lists_without_logs(node, &about) {
-                    self.take_over_tombstones(&list, false).await?;
-                }
+        let mut nodes = self.proposer.catalog.directory.nodes(&*self.kv).await?;
+        nodes.retain(|listing| !listing.is_vacant());
+        self.sightings.lock().retain(|node, _| nodes.iter().any(|listing| listing.node == *node));
+        for listing in &nodes {
+            let is_silent = listing.node != self.name.node && self.is_silent(listing).await?;
+            if sweep.share.has(&listing.node) {
+                pass_over_damage(self.adopt_node(listing, is_silent, sweep).await)?;
             }
         }
         Ok(())
     }
 
+    /// Takes the next step for each log of a node. `is_silent` says whether the node has stopped renewing its lease.
+    async fn adopt_node(
+        &self,
+        listing: &NodeListing,
+        is_silent: bool,
+        sweep: &Sweep,
+    ) -> Result<(), StorageError> {
+        let (in_use, retired): (Vec<_>, Vec<_>) =
+            listing.logs.iter().partition(|extent| extent.stage == Stage::InUse);
+        let has_ended = |extent: &Extent| listing.ended.contains(&extent.log().incarnation);
+        // While a later incarnation runs, it takes over the earlier ones itself.
+        let is_gone = is_silent || in_use.iter().all(|extent| has_ended(extent));
+        for extent in in_use.iter().filter(|_| is_gone) {
+            let log = extent.log();
+            if has_ended(extent) || retire::is_permitted(&*self.kv, log).await? {
+                self.retire(log).await?;
+            } else {
+                self.adopt_log(log, sweep).await?;
+                self.take_over_tombstones(log, true).await?;
+            }
+        }
+        // The remaining steps need each replica, and the rest of the sweep should not wait for one.
+        if self.kv.silent_threads() > 0 {
+            return Ok(());
+        }
+        for log in retired.into_iter().map(Extent::log).filter(|log| !self.looks_after(log)) {
+            self.empty_retired(log, sweep).await?;
+        }
+        for list in listing.lists_without_logs.iter().filter(|_| is_gone) {
+            self.empty_list(list).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether this process still writes a log, or will take it over as that of a predecessor.
+    fn looks_after(&self, log: &LogName) -> bool {
+        *log == self.log().name || self.dead.lock().contains(log)
+    }
+
+    async fn is_silent(&self, listing: &NodeListing) -> Result<bool, StorageError> {
+        if !listing.has_log_in_use() {
+            return Ok(true);
+        }
+        let seen = Sighting {
+            claim: read_max(&*self.kv, &names::lease(&listing.node)).await?,
+            incarnations: listing.incarnations.len(),
+            followed: self.followed.load(Ordering::Relaxed),
+        };
+        Ok(self.has_stood_still(&listing.node, seen))
+    }
+
     /// Whether the lease of a node is unchanged, and this node has read that node's logs since it first saw this lease.
     fn has_stood_still(&self, node: &str, seen: Sighting) -> bool {
         let sightings = &mut *self.sightings.lock();
-        let first = sightings.get(node).filter(|first| seen.claim > 0 && first.claim == seen.claim);
+        let is_same = |first: &&Sighting| {
+            first.claim == seen.claim && first.incarnations == seen.incarnations
+        };
+        let first = sightings.get(node).filter(is_same);
         let Some(first) = first else {
             sightings.insert(node.to_owned(), seen);
             return false;
@@ -89,8 +144,9 @@ impl AnnaStore {
                 let mut contents =
                     DeadLogContents { is_adopted: true, ..DeadLogContents::default() };
                 self.resolve_bucket(read, &mut contents).await?;
+                let own = self.log();
                 self.copy_live_commits(&contents, u64::MAX).await?;
-                self.ensure_copies_count().await?;
+                self.ensure_copies_count(&own).await?;
                 expected = number + 1;
                 write_max(&*self.kv, &log.first(), expected).await?;
                 delete(&*self.kv, contents.objects_to_delete).await?;
@@ -100,10 +156,11 @@ impl AnnaStore {
         Ok(())
     }
 
-    /// Fails if a successor may have missed the copies that this incarnation has stored. Then their originals must stay.
-    pub(super) async fn ensure_copies_count(&self) -> Result<(), StorageError> {
-        if held::is_sealed(&*self.kv, &self.log.name).await? {
-            let why = format!("another sidecar has taken over the log {}", self.log.name);
+    /// Fails if a successor or a retirement may have missed the copies that this process has stored. Then their originals must
+    /// stay. `own` is the log that the process had before it made the first copy.
+    pub(super) async fn ensure_copies_count(&self, own: &Log) -> Result<(), StorageError> {
+        if held::is_sealed(&*self.kv, &own.name).await? {
+            let why = format!("another sidecar has taken over the log {}", own.name);
             return Err(StorageError::Unconfirmed(why));
         }
         Ok(())
@@ -119,8 +176,8 @@ impl AnnaStore {
         held: Option<Bytes>,
     ) -> Result<(), StorageError> {
         let writer = &commit.version.writer;
-        if held.is_some() || self.log.holder(writer).is_none() {
-            self.log.append_again(commit, held);
+        if held.is_some() || self.log().holder(writer).is_none() {
+            self.log().append_again(commit, held);
             return Ok(());
         }
         // The copy replaces an entry that may have the only outcome, so the copy must hold the outcome too.
@@ -133,7 +190,7 @@ impl AnnaStore {
         let found = DecodedOutcome::decode(&id, outcome.clone())?;
         // A commit that was collected in the meantime needs no entry.
         if found.commit().is_some_and(|left| !left.keys.is_empty()) {
-            self.log.append_again(commit, Some(outcome));
+            self.log().append_again(commit, Some(outcome));
         }
         Ok(())
     }

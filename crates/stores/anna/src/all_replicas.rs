@@ -9,6 +9,7 @@ use async_trait::async_trait;
 
 use super::AnnaStore;
 use super::kv::KeyValue;
+use super::log::Log;
 use super::read::{self, ReadBucket};
 use aft_storage::StorageError;
 use aft_wire::lattice::Lattice;
@@ -33,8 +34,12 @@ impl AnnaStore {
     }
 
     /// Reads a bucket of this incarnation's log. Only `None` needs all replicas, so compaction goes on beside a dead one.
-    pub(super) async fn own_bucket(&self, number: u64) -> Result<Option<ReadBucket>, StorageError> {
-        let chain = self.log.chain.view();
+    pub(super) async fn own_bucket(
+        &self,
+        log: &Log,
+        number: u64,
+    ) -> Result<Option<ReadBucket>, StorageError> {
+        let chain = log.chain.view();
         match read::bucket(&*self.kv, &chain, number).await? {
             None => read::bucket(&self.all_replicas(), &chain, number).await,
             found => Ok(found),

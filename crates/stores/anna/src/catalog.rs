@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::chain::Chain;
 use super::held::Source;
 use super::kv::KeyValue;
+use super::listing::{Directory, Listing};
 use super::log::READ_AHEAD;
 use super::names::LogName;
 use super::objects::read_max;
@@ -58,6 +59,7 @@ pub(super) struct Search {
 /// What this process has seen of the logs.
 #[derive(Default)]
 pub(super) struct Catalog {
+    pub(super) directory: Directory,
     logs: Mutex<BTreeMap<LogName, Known>>,
     tombstones: Mutex<BTreeMap<LogName, Made>>,
 }
@@ -84,7 +86,7 @@ struct Known {
 /// Where the buckets of all logs and of all tombstones are at one moment.
 #[derive(PartialEq)]
 struct Survey {
-    logs: Vec<Extent>,
+    listing: Listing,
     lists: Vec<List>,
 }
 
@@ -212,12 +214,12 @@ impl Catalog {
         if search.missing.is_empty() {
             return Ok(());
         }
-        let mut before = survey(kv).await?;
+        let mut before = survey(kv, &self.directory).await?;
         for _ in 0..PASSES {
-            self.follow(before.logs.iter());
+            self.follow(before.listing.logs.iter());
             let exists = |log: &LogName| before.lists.iter().any(|one| one.chain.name.log == *log);
             self.tombstones.lock().retain(|log, _| exists(log));
-            for extent in &before.logs {
+            for extent in &before.listing.logs {
                 self.search_log(kv, extent, search).await?;
             }
             for list in &before.lists {
@@ -226,7 +228,7 @@ impl Catalog {
             if search.missing.is_empty() {
                 return Ok(());
             }
-            let after = survey(kv).await?;
+            let after = survey(kv, &self.directory).await?;
             if std::mem::replace(&mut before, after) == before {
                 return Ok(());
             }
@@ -254,12 +256,13 @@ impl Catalog {
         kv: &dyn KeyValue,
         at: Timestamp,
     ) -> Result<Vec<FoundEntry>, StorageError> {
-        let mut before = read::logs(kv).await?;
+        let mut before = self.directory.logs(kv).await?;
         for _ in 0..PASSES {
-            self.follow(before.iter());
+            self.follow(before.logs.iter());
             let found =
-                try_join_all(before.iter().map(|log| self.entries_of_log(kv, log, at))).await?;
-            let after = read::logs(kv).await?;
+                try_join_all(before.logs.iter().map(|log| self.entries_of_log(kv, log, at)))
+                    .await?;
+            let after = self.directory.logs(kv).await?;
             if std::mem::replace(&mut before, after) == before {
                 return Ok(found.into_iter().flatten().collect());
             }
@@ -483,9 +486,11 @@ fn entries_with(read: ReadBucket, at: Timestamp) -> impl Iterator<Item = FoundEn
         .map(move |entry| FoundEntry { entry, source: source.clone() })
 }
 
-async fn survey(kv: &dyn KeyValue) -> Result<Survey, StorageError> {
-    let (logs, lists) = read::logs_and_lists(kv).await?;
-    Ok(Survey { logs, lists: try_join_all(lists.iter().map(|log| list_of(kv, log))).await? })
+async fn survey(kv: &dyn KeyValue, directory: &Directory) -> Result<Survey, StorageError> {
+    let nodes = directory.nodes(kv).await?;
+    let names: Vec<_> = nodes.iter().flat_map(|node| node.lists()).collect();
+    let lists = try_join_all(names.iter().map(|log| list_of(kv, log))).await?;
+    Ok(Survey { listing: Listing::of(&nodes), lists })
 }
 
 async fn list_of(kv: &dyn KeyValue, log: &LogName) -> Result<List, StorageError> {

@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::AnnaStore;
 use super::ids::KnownOutcome;
-use super::log::FlushPoint;
+use super::log::{FlushPoint, Log};
 use super::pack::{self, DecodedOutcome};
 use super::paxos::{self, ConsensusState, ProposeError};
 use super::publish;
@@ -20,6 +20,11 @@ use super::tombstones::tombstone;
 
 /// Maximum number of concurrent writes of out-of-line values for one commit.
 const LARGE_VALUES_AT_ONCE: usize = 8;
+
+/// The error of a step that has failed after the commit may have taken effect.
+fn unconfirmed(error: StorageError) -> StorageError {
+    StorageError::Unconfirmed(error.to_string())
+}
 
 impl AnnaStore {
     pub(super) async fn commit_batch(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
@@ -33,7 +38,7 @@ impl AnnaStore {
         let is_reader = batch.commit.keys.is_empty();
         // Each serializable reader has an outcome. In the log, that outcome takes no new name.
         let is_held = || {
-            self.log.holder(writer).is_some()
+            self.log().holder(writer).is_some()
                 || self.ids.is_unproposed(&id) && self.may_hold(&batch)
         };
         if is_reader && !is_held() {
@@ -51,10 +56,11 @@ impl AnnaStore {
         let is_there = |commit: &Commit| commit.keys.len() == batch.commit.keys.len();
         let is_own = |commit: &Commit| commit.version.writer == *writer && is_there(commit);
         let took_effect = matches!(&outcome, Outcome::Committed(commit) if is_own(commit));
-        self.log.mark_decided(writer, took_effect);
+        let log = self.log();
+        log.mark_decided(writer, took_effect);
         // Like the remains of a collected commit, the entry of a reader only waits for its tombstone.
-        if is_reader && let Some(bucket) = self.log.holder(writer) {
-            self.log.forget(writer, bucket);
+        if is_reader && let Some(bucket) = log.holder(writer) {
+            log.forget(writer, bucket);
         }
         if took_effect && publish::is_urgent(&batch) {
             // After a failure, the node's own request publishes the commit, and reports what is wrong.
@@ -108,11 +114,10 @@ impl AnnaStore {
         if let Some(commit) = found.commit().filter(|commit| !commit.keys.is_empty()) {
             self.admit_decided(commit).await?;
             // The entry comes first, because a published value without an entry counts as a loss.
-            let flush_point = self.log.append(commit, LogState::Committed);
-            self.flush_log(flush_point).await?;
+            let log = self.enter_decided(commit).await?;
             self.publish_stored(commit, |_| true).await?;
-            if let Some(flush_point) = self.log.published(&commit.version.writer, usize::MAX) {
-                self.log.flush(&*self.kv, flush_point).await?;
+            if let Some(flush_point) = log.published(&commit.version.writer, usize::MAX) {
+                log.flush(&*self.kv, flush_point).await?;
             }
         }
         self.ids.note(id, KnownOutcome::Decided(found.outcome.clone()));
@@ -135,13 +140,14 @@ impl AnnaStore {
         let is_own = stored == *own;
         let outcome = self.record_decided(id, stored).await?;
         if let Some(at) = at.filter(|_| is_own) {
-            self.tombstones.note([tombstone(id, at)]);
+            self.tombstones().note([tombstone(id, at)]);
         }
         Ok(outcome)
     }
 
     /// Proposes a commit and returns the decided outcome. The caller holds the lock of the id.
     async fn propose(&self, batch: &CommitBatch) -> Result<Outcome, StorageError> {
+        let log = &self.log();
         let commit = &batch.commit;
         let writer = &commit.version.writer;
         let id = writer.transaction_id();
@@ -150,16 +156,17 @@ impl AnnaStore {
         let pack = pack::pack(batch);
         let own = Bytes::from(pack.outcome.encode_to_vec());
         let is_held = match was_sent {
-            true => self.log.holder(writer).is_some(),
+            true => log.holder(writer).is_some(),
             false => pack.out_of_line.is_empty() && self.may_hold(batch),
         };
         if is_held {
-            return self.propose_in_log(commit, own, was_sent).await;
+            return self.propose_in_log(log, commit, own, was_sent).await;
         }
-        let flush_point = self.log.append(commit, LogState::Open);
-        if let Err(error) = self.put_out_of_line_values(flush_point, commit, pack.out_of_line).await
+        let flush_point = log.append(commit, LogState::Open);
+        if let Err(error) =
+            self.put_out_of_line_values(log, flush_point, commit, pack.out_of_line).await
         {
-            return Err(self.not_sent(commit, was_sent, error));
+            return Err(self.not_sent(log, commit, was_sent, error));
         }
         let decide = async {
             let sending = || self.ids.note(&id, KnownOutcome::Sent);
@@ -168,15 +175,19 @@ impl AnnaStore {
                 false => self.proposer.propose(&id, &own, sending).await,
             }
         };
-        match join(decide, self.flush_log(flush_point)).await {
-            (Ok(stored), Ok(())) if stored == own => {
+        match join(decide, self.flush_for_readers(log, flush_point)).await {
+            (Ok(stored), Ok(true)) if stored == own => {
                 let outcome = Outcome::Committed(commit.clone());
                 self.ids.note(&id, KnownOutcome::Decided(outcome.clone()));
                 Ok(outcome)
             }
-            (Ok(stored), Ok(())) => self.record_decided(&id, stored).await,
+            // The log was retired, so the commit enters the next one.
+            (Ok(stored), Ok(false)) if stored == own => {
+                self.record_decided(&id, stored).await.map_err(unconfirmed)
+            }
+            (Ok(stored), Ok(_)) => self.record_decided(&id, stored).await,
             (Err(ProposeError { error, was_sent: false, .. }), _) if error.is_refusal() => {
-                Err(self.not_sent(commit, was_sent, error))
+                Err(self.not_sent(log, commit, was_sent, error))
             }
             (Err(undecided), _) => {
                 // The node will send this commit again. Until then, the values that this call has written must not
@@ -185,7 +196,7 @@ impl AnnaStore {
                 Err(undecided.into())
             }
             // The outcome is decided. Only the log entry has to be written again.
-            (Ok(_), Err(error)) => Err(StorageError::Unconfirmed(error.to_string())),
+            (Ok(_), Err(error)) => Err(unconfirmed(error)),
         }
     }
 
@@ -215,25 +226,31 @@ impl AnnaStore {
     /// Proposes a commit at the fast ballot, in its log entry. The caller holds the lock of the id.
     async fn propose_in_log(
         &self,
+        log: &Log,
         commit: &Arc<Commit>,
         own: Bytes,
         was_sent: bool,
     ) -> Result<Outcome, StorageError> {
         let writer = &commit.version.writer;
         let id = writer.transaction_id();
-        let unconfirmed = |error: StorageError| StorageError::Unconfirmed(error.to_string());
-        let flush_point = self.log.append_holding(commit, LogState::Open, own.clone());
+        let flush_point = log.append_holding(commit, LogState::Open, own.clone());
         self.ids.note(&id, KnownOutcome::Sent);
-        if let Err(error) = self.log.flush(&*self.kv, flush_point).await {
-            return Err(match !was_sent && self.log.withdraw(writer, flush_point) {
-                true => self.not_sent(commit, was_sent, error),
+        if let Err(error) = log.flush(&*self.kv, flush_point).await {
+            return Err(match !was_sent && log.withdraw(writer, flush_point) {
+                true => self.not_sent(log, commit, was_sent, error),
                 false => unconfirmed(error),
             });
         }
-        let decided = self.proposer.end_fast_ballot(&self.log.name, &id, &own).await;
+        let decided = self.proposer.end_fast_ballot(&log.name, &id, &own).await;
         match decided.map_err(unconfirmed)? {
             None => {}
-            Some(stored) if stored == own => self.log.let_go(commit),
+            Some(stored) if stored == own => {
+                log.let_go(commit);
+                // The seal may be that of a retirement, and then the commit enters the next log.
+                if self.leave_if_retired(log).await.map_err(unconfirmed)? {
+                    return self.record_decided(&id, stored).await.map_err(unconfirmed);
+                }
+            }
             Some(stored) => return self.record_decided(&id, stored).await.map_err(unconfirmed),
         }
         let outcome = Outcome::Committed(commit.clone());
@@ -247,6 +264,7 @@ impl AnnaStore {
     /// the meantime, the values can still be found and deleted.
     async fn put_out_of_line_values(
         &self,
+        log: &Log,
         flush_point: FlushPoint,
         commit: &Commit,
         apart: Vec<(String, Bytes)>,
@@ -254,7 +272,7 @@ impl AnnaStore {
         if apart.is_empty() {
             return Ok(());
         }
-        self.flush_log(flush_point).await?;
+        self.flush_log(log, flush_point).await?;
         let timestamp = commit.version.timestamp.0;
         let puts = apart.into_iter().map(|(name, value)| async move {
             self.kv.put(&name, Lattice::Lww { timestamp, value }).await
@@ -264,12 +282,18 @@ impl AnnaStore {
 
     /// Handles a commit whose outcome this call did not send. The attempt has failed, unless an earlier call sent the
     /// outcome.
-    fn not_sent(&self, commit: &Commit, was_sent: bool, error: StorageError) -> StorageError {
+    fn not_sent(
+        &self,
+        log: &Log,
+        commit: &Commit,
+        was_sent: bool,
+        error: StorageError,
+    ) -> StorageError {
         let writer = &commit.version.writer;
         if was_sent {
-            return StorageError::Unconfirmed(error.to_string());
+            return unconfirmed(error);
         }
-        self.log.mark_decided(writer, false);
+        log.mark_decided(writer, false);
         self.ids.forget(&writer.transaction_id());
         match error {
             StorageError::Unconfirmed(why) => StorageError::Refused(why),

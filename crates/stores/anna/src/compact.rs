@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ids::KnownOutcome;
-use super::log::BUCKETS_AT_ONCE;
+use super::log::{BUCKETS_AT_ONCE, Log};
 use super::objects::{delete, lww, write_max};
 use super::pack::{CompactedOutcome, DecodedOutcome};
 use super::tombstones::{remains_of, tombstone};
@@ -53,17 +53,17 @@ impl AnnaStore {
         let going = together(apart).await?;
         let left = || going.iter().filter_map(|one| Some((one, one.left.as_ref()?)));
         let buried = left().filter(|(_, left)| left.is_remains);
-        self.tombstones.note(buried.map(|(one, _)| {
+        self.tombstones().note(buried.map(|(one, _)| {
             let version = &one.commit.version;
             tombstone(&version.writer.transaction_id(), version.timestamp)
         }));
-        self.tombstones.flush(&*self.kv).await?;
+        self.tombstones().flush(&*self.kv).await?;
         delete(&*self.kv, left().flat_map(|(_, left)| left.apart.iter().cloned())).await?;
         let writes = left().map(|(one, left)| self.write_compacted(&one.commit, left));
         aft_storage::together(WRITES_AT_ONCE, writes).await?;
         for one in going.iter().filter(|one| one.is_over) {
             let writer = &one.commit.version.writer;
-            self.log.mark_dead(writer);
+            self.log().mark_dead(writer);
             self.ids
                 .note(&writer.transaction_id(), KnownOutcome::Decided(remains::of(&one.commit)));
         }
@@ -77,7 +77,7 @@ impl AnnaStore {
     /// of another node has the commit, the sweep of that node finds it.
     fn may_have_own_object(&self, writer: &AttemptId) -> bool {
         !self.may_be_held(writer)
-            || self.log.has(writer)
+            || self.log().has(writer)
             || self.proposer.catalog.has_seen(&writer.transaction_id(), false)
     }
 
@@ -86,8 +86,9 @@ impl AnnaStore {
         &self,
         superseded: &[Superseded],
     ) -> Result<(Deleted, BTreeSet<Version>), StorageError> {
+        let log = &self.log();
         let mut deleted = Deleted::default();
-        let is_held = |gone: &Superseded| self.log.holder(&gone.commit.version.writer).is_some();
+        let is_held = |gone: &Superseded| log.holder(&gone.commit.version.writer).is_some();
         if !superseded.iter().any(is_held) {
             return Ok((deleted, BTreeSet::new()));
         }
@@ -95,13 +96,13 @@ impl AnnaStore {
         let _turn = self.compacting.lock().await;
         let mut buckets: BTreeMap<u64, Vec<&Superseded>> = BTreeMap::new();
         for gone in superseded {
-            if let Some(number) = self.log.holder(&gone.commit.version.writer) {
+            if let Some(number) = log.holder(&gone.commit.version.writer) {
                 buckets.entry(number).or_default().push(gone);
             }
         }
         let mut reductions = Vec::new();
         for (number, going) in &buckets {
-            reductions.push(self.reduce_bucket(*number, going));
+            reductions.push(self.reduce_bucket(log, *number, going));
         }
         for one in aft_storage::together(WRITES_AT_ONCE, reductions).await? {
             deleted.versions += one.versions;
@@ -112,25 +113,26 @@ impl AnnaStore {
 
     async fn reduce_bucket(
         &self,
+        log: &Log,
         number: u64,
         going: &[&Superseded],
     ) -> Result<Deleted, StorageError> {
         let mut deleted = Deleted::default();
         loop {
-            let reduced = self.log.reduce(number, |entry| self.reduced(entry, going, &mut deleted));
+            let reduced = log.reduce(number, |entry| self.reduced(entry, going, &mut deleted));
             if let Some(flush_point) = reduced {
-                self.log.flush(&*self.kv, flush_point).await?;
+                log.flush(&*self.kv, flush_point).await?;
                 return Ok(deleted);
             }
-            if let Some((generation, entries)) = self.log.take_recent(number) {
-                self.log.restore(number, generation, entries);
+            if let Some((generation, entries)) = log.take_recent(number) {
+                log.restore(number, generation, entries);
                 continue;
             }
-            let Some(read) = self.own_bucket(number).await? else {
-                going.iter().for_each(|gone| self.log.forget(&gone.commit.version.writer, number));
+            let Some(read) = self.own_bucket(log, number).await? else {
+                going.iter().for_each(|gone| log.forget(&gone.commit.version.writer, number));
                 return Ok(deleted);
             };
-            self.log.restore(number, read.generation, read.bucket.entries);
+            log.restore(number, read.generation, read.bucket.entries);
         }
     }
 
@@ -160,7 +162,7 @@ impl AnnaStore {
         let stored = lww(self.kv.get_newest(&names::outcome(&id)).await?)?;
         let Some((_, stored)) = stored else {
             // The store has already forgotten the outcome.
-            self.log.mark_dead(&commit.version.writer);
+            self.log().mark_dead(&commit.version.writer);
             return Ok(Going { commit, left: None, is_over: false });
         };
         let found = DecodedOutcome::decode(&id, stored)?;
@@ -188,19 +190,18 @@ impl AnnaStore {
     pub(super) async fn compact(&self) -> Result<(), StorageError> {
         // Another task compacts the log already.
         let Ok(_turn) = self.compacting.try_lock() else { return Ok(()) };
+        let log = &self.log();
         loop {
-            let numbers = self.log.buckets_to_compact();
+            let numbers = log.buckets_to_compact();
             let Some(last) = numbers.last() else { return Ok(()) };
             let first = last + 1;
-            let log = &self.log.name;
-            together(numbers.iter().map(|number| self.log.flush_closed(&*self.kv, *number)))
-                .await?;
-            let chain = self.log.chain.view();
+            together(numbers.iter().map(|number| log.flush_closed(&*self.kv, *number))).await?;
+            let chain = log.chain.view();
             let stored = numbers.iter().map(async |number| {
-                if self.log.in_memory(*number).is_some() {
+                if log.in_memory(*number).is_some() {
                     return Ok(None);
                 }
-                let bucket = self.own_bucket(*number).await?;
+                let bucket = self.own_bucket(log, *number).await?;
                 Ok(Some(bucket.map(|read| read.bucket.entries).unwrap_or_default()))
             });
             let stored = together(stored).await?;
@@ -208,21 +209,26 @@ impl AnnaStore {
             let mut collected = Vec::new();
             for (number, stored) in numbers.iter().zip(stored) {
                 // The bucket has been evicted from memory in the meantime. A later compaction retries it.
-                let Some(left) = self.log.copy(*number, stored) else { return Ok(()) };
+                let Some(left) = log.copy(*number, stored) else { return Ok(()) };
                 void.extend(left.void);
                 collected.extend(left.collected);
             }
             // The copies must be durable before their originals are deleted.
-            self.log.flush_all(&*self.kv).await?;
-            self.tombstones.note(collected.iter().map(remains_of).collect::<Result<Vec<_>, _>>()?);
-            self.tombstones.flush(&*self.kv).await?;
+            log.flush_all(&*self.kv).await?;
+            self.tombstones()
+                .note(collected.iter().map(remains_of).collect::<Result<Vec<_>, _>>()?);
+            self.tombstones().flush(&*self.kv).await?;
+            // Readers may have finished a retired log before the copies arrived. Sweeps empty that log anyway.
+            if self.leave_if_retired(log).await? {
+                return Ok(());
+            }
             for entry in &void {
                 delete(&*self.kv, self.orphans(entry).await?).await?;
             }
             // Readers must learn the new start of the log before any bucket is missing.
-            write_max(&*self.kv, &log.first(), first).await?;
+            write_max(&*self.kv, &log.name.first(), first).await?;
             chain.delete(&*self.kv, numbers.clone()).await?;
-            self.log.truncate_before(first);
+            log.truncate_before(first);
         }
     }
 }

@@ -90,7 +90,7 @@ impl Walk<'_> {
             for incarnation in string_set(self.kv.get_newest(&names::incarnations(&node)).await?)? {
                 let log = LogName { node: node.clone(), incarnation };
                 // An incarnation that counts as gone may still run, and only its seal stops it.
-                self.names([log.seal()]).await?;
+                self.names([log.seal(), log.may_be_retired()]).await?;
                 self.used_names(&log, &mut used).await?;
             }
         }

@@ -82,7 +82,7 @@ impl AnnaStore {
         if self.outage.lock().cause().is_some() {
             return Ok(());
         }
-        self.used_names.flush(&*self.kv, &self.log.name).await
+        self.used_names.flush(&*self.kv, &self.name).await
     }
 }
 

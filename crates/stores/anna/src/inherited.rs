@@ -22,7 +22,7 @@ pub(super) type Inherited = BTreeMap<LogName, BTreeMap<u64, (i64, i64)>>;
 impl AnnaStore {
     /// Forgets the old outcomes in the lists of earlier incarnations. Returns their number.
     pub(super) async fn forget_inherited(&self, before: Timestamp) -> Result<u64, StorageError> {
-        let own = &self.log.name;
+        let own = self.log().name.clone();
         let (_, about) = read::node_logs(&*self.kv, &own.node).await?;
         let lists = read::lists_without_logs(&own.node, &about);
         self.inherited.lock().retain(|log, _| lists.contains(log));
@@ -48,9 +48,7 @@ impl AnnaStore {
             let (forgotten, young) = self.forget_graves(bucket.graves, before).await?;
             count += forgotten;
             if !young.is_empty() {
-                self.tombstones.note(young);
-                self.tombstones.flush(kv).await?;
-                self.ensure_copies_count().await?;
+                self.copy_tombstones(young).await?;
             }
             first += 1;
             write_max(kv, &log.first_tombstones(), first).await?;

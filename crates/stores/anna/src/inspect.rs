@@ -14,6 +14,7 @@ use super::names::{self, ChainName, LogName};
 use super::objects::{lww, string_set};
 use super::pack::DecodedOutcome;
 use super::plain::{self, PlainObject};
+use super::retire::Stage;
 use super::tombstones;
 
 /// Returns an object as it is stored.
@@ -65,6 +66,29 @@ pub fn ids_in(name: &str, object: &Lattice) -> Vec<TransactionId> {
     let entries = LogBucket::decode(value.clone()).unwrap_or_default().entries;
     let holding = entries.iter().filter(|entry| !entry.outcome.is_empty());
     holding.filter_map(|entry| TransactionId::parse(&entry.id).ok()).collect()
+}
+
+/// A step in the retirement of a log.
+#[derive(Debug, Clone, Copy)]
+pub enum RetirementStep {
+    /// A sweep has retired the log.
+    Retired,
+    /// Its entries and tombstones have left.
+    Emptied,
+    /// Its owner was only slow, and begins a new log.
+    OwnerReturned,
+}
+
+/// Returns the step of a retirement that a write of this object is, if any.
+pub fn retirement_step(name: &str, object: &Lattice) -> Option<RetirementStep> {
+    let (true, Lattice::Lww { timestamp, .. }) = (names::is_seal(name), object) else {
+        return names::begins_continued_log(name).then_some(RetirementStep::OwnerReturned);
+    };
+    match Stage::of_seal(*timestamp) {
+        Stage::InUse => None,
+        Stage::Retired => Some(RetirementStep::Retired),
+        Stage::Emptied => Some(RetirementStep::Emptied),
+    }
 }
 
 /// Returns the committed value in an object, if the object is a plain value that a sidecar has published.

@@ -21,7 +21,8 @@
 //!   values of these programs (`foreign.rs`), which a publication overwrites (`overwritten.rs`).
 //!
 //! A later incarnation takes over the logs of the earlier ones (`recover.rs`), and looks after their tombstones
-//! (`inherited.rs`). Other nodes take over the logs of nodes that do not come back (`adopt.rs`).
+//! (`inherited.rs`). Other nodes find the nodes that do not come back (`adopt.rs`), and retire their logs (`retire.rs`), so that
+//! each costs a scan one read (`listing.rs`). An owner that was only slow continues in a new log (`own_log.rs`).
 //! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`), and
 //! a commit that has outlived its log entry must not hide them (`unlogged.rs`).
 //! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
@@ -40,7 +41,8 @@
 //! | `aft~u~<node>~<incarnation>~<page>` | names that calls have used, and that no log leads to (a set) |
 //! | `aft~l~<node>~<incarnation>~<index>` | a bucket of a log (`LogBucket`) |
 //! | `aft~r~l~<node>~<incarnation>`, `aft~r~d~…` | which bucket of a log, or of tombstones, has which index (`Rings`) |
-//! | `aft~s~<node>~<incarnation>` | exists if the log is sealed |
+//! | `aft~s~<node>~<incarnation>` | exists if the log is sealed. Its timestamp is 2 if the log is retired, and 3 if it is also emptied |
+//! | `aft~y~<node>~<incarnation>` | exists if the owner of the log survives its retirement |
 //! | `aft~f~<node>~<incarnation>` | the number of the log's first bucket (the object's timestamp) |
 //! | `aft~d~<node>~<incarnation>~<index>` | a bucket of tombstones (`GraveBucket`) |
 //! | `aft~e~<node>~<incarnation>` | the number of the first tombstone bucket (the object's timestamp) |
@@ -78,6 +80,7 @@ mod isolation;
 mod kv;
 mod latest_versions;
 mod lease;
+mod listing;
 mod log;
 mod look_ahead;
 mod names;
@@ -85,6 +88,7 @@ mod objects;
 mod original;
 mod outage;
 mod overwritten;
+mod own_log;
 mod pack;
 mod paxos;
 mod plain;
@@ -93,6 +97,8 @@ mod read;
 mod recent_buckets;
 mod recover;
 mod registration;
+mod retire;
+mod retired_futures;
 mod salvage;
 mod signal;
 mod single_use;
@@ -121,9 +127,11 @@ pub use durability::{Durability, DurabilityChoice};
 pub use fill::read_all_names;
 pub use foreign::known_foreign;
 pub use format::{check_format, check_options};
-pub use inspect::{ids_in, published_value, stored_outcome, stored_values};
+pub use inspect::{
+    RetirementStep, ids_in, published_value, retirement_step, stored_outcome, stored_values,
+};
 pub use kv::KeyValue;
-pub use names::{RESERVED, is_claims, is_head, is_promise, is_witness, outcome_id};
+pub use names::{RESERVED, is_claims, is_head, is_promise, is_witness, lease_holder, outcome_id};
 pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
@@ -139,18 +147,17 @@ use foreign::Foreign;
 use ids::Ids;
 use inherited::Inherited;
 use isolation::Isolation;
-use log::Log;
 use look_ahead::LookAhead;
 use names::LogName;
 use original::Original;
 use outage::Outage;
+use own_log::{Incarnation, OwnLog};
 use paxos::Proposer;
 use publish::Duties;
 use registration::Registration;
 use salvage::Losses;
 use signal::Signal;
 use sweep::SweepCursor;
-use tombstones::TombstoneList;
 use unlogged::Unlogged;
 use upgrade::Upgrade;
 use used_names::UsedNames;
@@ -217,7 +224,10 @@ pub struct AnnaStore {
     kv: Arc<dyn KeyValue>,
     options: AnnaOptions,
     proposer: Proposer,
-    log: Log,
+    /// The node and the first incarnation of this process. Unlike the name of its log, this name never changes.
+    name: LogName,
+    own_log: OwnLog,
+    moved: retire::Moved,
     registration: Registration,
     ids: Ids,
     /// `None` if commits claim no keys.
@@ -240,7 +250,6 @@ pub struct AnnaStore {
     witnesses: Mutex<Witnesses>,
     signal: Signal,
     upgrade: Mutex<Upgrade>,
-    tombstones: TombstoneList,
     inherited: Mutex<Inherited>,
     /// Held while closed buckets of the log are compacted or reduced.
     compacting: tokio::sync::Mutex<()>,
@@ -320,13 +329,15 @@ impl AnnaStore {
     pub fn open_to_read(kv: Arc<dyn KeyValue>, options: AnnaOptions) -> Self {
         let log = LogName { node: options.node.clone(), incarnation: options.incarnation.clone() };
         let proposer = Proposer::new(kv.clone(), &log);
+        let first = Incarnation::new(log.clone(), options.bucket_entries, proposer.catalog.clone());
         Self {
             isolation: options.isolation.clone().map(|runtime| Isolation::new(runtime, &log)),
             ignores_claims: AtomicBool::new(false),
             used_names: UsedNames::default(),
-            tombstones: TombstoneList::new(log.clone()),
             inherited: Mutex::default(),
-            log: Log::new(log, options.bucket_entries, proposer.catalog.clone()),
+            own_log: OwnLog::new(first),
+            name: log,
+            moved: retire::Moved::default(),
             proposer,
             registration: Registration::default(),
             ids: Ids::default(),
@@ -418,7 +429,8 @@ impl Storage for AnnaStore {
     ) -> Result<LogPage, StorageError> {
         self.unlogged.is_following.fetch_or(scope == LogScope::Others, Ordering::Relaxed);
         self.ensure_readable().await?;
-        let skip = (scope == LogScope::Others).then_some(&self.log.name);
+        let own = self.log();
+        let skip = (scope == LogScope::Others).then_some(&own.name);
         let read::Found { mut page, is_whole, unpublished, lost_buckets, idle_reads } =
             read::commits_since(&self.proposer, &self.last_scan, position, skip).await?;
         self.watch(&page.commits, unpublished);
@@ -433,6 +445,11 @@ impl Storage for AnnaStore {
                 .note_lost_commits(&format!("{lost_buckets} parts of the commit logs are gone"));
         }
         self.salvage_in_scan(&mut page, scope).await;
+        if scope == LogScope::Others {
+            let moved = self.moved.take();
+            self.watch(&moved, Vec::new());
+            page.commits.extend(moved);
+        }
         Ok(page)
     }
 
@@ -502,20 +519,21 @@ impl Storage for AnnaStore {
         value: &Bytes,
     ) -> Result<(), StorageError> {
         publish::unless_unsuitable(key, self.put_plain(key, version, value).await)?;
-        match self.log.published(&version.writer, 1) {
-            Some(flush_point) => self.log.flush(&*self.kv, flush_point).await,
+        let log = self.log();
+        match log.published(&version.writer, 1) {
+            Some(flush_point) => log.flush(&*self.kv, flush_point).await,
             None => Ok(()),
         }
     }
 
     async fn publish_commit(&self, batch: &CommitBatch) -> Result<(), StorageError> {
-        if !publish::is_urgent(batch) || !self.log.is_published(&batch.commit.version.writer) {
+        if !publish::is_urgent(batch) || !self.log().is_published(&batch.commit.version.writer) {
             self.publish_own(batch).await?;
         }
         // No client waits for this call.
         self.look_ahead_unless_stalled().await;
         // After a failure, the next maintenance run stores the marks.
-        let _ = self.log.flush_marks(&*self.kv).await;
+        let _ = self.log().flush_marks(&*self.kv).await;
         Ok(())
     }
 
@@ -524,7 +542,7 @@ impl Storage for AnnaStore {
         self.prepare_watermarks(wall_ns);
         // The marks in this log tell other nodes that they need not publish its commits.
         let (marks, others, expired, foreign) = join4(
-            self.log.flush_all(&*self.kv),
+            self.log().flush_all(&*self.kv),
             self.publish_for_others(),
             self.empty_expired(Timestamp(wall_ns)),
             self.mark_foreign(),
@@ -581,7 +599,7 @@ impl Storage for AnnaStore {
             join4(self.keep_registered(), signal, self.probe_new_names(), self.look_ahead()).await;
         registered?;
         self.follow_upgrade().await?;
-        self.tombstones.flush(&*self.kv).await.and(signalled)
+        self.tombstones().flush(&*self.kv).await.and(signalled)
     }
 
     async fn recover_dead_logs(&self, wall_ns: u64) -> Result<Vec<Arc<Commit>>, StorageError> {
@@ -616,8 +634,9 @@ impl Storage for AnnaStore {
     async fn close(&self) {
         // If this write fails, the next sidecar that meets a foreign value leaves the mark.
         let _ = self.mark_foreign().await;
-        if self.log.flush_all(&*self.kv).await.is_ok() && !self.ids.anything_sent() {
-            let own = self.options.incarnation.clone();
+        let log = self.log();
+        if log.flush_all(&*self.kv).await.is_ok() && !self.ids.anything_sent() {
+            let own = log.name.incarnation.clone();
             // If this write fails, the next incarnation only waits longer before it takes over the log.
             let _ = self.update_node_logs(|logs| logs.ended.push(own)).await;
         }

@@ -11,6 +11,7 @@ use futures_util::future::{join, join3};
 use parking_lot::Mutex;
 
 use super::names::LogName;
+use super::own_log::Incarnation;
 use super::{AnnaStore, names, together, tombstones};
 use aft_storage::StorageError;
 
@@ -46,20 +47,20 @@ impl AnnaStore {
         self.look_ahead.period.store(period, Ordering::Relaxed);
         let wanted: Vec<_> = names::watermarks(period).collect();
         let reads = together(wanted.iter().map(|name| self.kv.get_newest(name)));
-        let _ = join(reads, self.log.chain.store_new_rings(&*self.kv)).await;
+        let _ = join(reads, self.log().chain.store_new_rings(&*self.kv)).await;
         if let Some(isolation) = &self.isolation {
             let _ = isolation.prepare(&*self.kv).await;
         }
     }
 
     /// Reads each name that a reader of this log needs. A registered log with one unanswered name would stop the scans of all nodes.
-    pub(super) async fn serve_names_of_log(&self) -> Result<(), StorageError> {
+    pub(super) async fn serve_names_of_log(&self, own: &Incarnation) -> Result<(), StorageError> {
         let kv = &*self.kv;
-        let around = names_around(&self.log.name);
+        let around = names_around(&own.log.name);
         let (around, tombstones, log) = join3(
             together(around.iter().map(|name| kv.get_newest(name))),
-            self.tombstones.chain.serve_first_ring(kv),
-            self.log.chain.serve_first_ring(kv),
+            own.tombstones.chain.serve_first_ring(kv),
+            own.log.chain.serve_first_ring(kv),
         )
         .await;
         let served = around.and(tombstones).and(log);
@@ -76,7 +77,8 @@ impl AnnaStore {
     /// Looks up the addresses of the names that other logs will take. Beside a dead node, the client has no room for such look-ups.
     pub(super) fn look_ahead_for_others(&self) {
         let mut chains = self.proposer.catalog.chains();
-        chains.retain(|chain| chain.name.log != self.log.name);
+        let own = self.log();
+        chains.retain(|chain| chain.name.log != own.name);
         let others = &mut *self.look_ahead.others.lock();
         others.retain(|log, _| chains.iter().any(|chain| chain.name.log == *log));
         let mut wanted = Vec::new();
@@ -115,14 +117,15 @@ impl AnnaStore {
     /// Looks up the names of the rings of the log and of the tombstones, and begins larger rings if they are due.
     pub(super) async fn look_ahead(&self) {
         let kv = &*self.kv;
-        let lacks_names = self.log.chain.lacks_names() || self.tombstones.chain.lacks_names();
+        let own = self.incarnation();
+        let lacks_names = own.log.chain.lacks_names() || own.tombstones.chain.lacks_names();
         if !lacks_names || !self.is_registered() {
             return;
         }
         let Ok(_turn) = self.looking_ahead.try_lock() else { return };
         let (log, tombstones) =
-            join(self.log.chain.look_ahead(kv), self.tombstones.chain.look_ahead(kv)).await;
-        self.log.close_if_full();
+            join(own.log.chain.look_ahead(kv), own.tombstones.chain.look_ahead(kv)).await;
+        own.log.close_if_full();
         let failure = log.and(tombstones).err();
         let was_stalled = self.look_ahead.is_stalled.swap(failure.is_some(), Ordering::Relaxed);
         if let Some(why) = failure.filter(|_| !was_stalled) {

@@ -46,6 +46,11 @@ const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";
 const WITNESS: &str = "aft~x~";
+const LEASE: &str = "aft~a~";
+const SEAL: &str = "aft~s~";
+const MAY_BE_RETIRED: &str = "aft~y~";
+/// Marks the name of an incarnation that continues a retired one in the same process.
+const CONTINUED: char = '+';
 /// Number of watermarks for the ids of one period. A raised watermark costs the older running ids of that share a name.
 const WATERMARKS: u64 = 16;
 /// A period has 2^52 ns, about 52 days. An id from a clock that is years ahead must not raise the watermarks of today.
@@ -86,6 +91,16 @@ fn watermark_of(period: u64, share: u64) -> String {
 /// Whether this is the name of a bucket of a log.
 pub(super) fn is_log_bucket(name: &str) -> bool {
     name.starts_with("aft~l~")
+}
+
+/// Whether this is the name of the seal of a log.
+pub(super) fn is_seal(name: &str) -> bool {
+    name.starts_with(SEAL)
+}
+
+/// Whether this name is the first that a process writes when it continues after a retirement.
+pub(super) fn begins_continued_log(name: &str) -> bool {
+    name.starts_with(MAY_BE_RETIRED) && name.contains(CONTINUED)
 }
 
 /// The transaction id whose outcome has this name. `None` if this is no name of an outcome.
@@ -158,7 +173,12 @@ pub(super) fn node_logs(node: &str) -> String {
 
 /// The lease object of a node: the incarnation that last claimed the node name.
 pub(super) fn lease(node: &str) -> String {
-    format!("aft~a~{node}")
+    format!("{LEASE}{node}")
+}
+
+/// The node whose lease has this name. `None` if this is no name of a lease.
+pub fn lease_holder(name: &str) -> Option<&str> {
+    name.strip_prefix(LEASE)
 }
 
 /// A name under which nothing is ever stored. A read shows whether Anna answers for a new name.
@@ -209,6 +229,13 @@ impl ChainName {
 }
 
 impl LogName {
+    /// The log in which the owner of this one continues after that many retirements.
+    pub(super) fn continued(&self, retirements: u64) -> Self {
+        // The number comes first, because the end of the name says whether the incarnation claims keys.
+        let incarnation = format!("{retirements}{CONTINUED}{}", self.incarnation);
+        Self { node: self.node.clone(), incarnation }
+    }
+
     /// The buckets of the log.
     pub(super) fn buckets(&self) -> ChainName {
         ChainName { kind: 'l', log: self.clone() }
@@ -219,9 +246,14 @@ impl LogName {
         format!("aft~u~{self}~{page}")
     }
 
-    /// The object that exists once a successor has begun to take the log over.
+    /// The object that exists if the log may be retired while its owner is only slow (`retire.rs`).
+    pub(super) fn may_be_retired(&self) -> String {
+        format!("{MAY_BE_RETIRED}{self}")
+    }
+
+    /// The object that exists once a successor has begun to take the log over, or the log is retired.
     pub(super) fn seal(&self) -> String {
-        format!("aft~s~{self}")
+        format!("{SEAL}{self}")
     }
 
     /// The object that contains the number of the log's first bucket.

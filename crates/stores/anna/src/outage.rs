@@ -61,7 +61,7 @@ impl AnnaStore {
         let first = self.outage.lock().next;
         // Each unanswered name leaves questions in Anna that wait for the dead node, so the first one ends the probe.
         for number in first..NAMES {
-            if self.kv.get(&names::probe(&self.log.name, round, number)).await.is_err() {
+            if self.kv.get(&names::probe(&self.name, round, number)).await.is_err() {
                 let outage = &mut *self.outage.lock();
                 outage.next = number;
                 outage.cause = Some(CAUSE.to_owned());
@@ -84,7 +84,7 @@ impl AnnaStore {
             }
             NAMES + outage.routed
         };
-        let has_failed = self.kv.get(&names::probe(&self.log.name, 0, number)).await.is_err();
+        let has_failed = self.kv.get(&names::probe(&self.name, 0, number)).await.is_err();
         let is_empty = has_failed && self.kv.empty_routings() > before;
         let outage = &mut *self.outage.lock();
         outage.routed += usize::from(!has_failed);

@@ -84,7 +84,7 @@ impl AnnaStore {
     pub(super) async fn publish_urgent(&self, batch: &CommitBatch) -> Result<(), StorageError> {
         let values: Vec<_> = batch.commit.keys.iter().zip(&batch.values).collect();
         self.publish_values(&batch.commit, values).await?;
-        self.log.published(&batch.commit.version.writer, usize::MAX);
+        self.log().published(&batch.commit.version.writer, usize::MAX);
         Ok(())
     }
 
@@ -92,8 +92,9 @@ impl AnnaStore {
     pub(super) async fn publish_own(&self, batch: &CommitBatch) -> Result<(), StorageError> {
         let values: Vec<_> = batch.commit.keys.iter().zip(&batch.values).collect();
         self.publish_values(&batch.commit, values).await?;
-        match self.log.published(&batch.commit.version.writer, usize::MAX) {
-            Some(flush_point) => self.log.flush(&*self.kv, flush_point).await,
+        let log = self.log();
+        match log.published(&batch.commit.version.writer, usize::MAX) {
+            Some(flush_point) => log.flush(&*self.kv, flush_point).await,
             None => Ok(()),
         }
     }

@@ -7,14 +7,16 @@
 //! 3. It deletes the old buckets.
 //!
 //! So a reader compares the starts of all logs before and after a scan. If they are the same, the reader has missed
-//! nothing. Otherwise it reads again. Starts only advance, and a log is gone only when a later one of its node exists. So
-//! the starts after one scan also serve as those before the next one. That matters, because Anna keeps the time of each read.
+//! nothing. Otherwise it reads again. Starts only advance, and the number of incarnations only grows. So the starts after one
+//! scan also serve as those before the next one. That matters, because Anna keeps the time of each read.
+//!
+//! A reader that has read a retired log to its end is finished with that log, wherever its entries move afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join, try_join_all};
+use futures_util::future::{join_all, try_join3};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -22,12 +24,14 @@ use super::catalog::Held;
 use super::chain::Chain;
 use super::held::{Secured, Source};
 use super::kv::KeyValue;
+use super::listing::{Directory, Listing};
 use super::log::{BUCKETS_OPEN_MAX, READ_AHEAD};
 use super::names::{self, LogName};
 use super::objects::{read_max, read_message, string_set};
 use super::pack::DecodedOutcome;
 use super::paxos::{self, ConsensusState, Proposer};
 use super::publish::Place;
+use super::retire::{self, Stage};
 use super::together;
 use aft_core::{AttemptId, Commit, TransactionId};
 use aft_storage::{LogPage, LogPosition, StorageError, codec, position};
@@ -35,8 +39,8 @@ use aft_wire::{LogBucket, LogEntry, LogState, NodeLogs};
 
 /// Approximate number of buckets that are read for one page, over all logs.
 const PAGE_BUCKETS: usize = 32;
-/// Number of objects that tell where the buckets of one log are.
-const OBJECTS_OF_A_LOG: u64 = 4;
+/// Number of objects that tell where the buckets of one log are, and whether it is retired.
+const OBJECTS_OF_A_LOG: u64 = 5;
 
 /// How far a reader has read each log, by the log's name.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -56,10 +60,33 @@ impl Position {
         gaps
     }
 
-    /// Number of reads of a scan of this many logs that finds nothing.
-    fn idle_reads(&self, logs: usize) -> u64 {
-        let unfinished: usize = self.logs.values().map(|cursor| cursor.unfinished.len()).sum();
-        1 + logs as u64 * (OBJECTS_OF_A_LOG + READ_AHEAD) + unfinished as u64
+    /// Number of reads of a scan of these logs that finds nothing.
+    fn idle_reads(&self, listing: &Listing) -> u64 {
+        let followed = listing.logs.iter().filter(|extent| !self.has_finished(extent.log()));
+        let followed = followed.count() as u64;
+        let cursors = self.logs.values().filter(|cursor| !cursor.is_finished);
+        let unfinished: usize = cursors.map(|cursor| cursor.unfinished.len()).sum();
+        let past_nodes = (listing.nodes as u64).saturating_sub(followed);
+        1 + followed * (OBJECTS_OF_A_LOG + READ_AHEAD) + unfinished as u64 + past_nodes
+    }
+
+    fn has_finished(&self, log: &LogName) -> bool {
+        self.logs.get(&log.to_string()).is_some_and(|cursor| cursor.is_finished)
+    }
+
+    /// Notes the retired logs that can bring nothing new. A scan must have read `logs` to their ends, while no entry moved.
+    fn finish_retired(&mut self, logs: &[Extent], skip: Option<&LogName>) {
+        for extent in logs.iter().filter(|extent| skip != Some(extent.log())) {
+            let Some(cursor) = self.logs.get_mut(&extent.log().to_string()) else { continue };
+            let is_settled = |seen: &Seen| seen.open.is_empty() && seen.damaged == 0;
+            cursor.is_finished =
+                extent.stage == Stage::Retired && cursor.unfinished.values().all(is_settled);
+        }
+    }
+
+    async fn list_logs(&self, proposer: &Proposer) -> Result<Listing, StorageError> {
+        let directory = &proposer.catalog.directory;
+        directory.logs_for_scan(&*proposer.kv, |log| self.has_finished(log)).await
     }
 }
 
@@ -70,6 +97,9 @@ struct Cursor {
     next: u64,
     /// Earlier buckets that may still get new entries or outcomes, by bucket number.
     unfinished: BTreeMap<u64, Seen>,
+    /// Whether the log is retired, and the reader has all its commits.
+    #[serde(default)]
+    is_finished: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -93,9 +123,14 @@ pub(super) struct Extent {
     pub(super) first: u64,
     /// If the store has lost buckets: number of the first bucket that was written after the loss. Otherwise 0.
     pub(super) resumed_at: u64,
+    pub(super) stage: Stage,
 }
 
 impl Extent {
+    pub(super) fn log(&self) -> &LogName {
+        &self.chain.name.log
+    }
+
     /// Returns the bucket at which a reader continues when the next [`READ_AHEAD`] buckets are missing. Returns `None`
     /// at the end of the log.
     ///
@@ -151,10 +186,10 @@ pub(super) struct Found {
 
 /// The position at the end of the last scan, and the logs as they were then.
 #[derive(Default)]
-pub(super) struct LastScan(Mutex<Option<(LogPosition, Vec<Extent>)>>);
+pub(super) struct LastScan(Mutex<Option<(LogPosition, Listing)>>);
 
 impl LastScan {
-    fn take_if_at(&self, position: &LogPosition) -> Option<Vec<Extent>> {
+    fn take_if_at(&self, position: &LogPosition) -> Option<Listing> {
         self.0.lock().take_if(|(end, _)| end == position).map(|(_, logs)| logs)
     }
 }
@@ -166,24 +201,26 @@ pub(super) async fn commits_since(
     position: &LogPosition,
     skip: Option<&LogName>,
 ) -> Result<Found, StorageError> {
-    if let Some(logs) = last_scan.take_if_at(position) {
-        let found = read_page(proposer, last_scan, logs, position, skip).await?;
+    let decoded: Position = position::decode_json(position)?;
+    if let Some(listing) = last_scan.take_if_at(position) {
+        let found = read_page(proposer, last_scan, listing, decoded.clone(), skip).await?;
         // Otherwise the list was outdated, and the page has nothing.
         if found.page.end || found.page.next != *position {
             return Ok(found);
         }
     }
-    read_page(proposer, last_scan, logs(&*proposer.kv).await?, position, skip).await
+    let listing = decoded.list_logs(proposer).await?;
+    read_page(proposer, last_scan, listing, decoded, skip).await
 }
 
 async fn read_page(
     proposer: &Proposer,
     last_scan: &LastScan,
-    logs: Vec<Extent>,
-    position: &LogPosition,
+    listing: Listing,
+    mut position: Position,
     skip: Option<&LogName>,
 ) -> Result<Found, StorageError> {
-    let mut position: Position = position::decode_json(position)?;
+    let logs = &listing.logs;
     let gaps_before = position.gaps();
     proposer.catalog.follow(logs.iter());
     let names: Vec<_> = logs.iter().map(|extent| extent.chain.name.log.to_string()).collect();
@@ -199,6 +236,9 @@ async fn read_page(
             break;
         }
         let cursor = position.logs.entry(name).or_default();
+        if cursor.is_finished && extent.stage == Stage::Retired {
+            continue;
+        }
         cursor.next = cursor.next.max(extent.first);
         cursor.unfinished.retain(|number, _| *number >= extent.first);
         end &= advance(proposer, extent, cursor, &mut news).await?;
@@ -210,13 +250,16 @@ async fn read_page(
         }
         end = false;
     }
-    end = end && self::logs(&*proposer.kv).await? == logs;
+    end = end && position.list_logs(proposer).await? == listing;
+    if end {
+        position.finish_retired(logs, skip);
+    }
     let next = position::encode_json(&position)?;
     // One pass proves nothing: a bucket may be written between its read and that of its successor, or may be compacted.
     let lost_buckets = if end { position.gaps().intersection(&gaps_before).count() } else { 0 };
-    let idle_reads = position.idle_reads(logs.len());
+    let idle_reads = position.idle_reads(&listing);
     if end {
-        *last_scan.0.lock() = Some((next.clone(), logs));
+        *last_scan.0.lock() = Some((next.clone(), listing));
     }
     let mut seen = position.logs.values().flat_map(|cursor| cursor.unfinished.values());
     let is_whole = seen.all(|seen| seen.damaged == 0);
@@ -232,21 +275,15 @@ async fn read_page(
 
 /// Returns all logs with the ranges of their buckets.
 pub(super) async fn logs(kv: &dyn KeyValue) -> Result<Vec<Extent>, StorageError> {
-    Ok(logs_and_lists(kv).await?.0)
+    Ok(Directory::default().logs(kv).await?.logs)
 }
 
 /// Returns all logs, and the incarnations of all lists of tombstones.
 pub(super) async fn logs_and_lists(
     kv: &dyn KeyValue,
 ) -> Result<(Vec<Extent>, Vec<LogName>), StorageError> {
-    let nodes = string_set(kv.get_newest(names::NODES).await?)?;
-    let of_nodes = try_join_all(nodes.iter().map(|node| logs_of(kv, node))).await?;
-    let (mut extents, mut lists) = (Vec::new(), Vec::new());
-    for (node, (logs, about)) in nodes.iter().zip(&of_nodes) {
-        extents.extend(logs.iter().map(|log| extent_of(kv, log, about)));
-        lists.extend(logs.iter().cloned().chain(lists_without_logs(node, about)));
-    }
-    Ok((try_join_all(extents).await?, lists))
+    let nodes = Directory::default().nodes(kv).await?;
+    Ok((Listing::of(&nodes).logs, nodes.iter().flat_map(|node| node.lists()).cloned().collect()))
 }
 
 /// A node's incarnations that have only tombstones left.
@@ -261,15 +298,17 @@ pub(super) async fn extent(kv: &dyn KeyValue, log: &LogName) -> Result<Extent, S
 }
 
 /// Returns the range of a log's buckets. `about` is the `NodeLogs` object of the log's node.
-async fn extent_of(
+pub(super) async fn extent_of(
     kv: &dyn KeyValue,
     log: &LogName,
     about: &NodeLogs,
 ) -> Result<Extent, StorageError> {
     let resumed_at = about.firsts.get(&log.incarnation).copied().unwrap_or(0);
     let first = log.first();
-    let (chain, first) = try_join(Chain::load(kv, log.buckets()), read_max(kv, &first)).await?;
-    Ok(Extent { chain, first, resumed_at })
+    let (chain, first, stage) =
+        try_join3(Chain::load(kv, log.buckets()), read_max(kv, &first), retire::stage(kv, log))
+            .await?;
+    Ok(Extent { chain, first, resumed_at, stage })
 }
 
 /// Returns the logs of one node and the node's `NodeLogs` object.
@@ -277,12 +316,24 @@ pub(super) async fn logs_of(
     kv: &dyn KeyValue,
     node: &str,
 ) -> Result<(Vec<LogName>, NodeLogs), StorageError> {
+    let (incarnations, about) = incarnations_of(kv, node).await?;
+    Ok((logs_among(node, &incarnations, &about), about))
+}
+
+/// Returns all incarnations that a node has ever had, and the node's `NodeLogs` object.
+pub(super) async fn incarnations_of(
+    kv: &dyn KeyValue,
+    node: &str,
+) -> Result<(Vec<String>, NodeLogs), StorageError> {
     // In this order, the successor of each log that is gone is among the incarnations.
     let (_, about) = node_logs(kv, node).await?;
-    let mut incarnations = string_set(kv.get_newest(&names::incarnations(node)).await?)?;
-    incarnations.retain(|one| !about.gone.contains(one));
-    let log = |incarnation| LogName { node: node.to_owned(), incarnation };
-    Ok((incarnations.into_iter().map(log).collect(), about))
+    Ok((string_set(kv.get_newest(&names::incarnations(node)).await?)?, about))
+}
+
+/// The logs of those incarnations that no successor has taken over.
+pub(super) fn logs_among(node: &str, incarnations: &[String], about: &NodeLogs) -> Vec<LogName> {
+    let log = |one: &String| LogName { node: node.to_owned(), incarnation: one.clone() };
+    incarnations.iter().filter(|one| !about.gone.contains(one)).map(log).collect()
 }
 
 /// Returns the `NodeLogs` object of a node and its last-writer-wins timestamp.

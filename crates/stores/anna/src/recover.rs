@@ -83,7 +83,12 @@ impl AnnaStore {
             }
         }
         dead.retain(|log| !damaged.contains(log));
+        let own = self.log();
         self.copy_live_commits(&contents, wall_ns).await?;
+        if self.leave_if_retired(&own).await? {
+            let why = format!("the log {} was retired before it had the copies", own.name);
+            return Err(StorageError::Unconfirmed(why));
+        }
         let is_dead = |one: &String| dead.iter().any(|log| log.incarnation == *one);
         self.update_node_logs(|logs| {
             logs.ended.retain(|one| !is_dead(one));
@@ -134,16 +139,18 @@ impl AnnaStore {
             }
             match held.clone() {
                 held if contents.is_adopted => self.copy_adopted(commit, held).await?,
-                Some(outcome) => _ = self.log.append_holding(commit, LogState::Published, outcome),
-                None => _ = self.log.append(commit, LogState::Published),
+                Some(outcome) => {
+                    _ = self.log().append_holding(commit, LogState::Published, outcome)
+                }
+                None => _ = self.log().append(commit, LogState::Published),
             }
             if number % COPIED_AT_ONCE == 0 {
-                self.log.flush_all(&*self.kv).await?;
+                self.log().flush_all(&*self.kv).await?;
             }
         }
-        self.tombstones.note(contents.remains.iter().cloned());
-        self.tombstones.flush(&*self.kv).await?;
-        self.log.flush_all(&*self.kv).await
+        self.tombstones().note(contents.remains.iter().cloned());
+        self.tombstones().flush(&*self.kv).await?;
+        self.log().flush_all(&*self.kv).await
     }
 
     pub(super) async fn scan_dead_log(
@@ -234,7 +241,7 @@ impl AnnaStore {
             Err(undecided) if undecided.is_forgotten => return Ok(Resolved::Void),
             Err(undecided) => return Err(undecided.into()),
         }
-        self.tombstones.note(entry::timestamp(entry).map(|at| tombstone(&id, at)));
+        self.tombstones().note(entry::timestamp(entry).map(|at| tombstone(&id, at)));
         read::resolve(&self.proposer, entry, Some(source)).await
     }
 

@@ -9,10 +9,11 @@ use prost::Message;
 use tokio::sync::Mutex;
 
 use super::lease::Lease;
-use super::log::{FlushPoint, READ_AHEAD};
+use super::log::{FlushPoint, Log, READ_AHEAD};
 use super::names::{self, LogName};
 use super::objects::write_max;
-use super::{AnnaStore, format, read, together};
+use super::own_log::Incarnation;
+use super::{AnnaStore, format, read, retire, together};
 use aft_storage::StorageError;
 use aft_wire::NodeLogs;
 use aft_wire::lattice::Lattice;
@@ -58,21 +59,33 @@ impl AnnaStore {
     /// The registration uses sets, so that a late write of a predecessor cannot undo it. Every live replica must
     /// acknowledge the registration: otherwise the death of a single replica could make all later commits unreachable.
     pub(super) async fn register(&self) -> Result<(), StorageError> {
+        let own = self.incarnation();
         if !self.is_registered() {
             // First, so that no older sidecar starts on data that it cannot read.
             self.store_format().await?;
-            self.serve_names_of_log().await?;
+            self.prepare_registration(&own).await?;
         }
-        self.log.chain.store_rings(&*self.kv).await?;
-        let LogName { node, incarnation } = &self.log.name;
+        self.announce(&own.log).await?;
+        self.registration.is_confirmed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Does what must precede the first registration of a log.
+    pub(super) async fn prepare_registration(&self, own: &Incarnation) -> Result<(), StorageError> {
+        self.serve_names_of_log(own).await?;
+        retire::permit(&*self.kv, &own.log.name).await
+    }
+
+    /// Writes the objects that lead to a log.
+    pub(super) async fn announce(&self, log: &Log) -> Result<(), StorageError> {
+        log.chain.store_rings(&*self.kv).await?;
+        let LogName { node, incarnation } = &log.name;
         let own = Lattice::Set(vec![incarnation.clone().into()]);
         self.kv.put_everywhere(&names::incarnations(node), own).await?;
         self.kv.put_everywhere(names::NODES, Lattice::Set(vec![node.clone().into()])).await?;
         // A switch raises the format, and then looks for new logs. In this order, one of the two sees the other.
         self.keep_format().await?;
-        self.kv.record_replicas().await?;
-        self.registration.is_confirmed.store(true, Ordering::Relaxed);
-        Ok(())
+        self.kv.record_replicas().await
     }
 
     /// Whether the store has confirmed the registration of this incarnation's log.
@@ -89,21 +102,26 @@ impl AnnaStore {
     }
 
     /// Returns when the entry with this flush point is durable and the log is registered.
-    pub(super) async fn flush_log(&self, flush_point: FlushPoint) -> Result<(), StorageError> {
+    pub(super) async fn flush_log(
+        &self,
+        log: &Log,
+        flush_point: FlushPoint,
+    ) -> Result<(), StorageError> {
         self.ensure_registered().await?;
-        self.log.flush(&*self.kv, flush_point).await
+        log.flush(&*self.kv, flush_point).await
     }
 
     /// Renews the lease, and registers the log again if the store may have lost data.
     pub(super) async fn keep_registered(&self) -> Result<(), StorageError> {
-        let (registration, log) = (&self.registration, &self.log.name);
-        let current = self.log.current();
+        let registration = &self.registration;
+        let log = self.log();
+        let current = log.current();
         let before = registration.maintenance_runs.fetch_add(1, Ordering::Relaxed);
         let is_thorough = before.is_multiple_of(REGISTERED_AGAIN_EACH);
-        let renewed = registration.lease.renew(&*self.kv, log).await;
-        if is_thorough || registration.lease.is_undisputed(log).is_err() {
-            let (_, logs) = read::node_logs(&*self.kv, &log.node).await?;
-            let is_gone = logs.gone.contains(&log.incarnation);
+        let renewed = registration.lease.renew(&*self.kv, &self.name).await;
+        if is_thorough || registration.lease.is_undisputed(&self.name).is_err() {
+            let (_, logs) = read::node_logs(&*self.kv, &self.name.node).await?;
+            let is_gone = logs.gone.contains(&log.name.incarnation);
             registration.is_taken_over.fetch_or(is_gone, Ordering::Relaxed);
         }
         if !renewed? {
@@ -119,9 +137,12 @@ impl AnnaStore {
         if is_thorough {
             // A server that restarts empty may have lost these objects but not the lease.
             self.register().await?;
-            let first = self.log.first();
+            let first = log.first();
             if first > 0 {
-                write_max(&*self.kv, &log.first(), first).await?;
+                write_max(&*self.kv, &log.name.first(), first).await?;
+            }
+            if self.exclusion().is_none() {
+                self.watch_for_retirement().await?;
             }
         }
         registration.bucket_at_last_maintenance.store(current, Ordering::Relaxed);
@@ -131,16 +152,18 @@ impl AnnaStore {
     /// Checks that no other process uses the name of this node.
     pub(super) async fn check_lease(&self) -> Result<(), StorageError> {
         self.keep_registered().await?;
-        self.registration.lease.is_undisputed(&self.log.name)
+        self.registration.lease.is_undisputed(&self.name)
     }
 
     /// Registers the log again after the store has lost data. Also records the first remaining bucket, so that readers
     /// find the commits that are written from now on.
     async fn register_again(&self) -> Result<(), StorageError> {
         self.register().await?;
-        self.tombstones.mend(&*self.kv).await?;
-        let own = self.log.name.incarnation.clone();
-        let first = self.first_kept().await?;
+        let Incarnation { log, tombstones } = self.incarnation();
+        retire::permit(&*self.kv, &log.name).await?;
+        tombstones.mend(&*self.kv).await?;
+        let own = log.name.incarnation.clone();
+        let first = self.first_kept(&log).await?;
         self.update_node_logs(|logs| {
             logs.firsts.insert(own, first);
         })
@@ -151,12 +174,12 @@ impl AnnaStore {
     ///
     /// Readers take [`READ_AHEAD`] missing buckets for the end of a log, and the store may have lost more buckets than
     /// that. So this function searches from the end of the log backwards.
-    async fn first_kept(&self) -> Result<u64, StorageError> {
-        let mut first = self.log.current();
+    async fn first_kept(&self, log: &Log) -> Result<u64, StorageError> {
+        let mut first = log.current();
         // Write the pending entries first, so that the search does not take their buckets for lost.
-        self.log.flush_all(&*self.kv).await?;
+        log.flush_all(&*self.kv).await?;
         let least = self.registration.bucket_at_last_maintenance.load(Ordering::Relaxed);
-        let chain = self.log.chain.view();
+        let chain = log.chain.view();
         loop {
             let mut before = first.saturating_sub(READ_AHEAD).max(least)..first;
             let reads = before.clone().map(|number| read::bucket(&*self.kv, &chain, number));
@@ -174,7 +197,7 @@ impl AnnaStore {
         change: impl FnOnce(&mut NodeLogs),
     ) -> Result<(), StorageError> {
         let _turn = self.registration.reporting.lock().await;
-        let node = &self.log.name.node;
+        let node = &self.name.node;
         let (timestamp, mut logs) = read::node_logs(&*self.kv, node).await?;
         change(&mut logs);
         let object = Lattice::Lww { timestamp: timestamp + 1, value: logs.encode_to_vec().into() };

@@ -5,14 +5,8 @@
 
 use super::publish::unless_unsuitable;
 use super::{AnnaStore, plain, together};
-use aft_core::reserved::TOKENS;
 use aft_core::{Commit, Key, Timestamp, WrittenKey};
 use aft_storage::StorageError;
-
-/// The beginning of the keys of futures with a lifetime.
-const FUTURES: &str = "aft-future-";
-/// The beginnings of the keys of stages and of notes about aborted chains, below [`TOKENS`].
-const OF_CHAINS: [&str; 2] = ["staged/", "aborted/"];
 
 /// Whether a version is that of a single-use key, and expires.
 pub(super) fn ends(written: &WrittenKey) -> bool {
@@ -20,11 +14,19 @@ pub(super) fn ends(written: &WrittenKey) -> bool {
     has_lifetime && covers(&written.key)
 }
 
+/// Whether a version is that of a single-use key, and has expired before a time.
+pub(super) fn has_expired(written: &WrittenKey, before: Timestamp) -> bool {
+    ends(written) && written.expires < before
+}
+
+/// Whether a key is that of a future, with or without a lifetime.
+pub(super) fn is_future(key: &Key) -> bool {
+    key.is_future() || key.is_expiring_future()
+}
+
 /// Whether a key is that of a future with a lifetime, of a stage, or of a note.
 pub(super) fn covers(key: &Key) -> bool {
-    let below_tokens = key.as_str().strip_prefix(TOKENS).unwrap_or_default();
-    OF_CHAINS.iter().any(|prefix| below_tokens.starts_with(prefix))
-        || key.as_str().starts_with(FUTURES)
+    key.is_single_use()
 }
 
 impl AnnaStore {
@@ -34,8 +36,7 @@ impl AnnaStore {
         commit: &Commit,
         before: Timestamp,
     ) -> Result<Vec<Key>, StorageError> {
-        let expired =
-            commit.keys.iter().filter(|written| ends(written) && written.expires < before);
+        let expired = commit.keys.iter().filter(|written| has_expired(written, before));
         let keys: Vec<_> = expired.map(|written| written.key.clone()).collect();
         // Afterwards no log tells any node to empty the plain key, and its value would count as that of a lost commit.
         let just_after = Timestamp(commit.version.timestamp.0 + 1);

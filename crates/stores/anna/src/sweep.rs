@@ -90,8 +90,8 @@ impl AnnaStore {
         let mut swept = Swept::default();
         let entries_max = u64::try_from(sweep.entries_max).unwrap_or(u64::MAX);
         loop {
-            let next = self.sweep_cursor.lock().next.max(self.log.first());
-            if next > self.log.current() {
+            let next = self.sweep_cursor.lock().next.max(self.log().first());
+            if next > self.log().current() {
                 break;
             }
             if swept.looked_at >= entries_max {
@@ -106,7 +106,7 @@ impl AnnaStore {
             *sweep_cursor = SweepCursor { before, ..SweepCursor::default() };
         }
         // If the write of a reduced bucket has failed, its entries are dead in memory, and no deletion comes back to them.
-        self.log.flush_all(&*self.kv).await?;
+        self.log().flush_all(&*self.kv).await?;
         pass_over_damage(self.compact().await)?;
         pass_over_damage(self.adopt(sweep).await)?;
         swept.outcomes = self.forget_old(sweep.outcomes_before).await?;
@@ -122,15 +122,16 @@ impl AnnaStore {
         sweep: &Sweep,
         swept: &mut Swept,
     ) -> Result<(), StorageError> {
-        let entries = match self.log.in_memory(number) {
+        let log = self.log();
+        let entries = match log.in_memory(number) {
             Some(entries) => entries,
             None => {
-                let bucket = read::bucket(&*self.kv, &self.log.chain.view(), number).await?;
+                let bucket = read::bucket(&*self.kv, &log.chain.view(), number).await?;
                 bucket.map(|read| read.bucket.entries).unwrap_or_default()
             }
         };
         swept.looked_at += entries.len() as u64;
-        let entries = self.log.alive(number, entries);
+        let entries = log.alive(number, entries);
         let commits = together(entries.iter().map(|entry| self.committed(entry))).await?;
         let before = sweep.superseded_before;
         let old = commits.into_iter().flatten().filter(|c| c.version.timestamp < before);
@@ -167,7 +168,7 @@ impl AnnaStore {
             commit.keys.iter().filter(|written| (Timestamp(1)..before).contains(&written.expires));
         let expired: Vec<_> = expired.collect();
         // An entry that holds its outcome has only small values.
-        let may_have_large = self.log.has(writer) && self.log.holder(writer).is_none();
+        let may_have_large = self.log().has(writer) && self.log().holder(writer).is_none();
         if expired.is_empty() || !may_have_large {
             return Ok(());
         }
@@ -225,15 +226,16 @@ impl AnnaStore {
 
     /// Forgets the outcomes of ids that are too old to be retried. Returns the number of forgotten outcomes.
     async fn forget_old(&self, before: Timestamp) -> Result<u64, StorageError> {
+        let list = self.tombstones();
         let mut count = 0;
-        for number in self.tombstones.due(&*self.kv, before).await? {
-            let mut graves = self.tombstones.read(&*self.kv, number).await?;
+        for number in list.due(&*self.kv, before).await? {
+            let mut graves = list.read(&*self.kv, number).await?;
             if graves.is_empty() {
-                graves = self.tombstones.read(&self.all_replicas(), number).await?;
+                graves = list.read(&self.all_replicas(), number).await?;
             }
             let (forgotten, young) = self.forget_graves(graves, before).await?;
             count += forgotten;
-            self.tombstones.keep(&*self.kv, number, young).await?;
+            list.keep(&*self.kv, number, young).await?;
         }
         Ok(count)
     }

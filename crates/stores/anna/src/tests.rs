@@ -17,6 +17,7 @@ mod losses;
 mod newer_format;
 mod published;
 mod registration;
+mod retirement;
 mod silent_replica;
 
 use super::*;

@@ -265,6 +265,14 @@ impl State {
 }
 
 impl AnnaStore {
+    /// Stores tombstones of another list in this incarnation's list. After a success, their originals may be deleted.
+    pub(super) async fn copy_tombstones(&self, graves: Vec<Grave>) -> Result<(), StorageError> {
+        let own = self.incarnation();
+        own.tombstones.note(graves);
+        own.tombstones.flush(&*self.kv).await?;
+        self.ensure_copies_count(&own.log).await
+    }
+
     /// Takes over the tombstones of another node's incarnation, bucket by bucket. With `keeps_last`, the last bucket stays,
     /// because its owner may still write to the bucket.
     pub(super) async fn take_over_tombstones(
@@ -281,9 +289,7 @@ impl AnnaStore {
             if keeps_last && (!found.closed || bucket(kv, &chain, number + 1).await?.is_none()) {
                 return Ok(());
             }
-            self.tombstones.note(found.graves);
-            self.tombstones.flush(kv).await?;
-            self.ensure_copies_count().await?;
+            self.copy_tombstones(found.graves).await?;
             number += 1;
             write_max(kv, &log.first_tombstones(), number).await?;
             chain.delete(kv, [number - 1]).await?;

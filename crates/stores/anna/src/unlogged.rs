@@ -103,7 +103,7 @@ impl AnnaStore {
         let catalog = &self.proposer.catalog;
         let is_seen = catalog.has_seen(&id, false) || catalog.has_seen(&id, true);
         // The catalog lacks the open buckets of this incarnation's log.
-        let is_logged = is_seen || self.log.has(&commit.version.writer);
+        let is_logged = is_seen || self.log().has(&commit.version.writer);
         self.losses.has_scanned()
             && !is_logged
             && !self.unlogged.compared.lock().contains(&commit.version)

@@ -4,7 +4,7 @@
 //! has the format 2. So this incarnation writes as they do until their leases have stood still for some time.
 
 use super::objects::read_max;
-use super::{AnnaStore, names, read};
+use super::{AnnaStore, names};
 use aft_core::{Timestamp, TransactionId};
 use aft_storage::StorageError;
 
@@ -28,6 +28,11 @@ impl Default for Upgrade {
 }
 
 impl Upgrade {
+    /// Whether older sidecars may still run.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self, Self::Waiting { .. })
+    }
+
     /// Whether the log may hold the outcome of an id. `now` is the timestamp of its commit.
     pub(super) fn admits(&mut self, id: &TransactionId, now: Timestamp) -> bool {
         match self {
@@ -52,7 +57,7 @@ impl AnnaStore {
 
     /// Ends the upgrade when the older sidecars have been quiet for long enough.
     pub(super) async fn follow_upgrade(&self) -> Result<(), StorageError> {
-        if !matches!(*self.upgrade.lock(), Upgrade::Waiting { .. }) {
+        if !self.upgrade.lock().is_waiting() {
             return Ok(());
         }
         let found = self.older_leases().await?;
@@ -72,14 +77,13 @@ impl AnnaStore {
 
     fn end_upgrade(&self, end: Upgrade) {
         *self.upgrade.lock() = end;
-        self.log.chain.reuse_names();
-        self.tombstones.chain.reuse_names();
+        self.incarnation().reuse_names();
     }
 
     /// The other nodes with a log of the format 1, and the counters in their leases.
     async fn older_leases(&self) -> Result<Vec<(String, u64)>, StorageError> {
         let mut leases = Vec::new();
-        for extent in read::logs(&*self.kv).await? {
+        for extent in self.proposer.catalog.directory.logs(&*self.kv).await?.logs {
             let node = &extent.chain.name.log.node;
             if extent.chain.rings() == 0 && *node != self.options.node {
                 leases.push((node.clone(), read_max(&*self.kv, &names::lease(node)).await?));

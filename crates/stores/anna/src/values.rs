@@ -35,7 +35,7 @@ impl AnnaStore {
         let mut apart = Vec::new();
         for version in versions {
             let id = version.writer.transaction_id();
-            if let Some(outcome) = self.log.held_in_memory(&version.writer) {
+            if let Some(outcome) = self.log().held_in_memory(&version.writer) {
                 found.insert(version.clone(), DecodedOutcome::decode(&id, outcome)?);
                 continue;
             }
@@ -52,7 +52,7 @@ impl AnnaStore {
         let mut search = Search::of(may_be_held.iter().map(|one| one.writer.transaction_id()));
         catalog.look(kv, &mut search).await?;
         // The end of this incarnation's log is in memory.
-        catalog.look_at_ends(kv, &mut search, Some(&self.log.name)).await?;
+        catalog.look_at_ends(kv, &mut search, Some(&self.log().name)).await?;
         catalog.look_everywhere(kv, &mut search).await?;
         let mut left = Vec::new();
         for version in may_be_held {

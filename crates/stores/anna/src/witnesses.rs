@@ -113,6 +113,7 @@ impl AnnaStore {
     /// Makes the node distrust its index with its next log scan.
     pub(super) fn suspect_unheard_commits(&self) {
         self.losses.doubt_index();
+        self.proposer.catalog.directory.forget();
         self.signal.want_scans();
     }
 }

@@ -56,8 +56,8 @@ async fn a_scan_that_finds_nothing_lists_the_logs_once() {
     accesses(&kv);
 
     scan(&reader, &mut position).await;
-    // The nodes, four objects for each of them, and the next buckets of the other one.
-    assert_eq!(accesses(&kv), (1 + 2 * 4 + 8, 0));
+    // The nodes, five objects for each of them, and the next buckets of the other one.
+    assert_eq!(accesses(&kv), (1 + 2 * 5 + 8, 0));
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
-//! Nodes that are only slow adopt each other's logs.
+//! Nodes that are only slow adopt each other's logs, if these may not be retired.
 
 use super::garbage::{assert_readable, follow, sweep};
+use super::retirement::forbid_retirement;
 use super::*;
 
 const MS: u64 = 1_000_000;
@@ -9,6 +10,7 @@ const MS: u64 = 1_000_000;
 async fn open_node(kv: &Arc<Objects>, node: &str) -> Arc<AnnaStore> {
     let store = open_with(kv, AnnaOptions { bucket_entries: 1, ..options(node, "1") }).await;
     store.maintain().await.unwrap();
+    forbid_retirement(kv, &store);
     store
 }
 

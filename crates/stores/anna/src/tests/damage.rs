@@ -10,7 +10,7 @@ async fn a_damaged_part_of_a_log_is_told_of_once_and_read_when_it_is_whole_again
     let (hidden, seen) = (write("hidden"), write("seen"));
     one.commit(hidden.clone()).await.unwrap();
     other.commit(seen.clone()).await.unwrap();
-    let name = one.log.chain.view().object_name(one.log.current());
+    let name = one.log().chain.view().object_name(one.log().current());
     let garbage = Lattice::Lww { timestamp: 1 << 63, value: Bytes::from_static(b"\xff") };
     let whole = kv.map.lock().insert(name.clone(), garbage).expect("a part of the log");
 

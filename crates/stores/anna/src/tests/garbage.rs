@@ -210,7 +210,7 @@ async fn a_commit_that_was_refused_before_stays_in_the_log() {
     *kv.refused.lock() = None;
     store.commit(stays.clone()).await.unwrap();
     overwrite(&store, 1, 100).await;
-    assert!(store.log.first() > 0, "the log was compacted");
+    assert!(store.log().first() > 0, "the log was compacted");
     assert_readable(&store, &[stays]).await;
 }
 
@@ -243,9 +243,10 @@ async fn what_nobody_collected_is_found_in_two_walks() {
 }
 
 #[tokio::test]
-async fn the_log_of_a_node_that_does_not_come_back_is_taken_over_but_for_its_end() {
+async fn the_log_of_an_older_node_that_does_not_come_back_is_taken_over_but_for_its_end() {
     let kv = Arc::new(Objects::default());
     let gone = open_small(&kv, "1").await;
+    super::retirement::forbid_retirement(&kv, &gone);
     gone.maintain().await.unwrap();
     let newest = overwrite(&gone, 10, 101).await;
     let other = open_as(&kv, "other", "1").await;

@@ -163,7 +163,7 @@ async fn no_scan_ends_without_a_commit_that_cannot_be_decided_now() {
     let confirmed = generated(0);
     assert_eq!(one.commit(confirmed.clone()).await, Ok(committed(&confirmed)));
     // A successor seals the log, in which the entry is still open.
-    crate::held::seal(&*kv, &one.log.name).await.unwrap();
+    crate::held::seal(&*kv, &one.log().name).await.unwrap();
 
     *kv.unconfirmed.lock() = Some("");
     let page = other.commits_since(&LogPosition::default(), LogScope::All).await;

@@ -84,7 +84,7 @@ fn a_commit_of_4_kb_takes_three_trips_from_the_first_one_on() {
         assert_eq!(trips, 3, "commit {number}");
         kv.factors.count(store.publish_commit(&call(number))).0.unwrap();
     }
-    assert_eq!(store.log.chain.view().rings(), 4);
+    assert_eq!(store.log().chain.view().rings(), 4);
 }
 
 async fn commit_all(store: &AnnaStore, numbers: std::ops::Range<u64>) {
@@ -109,9 +109,9 @@ async fn a_log_without_new_names_takes_many_times_the_commits_that_fill_its_ring
 
     kv.factors.are_lost.store(false, Ordering::Relaxed);
     store.maintain().await.unwrap();
-    let before = store.log.current();
+    let before = store.log().current();
     commit_all(&store, 2_000..2_040).await;
-    assert_eq!(store.log.current() - before, 10, "the buckets have their usual size again");
+    assert_eq!(store.log().current() - before, 10, "the buckets have their usual size again");
     assert_eq!(log(&reader).await.len(), 2_040);
 }
 

@@ -37,7 +37,7 @@ async fn log_after(kv: &Arc<Objects>, lost: impl Fn(&str) -> bool) -> Vec<Arc<Co
         store.commit(one).await.unwrap();
     }
     // Write all changed buckets now. Otherwise the log would write them again after the loss.
-    store.log.flush_all(&**kv).await.unwrap();
+    store.log().flush_all(&**kv).await.unwrap();
     kv.map.lock().retain(|name, _| !lost(name));
     let after = batch("after", 200, &[("k", Bytes::from_static(b"new"))]);
     store.commit(after.clone()).await.unwrap();

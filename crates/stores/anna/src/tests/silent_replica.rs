@@ -28,10 +28,10 @@ async fn compaction_needs_all_replicas_only_for_a_bucket_that_seems_missing() {
     let store = open_small(&kv, "1").await;
     let stays = commit_lasting_value(&store).await;
     *kv.hidden.lock() = Some("aft~l~");
-    assert!(store.own_bucket(0).await.is_err());
+    assert!(store.own_bucket(&store.log(), 0).await.is_err());
     *kv.hidden.lock() = Some("other names");
     overwrite(&store, 1, 100).await;
-    assert!(store.log.first() > 0);
+    assert!(store.log().first() > 0);
     assert_readable(&store, &[stays]).await;
 }
 

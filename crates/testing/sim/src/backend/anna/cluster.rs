@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aft_anna::client::core::Event;
 use aft_anna::server::{ClusterOptions, Member, Misbehaviour, Placement, Server, Socket, Store};
-use aft_store_anna::Durability;
+use aft_store_anna::{Durability, RetirementStep, retirement_step};
 use aft_wire::anna::{KeyAddressRequest, KeyRequest, KeyTuple, RequestType};
 use aft_wire::lattice::Lattice;
 use bytes::Bytes;
@@ -43,6 +43,15 @@ const WITH_ISOLATION: &[Durability] = &[
 /// Time since the begin of the run, from the time of a service.
 pub(super) fn elapsed(service_ns: u64) -> Duration {
     Duration::from_nanos(service_ns.saturating_sub(EPOCH_NS))
+}
+
+/// The name of a step in the counts of a report.
+fn event_of(step: RetirementStep) -> &'static str {
+    match step {
+        RetirementStep::Retired => "anna: a log is retired",
+        RetirementStep::Emptied => "anna: a retired log is emptied",
+        RetirementStep::OwnerReturned => "anna: the owner of a retired log was only slow",
+    }
 }
 
 /// A message of a client to a server.
@@ -272,6 +281,7 @@ impl Cluster {
             .note(key, self.outages.rule(), |server| servers[server].machine.stored(key));
         if is_new && let Some(object) = self.durable.get(key) {
             self.news.may_be_decided.extend(aft_store_anna::ids_in(key, &object));
+            self.news.events.extend(retirement_step(key, &object).map(event_of));
         }
     }
 

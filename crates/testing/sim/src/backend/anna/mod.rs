@@ -11,6 +11,7 @@ mod client;
 mod cluster;
 mod durable;
 mod outages;
+mod stale_leases;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use aft_store_anna::{
 use aft_wire::lattice::Lattice;
 
 use self::cluster::Cluster;
+use self::stale_leases::{LeaseView, StaleLeases};
 use super::{Incarnation, Live, News, Opening, SimulatedStore};
 use crate::{Flaw, Options, StoreKind};
 
@@ -44,6 +46,7 @@ pub(super) struct Anna {
     flaw: Option<Flaw>,
     /// The forms in which the next two incarnations publish values. A third of the runs mixes the forms.
     forms: Mutex<[PublishedForm; 2]>,
+    stale_leases: StaleLeases,
 }
 
 impl Anna {
@@ -55,7 +58,15 @@ impl Anna {
             1 => [PublishedForm::KeyValuePair; 2],
             _ => [PublishedForm::Bytes, PublishedForm::KeyValuePair],
         });
-        Self { cluster, has_isolation, collects: options.garbage, flaw: options.flaw, forms }
+        let stale_leases = StaleLeases::new(options, seed);
+        Self {
+            cluster,
+            has_isolation,
+            collects: options.garbage,
+            flaw: options.flaw,
+            forms,
+            stale_leases,
+        }
     }
 
     fn next_form(&self) -> PublishedForm {
@@ -81,6 +92,7 @@ impl SimulatedStore for Anna {
         let asked =
             Some(self.cluster.lock().durability()).filter(|one| *one != Durability::Majority);
         let connection = Connection::new(client, DurabilityChoice::for_writer(asked));
+        let leases = self.stale_leases.view_of(&node);
         let options = AnnaOptions {
             node: node.clone(),
             host: node,
@@ -94,7 +106,7 @@ impl SimulatedStore for Anna {
             ..AnnaOptions::default()
         };
         let rng = Mutex::new(Rng::with_seed(0));
-        let kv = Flawed { connection, flaw: self.flaw, rng };
+        let kv = Flawed { connection, flaw: self.flaw, rng, leases };
         Box::pin(async move {
             let store = AnnaStore::open(Arc::new(kv), options).await?;
             Ok(Arc::new(store) as _)
@@ -139,6 +151,7 @@ impl SimulatedStore for Anna {
     }
 
     fn end_faults(&self) {
+        self.stale_leases.end();
         self.cluster.lock().end_faults();
     }
 
@@ -166,6 +179,7 @@ struct Flawed {
     flaw: Option<Flaw>,
     /// Decides which writes are lost with [`Flaw::Forgetful`].
     rng: Mutex<Rng>,
+    leases: LeaseView,
 }
 
 impl Flawed {
@@ -212,6 +226,9 @@ impl KeyValue for Flawed {
     }
 
     async fn get_newest(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if let Some(lease) = self.leases.stale(key) {
+            return Ok(Some(lease));
+        }
         if self.flaw == Some(Flaw::TrustsWitnesses) && aft_store_anna::is_witness(key) {
             return Ok(Some(Lattice::Lww { timestamp: 2, value: "1".into() }));
         }
