@@ -35,8 +35,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses commits, because its clock differs from most other clocks."
-          runbook: Repair the time synchronization of the machine. The sidecar then commits again.
+          summary: "{{ $labels.instance }} refuses commits, because its clock differs from at least half of the clocks."
+          runbook: >-
+            Check the time synchronization of this machine, and of the peer or store that /readyz names, because either clock may be wrong.
+            On Anna, the node that is ahead stops in a tie, even if the slow clock is the wrong one; a third sidecar breaks the tie.
+            The sidecar commits again when the clocks agree.
       - alert: AftPeersSilent
         expr: aft_members_live < aft_members
         for: 5m

@@ -191,7 +191,7 @@ class Unsupported(InvalidRequest):
     """The sidecar or its store cannot do this."""
 
     code = "UNSUPPORTED"
-    hint = "do without it, or use a newer sidecar or another store"
+    hint = "use the option that the message names, if any; or use a newer sidecar or another store"
 
 
 class AccessDenied(InvalidRequest):

@@ -152,7 +152,7 @@ def test_increments(world: World) -> None:
     assert client.get("n") == b"-10"
     assert [client.increment("n", id="event") for _ in range(2)] == [-9, -9]
     client.put("text", b"1.5")
-    with pytest.raises(aft.InvalidRequest, match=r"the value of .text. is no decimal number"):
+    with pytest.raises(aft.InvalidRequest, match=r"the value of .text. is no .* needs a whole number"):
         client.increment("text")
     with pytest.raises(TypeError, match="by must be an int"):
         client.increment("n", by=0.5)  # type: ignore[arg-type]

@@ -160,7 +160,7 @@ fn advice(error: &Error) -> &'static str {
         ErrorCode::StoreUnavailable => {
             "Nothing took effect. Run the command again when the store is there"
         }
-        code => code.advice(),
+        code => code.advice_for(error.reason()),
     }
 }
 

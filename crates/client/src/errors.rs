@@ -7,7 +7,7 @@ use crate::SessionToken;
 
 /// What went wrong, and what the caller can do about it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{detail} ({})", .code.advice())]
+#[error("{detail} ({})", .code.advice_for(self.reason()))]
 pub struct Error {
     /// Decides what the caller should do.
     pub code: ErrorCode,
@@ -61,7 +61,7 @@ impl Error {
         Self { session_token, ..Self::new(ErrorCode::AlreadyCommitted, "") }
     }
 
-    /// Tells the causes of one code apart, such as `draining`. `docs/errors.md` lists them. Empty if the sidecar gave none.
+    /// Tells the causes of one code apart, such as `draining`. `docs/api.md` lists them under "Reasons". Empty if the sidecar gave none.
     // A further field would break the programs that take an error apart.
     pub fn reason(&self) -> &str {
         let last = self.detail.strip_suffix(']').and_then(|text| text.rsplit_once(" ["));

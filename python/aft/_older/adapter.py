@@ -365,7 +365,10 @@ class Spelling(Keys):
         self.level = max(self.level, Level.UPDATE_ATOMIC)
         value = self.value(add.key)
         if value is not None and not _NUMBER.fullmatch(value):
-            why = f"the value of {quoted(add.key)} is no decimal number: {quoted(value)}"
+            why = (
+                f"the value of {quoted(add.key)} is no decimal number without a fraction: "
+                f"an addition needs a whole number, and found {quoted(value)}"
+            )
             raise about_key(_because("not_a_number", InvalidRequest(why)), add.key)
         total = str(int(value or 0) + int(add.amount))
         self.put({add.key: total.encode()}, self._lifetime_of(add))

@@ -17,7 +17,10 @@ _NUMBER = re.compile(rb"-?[0-9]{1,%d}" % limits.DIGITS_MAX)
 def sum_of(key: str, value: bytes | None, amount: int) -> bytes:
     """Add to the value of a key. A missing value counts as 0."""
     if value is not None and not _NUMBER.fullmatch(value):
-        why = f"the value of {quoted(key)} is no decimal number: {quoted(value)}"
+        why = (
+            f"the value of {quoted(key)} is no decimal number without a fraction: "
+            f"an addition needs a whole number, and found {quoted(value)}"
+        )
         raise Refusal("INVALID", "not_a_number", why, key)
     total = b"%d" % (int(value or 0) + amount)
     if not _NUMBER.fullmatch(total):

@@ -220,6 +220,7 @@ def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) ->
         (f"postgres://u:wrong-secret@127.0.0.1:{free_port()}/db", aft.StoreUnavailable, "refused"),
         ("redis://:wrong-secret#@127.0.0.1", aft.InvalidRequest, "not valid"),
         ("mysql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "a store is postgres://"),
+        ("anna://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "--storage anna --anna-routing"),
         ("jdbc:postgresql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "without jdbc:"),
         ("Host=127.0.0.1;Password=wrong-secret", aft.InvalidRequest, "another driver"),
         ('"redis://:wrong-secret@127.0.0.1"', aft.InvalidRequest, "in quotes"),

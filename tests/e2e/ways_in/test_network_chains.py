@@ -77,6 +77,19 @@ def test_a_status_names_the_step_whose_read_is_outdated(daemon, transact):
     assert b"key\x12\x06visits" in trailers["grpc-status-details-bin"]
 
 
+def test_the_advice_for_parallel_writes_is_no_retry(transact):
+    first = reserve(transact)
+    branches = [
+        transact(increment("visits"), resume=first, function={"name": name}, **SEAL)["next_token"]
+        for name in "bc"
+    ]
+    refused = transact(resume={"tokens": branches}, commit={})
+    assert refused["reason"] == "parallel_writes"
+    assert "retry" not in refused
+    assert "cannot succeed" in refused["advice"]
+    assert "`accumulate` over HTTP" in refused["detail"]
+
+
 def test_overlapping_steps_without_names_commit_with_a_warning(transact):
     first = {"tokens": [transact(begin={}, **SEAL)["next_token"]]}
     branches = [transact(increment("visits"), resume=first, **SEAL)["next_token"] for _ in range(2)]

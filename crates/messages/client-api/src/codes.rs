@@ -106,7 +106,7 @@ error_codes! {
         "wait a little, and send the request again".
     Unsupported "UNSUPPORTED", grpc 12, http 501, retry false:
         "this sidecar or its store cannot do this";
-        "do without it, or use another store".
+        "start the sidecars with the option that the message names, if it names one. Otherwise do without this feature, or use another store".
     Unauthenticated "UNAUTHENTICATED", grpc 16, http 401, retry false:
         "the request has no valid token or certificate";
         "send a token that the sidecar accepts".
@@ -118,10 +118,37 @@ error_codes! {
         "see its log, and report the fault".
 }
 
+/// The reasons of conflicts that the same functions would meet again.
+pub const FAULTS_OF_PROGRAM: [&str; 3] = ["parallel_writes", "needs_row", "duplicate_step"];
+
 impl ErrorCode {
     /// The code with this [name](Self::name).
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.name() == name)
+    }
+
+    /// What has happened in an error with this code and this reason.
+    pub fn meaning_for(self, reason: &str) -> &'static str {
+        match FAULTS_OF_PROGRAM.contains(&reason) {
+            true => "functions of this transaction conflict with each other",
+            false => self.meaning(),
+        }
+    }
+
+    /// What the caller should do after an error with this code and this reason. For some reasons, a plain retry would fail alike.
+    pub fn advice_for(self, reason: &str) -> &'static str {
+        match (self, reason) {
+            (Self::Conflict, "needs_row") => {
+                "nothing took effect: run the functions sequentially, because a parallel retry would fail alike"
+            }
+            (Self::Conflict, _) if FAULTS_OF_PROGRAM.contains(&reason) => {
+                "nothing took effect, and the same request cannot succeed: correct the cause that the message names"
+            }
+            (Self::Aborted, "lifetime") => {
+                "nothing took effect: run the transaction again only if it can finish within --txn-lifetime"
+            }
+            _ => self.advice(),
+        }
     }
 
     /// How long the caller should wait before it runs the transaction again. `None` if a retry cannot help.
@@ -161,6 +188,8 @@ Every way into a sidecar names its errors by the codes on this page.
 - **Python:** [an exception](../python/README.md#errors) for each code.
 
 *Retry* says whether the transaction had no effect, and may succeed if it runs again from its beginning.
+A `CONFLICT` with the reason `parallel_writes`, `needs_row` or `duplicate_step` is the exception: the functions of one transaction conflict with each
+other, so the same program would fail again. Such an error has its own advice, and suggests no retry.
 
 `PRECONDITION_FAILED` with the reason `message_lost` answers an [acknowledgement in a transaction](messages.md#effects-that-happen-once) whose
 message was taken over, handled or cancelled. Nothing took effect: go on with the next message.
@@ -197,6 +226,16 @@ so correct the program: see [pools and batches](messages.md#pools-and-batches).
             .next()
             .map(|first| format!("{}{}.", first.to_uppercase(), letters.as_str()))
             .unwrap()
+    }
+
+    #[test]
+    fn a_conflict_that_each_retry_would_meet_has_advice_of_its_own() {
+        let code = ErrorCode::Conflict;
+        assert_eq!(code.advice_for("conflict"), code.advice());
+        for reason in FAULTS_OF_PROGRAM {
+            assert!(!code.advice_for(reason).contains("again"), "{reason}");
+            assert_ne!(code.meaning_for(reason), code.meaning());
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod owner;
 pub use aft_core::reserved;
 mod trace_parent;
 
-pub use codes::ErrorCode;
+pub use codes::{ErrorCode, FAULTS_OF_PROGRAM};
 pub use owner::Owner;
 pub use trace_parent::TraceParent;
 

@@ -8,6 +8,9 @@ use aft_core::{Key, abbreviated};
 
 /// The most digits of a number.
 const DIGITS_MAX: usize = 1_000;
+/// Released programs match the first four words.
+const NO_WHOLE_NUMBER: &str =
+    "is no decimal number without a fraction: an addition needs a whole number";
 
 /// What a step adds to a number.
 pub(crate) struct Amount(pub(crate) IBig);
@@ -30,7 +33,7 @@ impl Amount {
                 .about(key.as_str())
         };
         let before = value.map_or(Some(IBig::ZERO), number);
-        let before = before.ok_or_else(|| failed("not_a_number", "is no decimal number"))?;
+        let before = before.ok_or_else(|| failed("not_a_number", NO_WHOLE_NUMBER))?;
         let total = (before + &self.0).to_string();
         if total.trim_start_matches('-').len() > DIGITS_MAX {
             return Err(failed("amount", &format!("would have more than {DIGITS_MAX} digits")));
@@ -62,6 +65,13 @@ mod tests {
         assert_eq!(sum("-3", None).unwrap(), "-3");
         assert_eq!(sum("3", Some("-003")).unwrap(), "0");
         assert_eq!(sum("1", Some(&"9".repeat(60))).unwrap(), format!("1{}", "0".repeat(60)));
+    }
+
+    #[test]
+    fn the_error_for_a_fraction_asks_for_a_whole_number() {
+        let key = Key::parse("price").unwrap();
+        let failure = Amount(IBig::ONE).added_to(&key, Some(b"19.99")).unwrap_err();
+        assert!(failure.detail.ends_with("needs a whole number"), "{}", failure.detail);
     }
 
     #[test]

@@ -117,5 +117,5 @@ pub(crate) fn mismatch() -> Failure {
 
 /// Whether a conflict would be the same in each try.
 pub(crate) fn is_fault_of_program(failure: &Failure) -> bool {
-    crate::dag::FAULTS_OF_PROGRAM.contains(&failure.reason.as_str())
+    aft_api::FAULTS_OF_PROGRAM.contains(&failure.reason.as_str())
 }

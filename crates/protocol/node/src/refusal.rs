@@ -50,7 +50,7 @@ pub enum Refusal {
     Idle(Duration),
     /// The transaction ran for this time, which is the longest lifetime.
     #[error(
-        "the transaction ran for {0:?}, the longest time allowed, and was aborted; start it again"
+        "the transaction ran for {0:?}, the longest time allowed, and was aborted; a retry has the same limit, so shorten or split the transaction, or raise --txn-lifetime"
     )]
     Lifetime(Duration),
     /// Each known version of the key would violate read atomicity together with the transaction's earlier reads.
@@ -168,7 +168,7 @@ pub enum Refusal {
     #[error("another write of this request was refused, so no write of this request was done")]
     Sibling,
     /// The store cannot check what the isolation level needs, for this reason.
-    #[error("this sidecar supports read-atomic transactions only: {0}")]
+    #[error("this sidecar supports read-atomic transactions only, because {0}")]
     NotGuarded(&'static str),
     /// The store checks single keys only, and the transaction has listed a range.
     #[error(
@@ -531,6 +531,10 @@ impl std::fmt::Display for ClockSkew {
         }
         let by = Duration::from_millis(self.ahead_ms.unsigned_abs());
         let way = if self.ahead_ms < 0 { "behind" } else { "ahead of" };
-        write!(f, "this machine's clock is {by:?} {way} that of {}", self.from)
+        write!(
+            f,
+            "this machine's clock is {by:?} {way} that of {}, and either clock may be the wrong one",
+            self.from
+        )
     }
 }

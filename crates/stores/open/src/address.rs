@@ -130,9 +130,14 @@ impl StoreAddress {
             other if other.contains("postgres") => Err(
                 "the URL must begin with postgres:// or postgresql://, without jdbc: or other text",
             ),
+            "anna" => Err(
+                "Anna has no URL: give --storage anna --anna-routing HOST to aft sidecar, or to a command such as aft export. \
+                 A program then connects to that sidecar, by giving its --ipc-dir to the constructor of a client",
+            ),
             _ => Err(
-                "a store is postgres://…, redis://…, or a directory. DynamoDB, S3, Anna and a Redis cluster need a permanent \
-                 aft sidecar with --grpc or --http; give its URL to the constructor of a client",
+                "a store is postgres://…, redis://…, or a directory. For Anna, DynamoDB and S3, give --storage and the store's \
+                 options to aft sidecar, or to a command such as aft export. A program then connects to that sidecar, by giving \
+                 its --ipc-dir or its URL to the constructor of a client",
             ),
         }
     }

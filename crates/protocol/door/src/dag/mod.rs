@@ -49,7 +49,6 @@ pub(crate) use function::Function;
 pub(crate) use notes::why_aborted;
 pub(crate) use older_clients::send_retry_to_nodes;
 pub(crate) use opening::{Header, Opened, Tokens};
-pub(crate) use overlaps::FAULTS_OF_PROGRAM;
 pub(crate) use own_commits::Session;
 pub(crate) use role::check_role;
 pub(crate) use sealing::{Seal, no_token, seal};

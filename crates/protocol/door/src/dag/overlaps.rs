@@ -18,11 +18,9 @@ use aft_node::{Isolation, Refusal};
 const PARALLEL_WRITES: &str = "parallel_writes";
 const NEEDS_ROW: &str = "needs_row";
 const DUPLICATE_STEP: &str = "duplicate_step";
-/// The reasons of conflicts that the same functions would meet again.
-pub(crate) const FAULTS_OF_PROGRAM: [&str; 3] = [PARALLEL_WRITES, NEEDS_ROW, DUPLICATE_STEP];
 
 const CURE: &str = "write the key in one function, even if all would write the same value, or let these functions run one after the other, \
-    or change a number with `add` and do not read it";
+    or add to a number without reading it (`add` in a client library, `accumulate` over HTTP and gRPC)";
 
 /// What a run has done to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -37,8 +37,9 @@ pub(super) fn with_reply(error: Error) -> Status {
 fn status(error: &Error, pause: Option<Duration>) -> Status {
     let code = error.code();
     let Failure { reason, detail, key, node, culprit, .. } = error.failure();
+    let pause = pause.filter(|_| !aft_api::FAULTS_OF_PROGRAM.contains(&reason.as_str()));
     let metadata = [
-        ("advice", code.advice().to_owned()),
+        ("advice", code.advice_for(reason).to_owned()),
         ("reason", reason.clone()),
         ("key", key.clone()),
         ("node", node.clone()),

@@ -154,12 +154,12 @@ impl IntoResponse for Problem {
         members.remove("id");
         let details = Details {
             r#type: format!("urn:aft:error:{code}"),
-            title: code.meaning(),
+            title: code.meaning_for(&failure.reason),
             status: status.as_u16(),
             detail: failure.detail.clone(),
             code: code.name(),
             reason: failure.reason.clone(),
-            advice: code.advice(),
+            advice: code.advice_for(&failure.reason),
             url,
             session_token: token::text(&reply.token),
             id: Some(reply.id.clone()).filter(|id| !id.is_empty()),
