@@ -23,6 +23,7 @@ pub use aft_core::KeyRange;
 pub use aft_wire::anna::LatticeType;
 pub use garbage::{Garbage, Share, Superseded, Sweep, Swept, Usage};
 pub use guard::{Floors, GuardSupport, Guards};
+pub use identity::StoreIdentity;
 pub use listing::{Direction, KeyPage, LatestPage, PageRequest};
 pub use lookups::{LatestVersion, LogEnd, OlderVersion, end_of_long_log};
 pub use metric::StoreMetric;
@@ -41,6 +42,7 @@ mod guard;
 pub mod hints;
 pub mod histories;
 pub mod horizon;
+mod identity;
 pub mod late;
 mod listing;
 pub mod log_failure;
@@ -525,6 +527,17 @@ pub trait Storage: Send + Sync + 'static {
         _new: &horizon::Horizon,
     ) -> Result<bool, StorageError> {
         Err(StorageError::Unsuitable("this store keeps no horizon".into()))
+    }
+
+    /// Reads the store's identity, or `None` if it has none. The read must see each replacement that was confirmed before.
+    async fn identity(&self) -> Result<Option<StoreIdentity>, StorageError> {
+        Ok(None)
+    }
+
+    /// Replaces the store's identity. Of concurrent replacements, any one may stay. With the default, the sidecars of this store
+    /// cannot tell a peer of another store from their own.
+    async fn replace_identity(&self, _new: StoreIdentity) -> Result<(), StorageError> {
+        Err(StorageError::Unsuitable("this store keeps no identity".into()))
     }
 
     /// Counts the keys, versions, log entries and outcomes in the store.

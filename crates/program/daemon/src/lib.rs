@@ -27,6 +27,7 @@ mod observer;
 mod peer_health;
 pub mod preflight;
 mod processes;
+mod refutation_log;
 pub mod reload;
 mod restores;
 mod sampler;

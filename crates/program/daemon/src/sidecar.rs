@@ -22,7 +22,7 @@ use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
 use aft_cluster::channels::{self, Channels, KeyOptions};
 use aft_cluster::members::{self, Members};
-use aft_cluster::peer::{NodeAddress, PeerError, PeerSockets};
+use aft_cluster::peer::{IdentityKeeper, NodeAddress, PeerError, PeerSockets};
 use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
 use aft_core::{Consistency, LastWriterWins, ReadAtomic, Timestamp};
 use aft_door::Door;
@@ -233,6 +233,8 @@ pub(super) fn serve(
     let log = log?;
     let commits = log.commits;
     aft_allocator::return_all();
+    let has_peers = channels.is_some() && store.profile().is_shared;
+    let keeper = has_peers.then(|| store_runtime.block_on(IdentityKeeper::start(store.clone())));
 
     let limits =
         OutboxLimits { peers_max: config.limits.reply_sockets_max, ..OutboxLimits::default() };
@@ -253,6 +255,9 @@ pub(super) fn serve(
         let mut peers =
             PeerSockets::bind(&mut sockets, ZEROMQ_SOCKETS, channels, config.cluster.manager())?;
         peers.set_client_ports(gateway::client_ports(gateway.as_ref()));
+        if let Some(keeper) = &keeper {
+            peers.check_stores(keeper, clock::random_seed().map_err(system("random bytes"))?);
+        }
         Some(peers)
     } else {
         None
@@ -281,6 +286,10 @@ pub(super) fn serve(
     worker.change_note =
         ChangeNote::in_directory(&config.serving.ipc_dir, !mode.looks_up_each_read());
     let handle = worker.handle();
+    if let Some(keeper) = keeper {
+        let worker = handle.clone();
+        store_runtime.spawn(keeper.run(move |read| worker.send(Command::StoreIdentity(read))));
+    }
     runtime.spawn(feed_watchdog(handle.clone()));
     let members =
         channels.as_ref().map(|channels| follow_members(&runtime, config, channels, &handle));

@@ -61,6 +61,11 @@ impl Node {
         self.parts.transactions.reads_to_carry(attempt, keys)
     }
 
+    /// How many announced commits the store has refuted, and the node that is named in the last one. `None` before the first.
+    pub fn refuted_commits(&self) -> Option<(u64, &crate::Address)> {
+        self.parts.transactions.replication.gossip.refuted()
+    }
+
     /// A number that grows whenever this node may have learned of a version.
     pub fn versions_learned(&self) -> u64 {
         self.parts.transactions.replication.learned

@@ -76,6 +76,7 @@ impl Walk<'_> {
         let period = names::period(wall_ns);
         let periods = period.saturating_sub(1)..=period + 1;
         self.names([names::HORIZON, names::FOREIGN, names::CHANGES].map(str::to_owned)).await?;
+        self.names([names::IDENTITY.to_owned()]).await?;
         if self.has_claims {
             self.names([names::PROPOSERS, names::REPLICAS].map(str::to_owned)).await?;
         }

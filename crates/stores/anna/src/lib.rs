@@ -73,6 +73,7 @@ mod foreign;
 mod format;
 mod held;
 mod horizon;
+mod identity;
 mod ids;
 mod inherited;
 mod inspect;
@@ -140,7 +141,8 @@ use aft_storage::horizon::Horizon;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     CommitBatch, Garbage, GuardSupport, LatticeType, LogPage, LogPosition, LogScope, LogSignal,
-    PlainValue, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
+    PlainValue, Profile, Storage, StorageError, StoreIdentity, StoreMetric, Sweep, Swept, Together,
+    Usage,
 };
 use aft_wire::lattice::Lattice;
 use foreign::Foreign;
@@ -382,7 +384,9 @@ impl Storage for AnnaStore {
             has_plain_keys: true,
             guards: match self.isolation {
                 Some(_) => GuardSupport::Keys,
-                None => GuardSupport::Nothing("its sidecars run without --anna-isolation"),
+                None => GuardSupport::Nothing(
+                    "its store in Anna has no isolation levels; to add them, restart all sidecars with --anna-isolation",
+                ),
             },
             write_delay_max: self.after_crash.then_some(self.options.write_delay_max),
             ..Profile::default()
@@ -505,6 +509,14 @@ impl Storage for AnnaStore {
 
     async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
         horizon::replace(&*self.kv, old, new).await
+    }
+
+    async fn identity(&self) -> Result<Option<StoreIdentity>, StorageError> {
+        identity::read(&*self.kv).await
+    }
+
+    async fn replace_identity(&self, new: StoreIdentity) -> Result<(), StorageError> {
+        identity::replace(&*self.kv, new).await
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -31,6 +31,9 @@ pub(super) const REPLICAS: &str = "aft~replicas";
 /// The record of the horizon.
 pub(super) const HORIZON: &str = "aft~horizon";
 
+/// The store's identity.
+pub(super) const IDENTITY: &str = "aft~identity";
+
 /// Exists if a sidecar has met a value of another program.
 pub(super) const FOREIGN: &str = "aft~foreign";
 

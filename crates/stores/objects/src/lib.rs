@@ -125,7 +125,7 @@ use aft_storage::log_failure::LogReadFailure;
 use aft_storage::runtime::{Runtime, to_the_end, while_awaited, within};
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, LogPage, LogPosition, LogScope, PlainValue,
-    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage,
+    Profile, Storage, StorageError, StoreIdentity, StoreMetric, Sweep, Swept, Usage,
 };
 
 /// Longest time that any process takes to list all logs. All processes that share a store rely on it.
@@ -457,6 +457,19 @@ impl Storage for ObjectStore {
     async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
         let (old, new) = (old.clone(), *new);
         let task = |engine: Arc<Engine>| async move { engine.replace_horizon(&old, &new).await };
+        self.run(Lane::Upkeep, Some(READ_TIME), task).await
+    }
+
+    async fn identity(&self) -> Result<Option<StoreIdentity>, StorageError> {
+        let task = |engine: Arc<Engine>| async move { engine.objects.get(names::IDENTITY).await };
+        let stored = self.run(Lane::Upkeep, Some(READ_TIME), task).await?;
+        Ok(stored.and_then(|object| StoreIdentity::decode(&object.bytes)))
+    }
+
+    async fn replace_identity(&self, new: StoreIdentity) -> Result<(), StorageError> {
+        let task = move |engine: Arc<Engine>| async move {
+            engine.objects.write(names::IDENTITY, new.encode()).await
+        };
         self.run(Lane::Upkeep, Some(READ_TIME), task).await
     }
 

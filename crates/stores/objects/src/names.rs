@@ -13,6 +13,7 @@
 //! | `d/<hash>` | the timestamp of the deletion after which the key with this SHA-256 has left the store, as text |
 //! | `swept` | how far sweeps have completed the commits of dead writers, as text |
 //! | `horizon` | the record of the horizon, as text |
+//! | `identity` | the store's identity, as text |
 //! | `format` | the number of this format, as text |
 //! | `sweep` | the time and the position of the sweep, as JSON |
 //! | `probe/<incarnation>`, `probe/<incarnation>.<race>` | written at each start, to check that the service honours conditions |
@@ -29,6 +30,7 @@ use aft_core::{AttemptId, Key, Timestamp, TransactionId, Version};
 /// The object with the number of the store's format.
 pub(crate) const FORMAT: &str = "format";
 pub(crate) const HORIZON: &str = "horizon";
+pub(crate) const IDENTITY: &str = "identity";
 pub(crate) const SWEEP: &str = "sweep";
 pub(crate) const OUTCOMES: &str = "o/";
 pub(crate) const OUT_OF_LINE: &str = "v/";

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
 use aft_core::{AttemptId, TransactionId};
-use aft_storage::Usage;
 use aft_storage::excerpts::OmittedKeys;
 use aft_storage::hints::Reach;
 use aft_storage::horizon::Horizon;
 use aft_storage::progress::Progress;
 use aft_storage::ready::{Pick, Picked};
+use aft_storage::{StoreIdentity, Usage};
 
 use crate::log::{LogMark, LogRow};
 use crate::names::{StoredVersion, TextRange};
@@ -169,6 +169,10 @@ pub enum Call {
         /// The new horizon.
         new: Box<Horizon>,
     },
+    /// Reads the store's identity. The answer is [`Reply::Found`], with the identity if there is one.
+    Identity,
+    /// Replaces the store's identity. The answer is [`Reply::Done`].
+    ReplaceIdentity(StoreIdentity),
     /// Forgets outcomes. The answer is [`Reply::Forgotten`].
     Forget {
         /// Outcomes that settled before this time are forgotten, except those of commits with versions.

@@ -50,8 +50,8 @@ use aft_storage::ready::{Pick, Picked};
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LatestPage, LogEnd, LogPage,
-    LogPosition, LogScope, OlderVersion, PageRequest, Profile, Storage, StorageError, StoreMetric,
-    Sweep, Swept, Usage, codec, remains, sizes,
+    LogPosition, LogScope, OlderVersion, PageRequest, Profile, Storage, StorageError,
+    StoreIdentity, StoreMetric, Sweep, Swept, Usage, codec, remains, sizes,
 };
 use aft_wire::TransactionRecord;
 
@@ -516,6 +516,15 @@ impl Storage for PostgresStore {
             Err(Failure::Unknown(why)) => Err(StorageError::Unconfirmed(why)),
             Err(failure) => Err(StorageError::Refused(failure.text().to_owned())),
         }
+    }
+
+    async fn identity(&self) -> Result<Option<StoreIdentity>, StorageError> {
+        let stored = self.find(Call::Identity).await?.pop().flatten();
+        Ok(stored.and_then(|stored| StoreIdentity::decode(&stored)))
+    }
+
+    async fn replace_identity(&self, new: StoreIdentity) -> Result<(), StorageError> {
+        self.server.ask(Call::ReplaceIdentity(new)).await.map(drop)
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -52,8 +52,8 @@ use aft_storage::ready::{Pick, Picked};
 use aft_storage::runtime::{Runtime, within};
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, Guards, KeyPage, LatestPage, LogEnd, LogPage, LogPosition,
-    LogScope, OlderVersion, PageRequest, PlainValue, Profile, Storage, StorageError, StoreMetric,
-    Sweep, Swept, Usage, codec,
+    LogScope, OlderVersion, PageRequest, PlainValue, Profile, Storage, StorageError, StoreIdentity,
+    StoreMetric, Sweep, Swept, Usage, codec,
 };
 
 mod claims;
@@ -73,6 +73,7 @@ mod guard;
 mod guarded;
 mod hints;
 mod horizon;
+mod identity;
 mod info;
 mod latest_versions;
 mod link;
@@ -570,6 +571,14 @@ impl Storage for RedisStore {
             return Ok(vec![None; keys.len()]);
         }
         Ok(self.original_values(keys).await?)
+    }
+
+    async fn identity(&self) -> Result<Option<StoreIdentity>, StorageError> {
+        Ok(self.read_identity().await?)
+    }
+
+    async fn replace_identity(&self, new: StoreIdentity) -> Result<(), StorageError> {
+        Ok(self.write_identity(new).await?)
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

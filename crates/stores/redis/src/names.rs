@@ -2,7 +2,7 @@
 //!
 //! | key | type | content |
 //! | --- | --- | --- |
-//! | `<prefix>format` | hash | the number of this layout, the number of partitions, and whether commits claim their keys. In a cluster also the history for which the latest versions were checked, see `repair` |
+//! | `<prefix>format` | hash | the number of this layout, the number of partitions, whether commits claim their keys, and the store's identity. In a cluster also the history for which the latest versions were checked, see `repair` |
 //! | `<prefix>data/<key>/<timestamp>/<attempt>` | string | a version (`KeyValuePair`) |
 //! | `<prefix>{<tag>}:outcomes` | hash | for each transaction id: the writer (8 bytes), then a `TransactionRecord` |
 //! | `<prefix>{<tag>}:log` | sorted set | the ids of uncollected commits; the score is the entry's number |

@@ -25,6 +25,8 @@ impl BadMessageLog {
                     tracing::warn!(event = "peer.gossip_ignored", node = %node, "ignoring gossip of another node: {text:.400}");
                 }
             }
+            // The refusal of the sender was logged, once.
+            BadMessage::OtherStore => {}
             BadMessage::BadCommit(why) => {
                 tracing::warn!(
                     event = "peer.commit_damaged",

@@ -62,6 +62,9 @@ pub enum BadMessage {
         /// The protocol version that the message needs.
         needed: u32,
     },
+    /// The sender uses another store than this node.
+    #[error("the sender uses another store")]
+    OtherStore,
     /// The message does not name its sender. Nodes of the original AFT send such messages.
     #[error("the message does not name its sender")]
     Anonymous,
@@ -84,6 +87,7 @@ impl BadMessage {
             Self::BadCommit(_) => "damaged_commit",
             Self::TooMany { .. } => "too_many",
             Self::Newer { .. } => "newer_protocol",
+            Self::OtherStore => "other_store",
             Self::Anonymous => "anonymous",
             Self::PersistPart { .. } => "persist_part",
         }

@@ -5,14 +5,17 @@
 //!
 //! On the link, a frame names the kind of its message, and a reply takes the connection of its request.
 //!
-//! On both channels, a large reply goes in `parts`.
+//! On both channels, a large reply goes in `parts`, and each message ends with a `stamp` for the `store_check`.
 
 mod bad_message_log;
 mod codec;
+mod identity_keeper;
 mod known;
 mod load_codec;
 mod parts;
 mod reply_route;
+mod stamp;
+mod store_check;
 mod txn_codec;
 
 use aft_node::{Address, PeerMessage};
@@ -20,7 +23,9 @@ use aft_ops::clock::Clock;
 use aft_transport::{LINK_INDEX, Sockets, TransportError};
 use known::KnownNodes;
 use parts::{Batch, Part, PartReceiver, PartSender};
-use tokio::sync::watch;
+use stamp::Stamp;
+use store_check::{Action, Arrival, StoreCheck};
+use tokio::sync::{mpsc, watch};
 
 use crate::channels::{Channels, LINK_PORT, LinkError, kind};
 use aft_transport::address;
@@ -30,6 +35,7 @@ pub use aft_transport::address::{
 pub use bad_message_log::BadMessageLog;
 pub use codec::BadMessage;
 pub use codec::{decode_anonymous, decode_list, encode_commits, encode_recovered_commits};
+pub use identity_keeper::{IdentityKeeper, IdentityRead};
 pub use load_codec::{ClientPorts, decode_load_reply, encode_load_request};
 
 /// The sockets of a node, in the order in which they are bound. The values are the ports, before the port offset is
@@ -148,6 +154,9 @@ pub struct PeerSockets {
     takes_parts: Option<u64>,
     /// The node whose part of a reply was the last message.
     progress: Option<Address>,
+    store_check: StoreCheck,
+    /// Leads to the [`IdentityKeeper`].
+    identity_reads: Option<mpsc::UnboundedSender<identity_keeper::ReadRequest>>,
 }
 
 /// Messages and bytes between this node and others since the start, without the overhead of the transport.
@@ -194,7 +203,53 @@ impl PeerSockets {
             receiving: PartReceiver::default(),
             takes_parts: None,
             progress: None,
+            store_check: StoreCheck::default(),
+            identity_reads: None,
         })
+    }
+
+    /// From now on, refuses the messages of sidecars that use another store than the keeper. `process` is a random number.
+    pub fn check_stores(&mut self, keeper: &IdentityKeeper, process: u64) {
+        self.store_check = StoreCheck::new(self.channels.own().to_string(), process, keeper.first);
+        self.identity_reads = Some(keeper.sender.clone());
+    }
+
+    /// Takes what the [`IdentityKeeper`] has reported.
+    pub fn note_identity(&mut self, sockets: &mut Sockets, read: Option<IdentityRead>) {
+        self.store_check.finish_read(self.clock.elapsed(), read);
+        self.act_for_store_check(sockets);
+    }
+
+    /// Whether messages that have waited for the store's identity are ready. [`receive`](Self::receive) returns them first,
+    /// for any socket.
+    pub fn has_released(&self) -> bool {
+        !self.store_check.released.is_empty()
+    }
+
+    fn act_for_store_check(&mut self, sockets: &mut Sockets) {
+        while let Some(action) = self.store_check.actions.pop_front() {
+            match action {
+                // The keeper ends only with the process.
+                Action::Read(request) => {
+                    drop(self.identity_reads.as_ref().map(|reads| reads.send(request)));
+                }
+                Action::Report(to, stamp) => {
+                    let Ok(node) = NodeAddress::parse(&to) else { continue };
+                    let mut body = Vec::new();
+                    stamp.add_to(Socket::Gossip, &mut body);
+                    self.channels.send(sockets, node, (kind::GOSSIP, GOSSIP_PORT), body);
+                }
+                Action::LogRefusal(peer) => {
+                    let own = self.channels.own();
+                    tracing::warn!(
+                        event = "peer.other_store",
+                        peer,
+                        "the sidecar at {peer} uses another store than this one at {own}, so its messages are refused; \
+                         correct --peer, --manager or --dns, or the options of the store"
+                    );
+                }
+            }
+        }
     }
 
     /// Sets where this node serves clients over the network.
@@ -219,6 +274,9 @@ impl PeerSockets {
         sockets: &mut Sockets,
         number: usize,
     ) -> Option<Result<Option<PeerMessage>, BadMessage>> {
+        if let Some(arrival) = self.store_check.released.pop_front() {
+            return Some(self.take_admitted(sockets, arrival));
+        }
         if number == LINK_INDEX {
             let aft_link::Message { connection, kind, body } = sockets.link()?.receive()?;
             return Some(self.take(sockets, kind.into(), body, Some(connection)));
@@ -243,6 +301,20 @@ impl PeerSockets {
         self.traffic.messages_received += 1;
         self.traffic.bytes_received += body.len() as u64;
         let socket = *Socket::ALL.get(place).ok_or_else(|| unknown_kind(place))?;
+        let stamp = Stamp::of(socket, &body)?;
+        let arrival = Arrival { socket, body, connection };
+        let Some(stamp) = stamp else { return self.take_admitted(sockets, arrival) };
+        let admitted = self.store_check.admit(self.clock.elapsed(), stamp, arrival);
+        self.act_for_store_check(sockets);
+        admitted?.map_or(Ok(None), |arrival| self.take_admitted(sockets, arrival))
+    }
+
+    /// Handles a message whose sender uses the same store, or has no identity of a store.
+    fn take_admitted(
+        &mut self,
+        sockets: &mut Sockets,
+        Arrival { socket, body, connection }: Arrival,
+    ) -> Result<Option<PeerMessage>, BadMessage> {
         let whole = match Part::parse(&body) {
             Some(part) => self.take_part(sockets, socket, &part?),
             None => Some(body),
@@ -348,8 +420,14 @@ impl PeerSockets {
         }
     }
 
-    /// Dispatches a message, and counts it.
-    fn send_body(&mut self, sockets: &mut Sockets, to: &str, place: (u8, u16), body: Vec<u8>) {
+    /// Stamps and dispatches a message, and counts it.
+    fn send_body(&mut self, sockets: &mut Sockets, to: &str, place: (u8, u16), mut body: Vec<u8>) {
+        // The reply to a load balancer has no socket here, and needs no stamp.
+        if let Some((socket, stamp)) =
+            Socket::ALL.get(usize::from(place.0)).zip(self.store_check.stamp())
+        {
+            stamp.add_to(*socket, &mut body);
+        }
         let length = body.len();
         if self.dispatch(sockets, to, place, body).is_some() {
             self.traffic.messages_sent += 1;
@@ -480,6 +558,7 @@ pub fn parse(bytes: &[u8]) {
     let message = bytes::Bytes::copy_from_slice(message);
     if let Some(socket) = Socket::ALL.get(usize::from(*socket) % Socket::ALL.len()) {
         drop(socket.decode(message.clone()));
+        drop(Stamp::of(*socket, &message));
     }
     if let Some(Ok(part)) = Part::parse(&message) {
         PartReceiver::default().add(std::time::Duration::ZERO, &part);

@@ -32,10 +32,10 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const TRANSFERS_MAX: usize = 4_096;
 const HELD_BYTES_MAX: usize = MESSAGE_BYTES_MAX + (64 << 20);
 /// The first byte of a [`Part`] on the wire. No other message begins with it.
-const MARK: u8 = 0;
+pub(super) const MARK: u8 = 0;
 
 /// The end of a migration request, which is text. Older nodes ignore its further fields.
-const OFFER_IN_TEXT: &[u8] = b"~p";
+pub(super) const OFFER_IN_TEXT: &[u8] = b"~p";
 
 /// A field at the end of the other requests. Its number is free in all of them.
 #[derive(Message)]

@@ -82,6 +82,11 @@ impl Worker {
                 Command::StoreHistory(history) => {
                     self.handle_event(self.clock.now(), Event::StoreHistory(history));
                 }
+                Command::StoreIdentity(read) => {
+                    if let Some(peers) = &mut self.peers {
+                        peers.note_identity(&mut self.sockets, read);
+                    }
+                }
                 Command::LogDamaged => self.handle_event(self.clock.now(), Event::LogDamaged),
                 Command::StoreFailedOver { skips_log } => {
                     self.handle_event(self.clock.now(), Event::StoreFailedOver);

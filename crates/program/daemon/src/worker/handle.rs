@@ -16,6 +16,7 @@ use crate::upkeep::Upkeep;
 use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Failure, State, Step, StepResult, TransactRequest, TransactResponse, step};
+use aft_cluster::peer::IdentityRead;
 use aft_core::{Commit, Key};
 use aft_door::{Caller, Service};
 use aft_node::{Address, Node, Refusal, Status};
@@ -37,6 +38,8 @@ pub(crate) enum Command {
     StoreClock(ClockReading, Duration),
     /// The store's horizon.
     StoreHorizon(Horizon),
+    /// A read of the store's identity has ended. `None` after a failure.
+    StoreIdentity(Option<IdentityRead>),
     /// The store's log has an entry that cannot be read.
     LogDamaged,
     /// See [`Event::StoreHistory`](aft_node::Event::StoreHistory).

@@ -22,6 +22,7 @@ use super::clock_log::ClockLog;
 use super::counters::SocketStatus;
 use super::history::HistoryWriter;
 use super::observer::Observer;
+use super::refutation_log::RefutationLog;
 use super::restores::Replacement;
 use super::store::StoreDriver;
 use super::work::{self, WorkBudget};
@@ -34,7 +35,7 @@ use aft_ops::panics;
 use aft_ops::store_health::MonitoredStore;
 use aft_ops::traces::Tracer;
 use aft_storage::hints::Reach;
-use aft_transport::{Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
+use aft_transport::{LINK_INDEX, Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
 use aft_unix_zeromq::{Frontend, Incoming, SocketFiles, ZEROMQ_SOCKETS};
 use calls::Calls;
 pub(crate) use handle::{Command, Handle};
@@ -74,6 +75,7 @@ pub(super) struct Worker {
     peers: Option<PeerSockets>,
     bad_messages: BadMessageLog,
     clock_log: ClockLog,
+    refutation_log: RefutationLog,
     store: StoreDriver,
     clock: Clock,
     observer: Observer,
@@ -146,6 +148,7 @@ impl Worker {
             hint_wishes: watch::Sender::new(None),
             wanted_hints: None,
             clock_log: ClockLog::default(),
+            refutation_log: RefutationLog::default(),
             requests: Arc::default(),
             effects: Vec::new(),
             drain_until: None,
@@ -216,6 +219,9 @@ impl Worker {
         }
         // Poll once with wake-ups disarmed, because store calls submitted in this round signal when they start.
         self.serve_commands();
+        if self.has_released_messages() {
+            self.serve_peers(LINK_INDEX);
+        }
         self.serve_network();
         self.serve_closed_connections();
         self.serve_store();
@@ -224,6 +230,7 @@ impl Worker {
             || !self.work.has_share()
             || !self.learned.is_empty()
             || !self.commands.is_empty()
+            || self.has_released_messages()
             || self.calls.has_network_calls();
         self.pass_wishes_on();
         Some(if is_busy || self.is_done() { Duration::ZERO } else { self.sleep_for() })
@@ -347,6 +354,11 @@ impl Worker {
         }
     }
 
+    /// No socket is readable for the messages that have waited for the store's identity.
+    fn has_released_messages(&self) -> bool {
+        self.peers.as_ref().is_some_and(PeerSockets::has_released)
+    }
+
     fn serve_peers(&mut self, socket: usize) {
         self.begin_share();
         while self.has_share() {
@@ -411,15 +423,16 @@ impl Worker {
         }
     }
 
-    /// Creates removed socket files again. Programs that clean up /tmp remove these files.
+    /// Creates the removed files of the socket directory again. Programs that clean up /tmp remove these files.
     fn restore_sockets(&mut self) {
         self.look_at = self.clock.elapsed() + LOOK_EACH;
         self.observer.tidy(self.clock.elapsed());
+        self.refutation_log.note(&self.node, self.clock.elapsed());
         let found = self.frontend.restore_sockets(&mut self.sockets);
         if found.restored > 0 {
             tracing::warn!(
                 event = "sockets.restored",
-                "{} socket files had been removed and were created again",
+                "{} files of the socket directory had been removed and were created again",
                 found.restored
             );
         }

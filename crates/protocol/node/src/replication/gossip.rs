@@ -69,6 +69,8 @@ pub(crate) struct Gossip {
     silent_intervals: u32,
     is_running: bool,
     has_heartbeat: bool,
+    /// The node that is named in the last commit that the store has refuted.
+    last_refuted: Option<Address>,
     counts: GossipCounts,
 }
 
@@ -135,6 +137,7 @@ impl Gossip {
             silent_intervals: HEARTBEAT_INTERVALS,
             is_running: false,
             has_heartbeat: false,
+            last_refuted: None,
             counts: GossipCounts::default(),
         }
     }
@@ -153,8 +156,14 @@ impl Gossip {
     }
 
     /// Counts a commit that a message announced but the store does not have.
-    pub(super) fn count_refuted(&mut self) {
+    pub(super) fn count_refuted(&mut self, commit: &Commit) {
         self.counts.commits_refuted += 1;
+        self.last_refuted = Some(commit.replica.clone());
+    }
+
+    /// See [`Node::refuted_commits`](crate::Node::refuted_commits).
+    pub(crate) fn refuted(&self) -> Option<(u64, &Address)> {
+        Some((self.counts.commits_refuted, self.last_refuted.as_ref()?))
     }
 
     /// Treats all members as new after this machine has slept, so that they have time to send a message.

@@ -267,7 +267,7 @@ impl Replication {
             }
         }
         self.unconfirmed_commits.confirm(&commit.version);
-        self.gossip.count_refuted();
+        self.gossip.count_refuted(commit);
     }
 }
 

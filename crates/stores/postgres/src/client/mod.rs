@@ -26,6 +26,7 @@ mod drivers;
 mod fault;
 mod hints;
 mod horizon;
+mod identity;
 mod lookups;
 mod name_constraints;
 mod open;

@@ -14,6 +14,7 @@ use super::collector::CollectorStatements;
 use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
 use super::horizon::HorizonStatements;
+use super::identity::IdentityStatements;
 use super::lookups::{latest, older, page, records, survey};
 use super::prepared::Frequent;
 use super::schema::Amendment;
@@ -58,6 +59,7 @@ pub(crate) struct Statements {
     forget_floors: String,
     collector: CollectorStatements,
     horizon: HorizonStatements,
+    identity: IdentityStatements,
     pick: String,
     usage: String,
     status: String,
@@ -113,6 +115,7 @@ impl Statements {
             forget_floors: text(sql::FORGET_FLOORS),
             collector: CollectorStatements::new(schema),
             horizon: HorizonStatements::new(schema, has_wide_lock),
+            identity: IdentityStatements::new(schema),
             pick: text(if has_excerpts { ready::PICK_AND_LOOK_UP } else { ready::PICK }),
             usage: text(sql::USAGE),
             status: sql::PLANNED_STATUS.statement(schema, is_amended),
@@ -287,6 +290,8 @@ impl Statements {
             Call::ReplaceHorizon { old, new } => {
                 self.horizon.replace(client.client, old, new).await
             }
+            Call::Identity => self.identity.read(client.client).await,
+            Call::ReplaceIdentity(new) => self.identity.replace(client.client, *new).await,
             Call::Pick(_) if self.amendment == Amendment::None => Ok(Reply::NoLists),
             Call::Pick(pick) => {
                 ready::pick(client, &self.pick, pick, self.commits_by_itself(call)).await

@@ -46,6 +46,7 @@ pub struct Tables {
     collected_up_to: i64,
     collector_state: Option<Bytes>,
     horizon: Option<Horizon>,
+    identity: Option<Bytes>,
     primary: Primary,
     has_standby: bool,
     /// Look-ups omit the write sets with more bytes.
@@ -102,6 +103,7 @@ impl Tables {
             collected_up_to: 0,
             collector_state: None,
             horizon: None,
+            identity: None,
             primary: Primary(1),
             has_standby: false,
             whole_bytes_max: excerpts::WHOLE_BYTES_MAX,
@@ -200,6 +202,11 @@ impl Tables {
                 Reply::Found(self.horizon.iter().map(|stored| Some(stored.encode())).collect())
             }
             Call::ReplaceHorizon { old, new } => self.replace_horizon(old, new),
+            Call::Identity => Reply::Found(self.identity.iter().cloned().map(Some).collect()),
+            Call::ReplaceIdentity(new) => {
+                self.identity = Some(new.encode());
+                Reply::Done
+            }
             Call::Pick(pick) => self.pick(pick),
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {

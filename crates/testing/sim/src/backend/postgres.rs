@@ -186,6 +186,8 @@ fn described(call: &Call) -> Request {
         Call::Superseded { .. } | Call::SupersededOf { .. } => read("superseded"),
         Call::Horizon => read("horizon"),
         Call::ReplaceHorizon { .. } => write("horizon"),
+        Call::Identity => read("identity"),
+        Call::ReplaceIdentity(_) => write("identity"),
         Call::Pick(_) => write("pick"),
         Call::Usage => read("usage"),
         Call::Status => read("status"),
