@@ -8,9 +8,12 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
+import aft
 import pytest
 
+from children import server_of
 from daemon import Daemon, run, until
+from test_start import directory_of
 from wire import Calling, Raw
 
 NAMES = ("start", "get", "put", "continue", "commit", "abort", "transact", "call")
@@ -95,6 +98,28 @@ def test_what_a_cleaner_removes_is_there_again(daemon: Daemon, gone: tuple[str, 
         assert calling.get("k") == {"k": b"v"}, "existing connections stay open"
         assert daemon.readiness()["ready"]
     assert f"process {daemon.process.pid}" in refused(daemon.ipc)
+
+
+@pytest.mark.parametrize("gone", [".aft.admin", ".aft.lock"])
+def test_commands_find_the_admin_endpoint_after_a_cleaner(daemon: Daemon, gone: str) -> None:
+    (daemon.ipc / gone).unlink()
+    daemon.wait_for_log("were created again")
+    until(lambda: run("health", "--live", "--ipc-dir", str(daemon.ipc)).returncode == 0)
+
+
+def test_each_file_of_a_child_comes_back(place: Path) -> None:
+    store = str(place / "data")
+    with aft.start(store) as client:
+        directory = Path(directory_of(client))
+        names = {file.name for file in directory.iterdir()}
+        assert {".aft.control", ".aft.child", ".aft.admin"} <= names
+        child = server_of(str(directory))
+        for name in names:
+            (directory / name).unlink()
+        until(lambda: all((directory / name).exists() for name in names))
+        assert run("health", "--live", "--store", store).returncode == 0
+        with aft.start(store):
+            assert server_of(str(directory)) == child, "a later program joins the same child"
 
 
 def test_a_lock_that_was_removed_lets_nobody_in(daemon: Daemon) -> None:

@@ -26,9 +26,8 @@ pub enum AdminNote {
 
 /// Reads the note of the sidecar that serves a directory now.
 pub fn read(directory: &Path) -> AdminNote {
-    let changed = |name| fs::metadata(directory.join(name)).and_then(|found| found.modified()).ok();
-    let is_current = changed(NOTE_FILE) >= changed(LOCK_FILE)
-        && UnixStream::connect(directory.join("call")).is_ok();
+    let is_current =
+        is_as_new_as_lock(directory) && UnixStream::connect(directory.join("call")).is_ok();
     match fs::read_to_string(directory.join(NOTE_FILE)).ok().filter(|_| is_current) {
         Some(text) if text.trim() == NONE => AdminNote::Missing,
         Some(text) => text.trim().parse().map_or(AdminNote::Unknown, AdminNote::At),
@@ -36,10 +35,26 @@ pub fn read(directory: &Path) -> AdminNote {
     }
 }
 
+fn is_as_new_as_lock(directory: &Path) -> bool {
+    let changed = |name| fs::metadata(directory.join(name)).and_then(|found| found.modified()).ok();
+    changed(NOTE_FILE) >= changed(LOCK_FILE)
+}
+
+fn text_of(admin: Option<SocketAddr>) -> String {
+    admin.map_or(NONE.to_owned(), |address| address.to_string())
+}
+
+/// Writes the note again if it was removed, or if a restored lock makes it look outdated. Returns whether it did.
+pub(super) fn restore(directory: &Path, admin: Option<SocketAddr>) -> io::Result<bool> {
+    if is_as_new_as_lock(directory) {
+        return Ok(false);
+    }
+    replace(&directory.join(NOTE_FILE), &text_of(admin)).map(|()| true)
+}
+
 /// Writes the note into a directory that this process has locked. The sidecar also works without a note.
 pub(super) fn write(directory: &Path, admin: Option<SocketAddr>) {
-    let text = admin.map_or(NONE.to_owned(), |address| address.to_string());
-    if let Err(why) = replace(&directory.join(NOTE_FILE), &text) {
+    if let Err(why) = replace(&directory.join(NOTE_FILE), &text_of(admin)) {
         tracing::warn!(
             event = "admin.not_noted",
             "commands cannot find the admin endpoint by --ipc-dir: {why}"

@@ -41,6 +41,19 @@ impl ChangeNote {
         }
     }
 
+    /// Creates the file again if it was removed. Returns whether it was.
+    pub(super) fn restore(&mut self) -> bool {
+        let Self::Kept { path, learned, .. } = self else { return false };
+        if path.exists() {
+            return false;
+        }
+        let learned = *learned;
+        // This empties the removed file, so the executors that have it open stop using it.
+        *self = Self::Unused(path.clone());
+        self.begin(learned);
+        true
+    }
+
     /// Writes the node's count of learned versions, if it has changed.
     pub(super) fn follow(&mut self, now_learned: u64) {
         let Self::Kept { file, learned, .. } = self else { return };

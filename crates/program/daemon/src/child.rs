@@ -22,6 +22,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 use self::holder::Holder;
+use super::directory_files::DirectoryFiles;
 use super::endpoints::LazyEndpoints;
 use super::health::SidecarHealth;
 use super::reload::Loaded;
@@ -89,13 +90,15 @@ impl Child {
         loaded: &Loaded,
         health: &Arc<SidecarHealth>,
         endpoints: Arc<LazyEndpoints>,
+        files: &mut DirectoryFiles,
     ) -> Option<Arc<Replacement>> {
         let config = &loaded.config;
         let directory = config.serving.ipc_dir.clone();
         let _entered = runtime.enter();
-        control::start(&directory, health.clone(), endpoints);
+        control::start(&directory, health.clone(), endpoints, files);
         runtime.spawn(end_when_unused(self.orphaned, health.worker.clone(), directory));
         if config.store.kind == StorageKind::Embedded {
+            self.holder.keep_note(&config.serving.ipc_dir, files);
             return Some(lapses::replacement(self.holder, config.store.data_dir.clone()));
         }
         if self.options.renews_address {
@@ -213,6 +216,8 @@ async fn end_when_unused(orphaned: oneshot::Receiver<()>, worker: Handle, direct
         if before < pause && pause == ORPHAN_PAUSE.1 {
             leave_standard_error(&directory);
             tell_parent(STAYS);
+        } else if pause == ORPHAN_PAUSE.1 && is_log_removed(&directory) {
+            log_into(&directory.join(LOG_FILE));
         }
     }
     worker.send(Command::Drain(DRAIN_MAX));
@@ -222,9 +227,18 @@ async fn end_when_unused(orphaned: oneshot::Receiver<()>, worker: Handle, direct
 fn leave_standard_error(directory: &Path) {
     let path = directory.join(LOG_FILE);
     tracing::info!(event = "child.staying", log = %path.display(), "other clients use this sidecar, so it stays");
+    log_into(&path);
+}
+
+/// A directory that is gone as well comes back with the sockets.
+fn is_log_removed(directory: &Path) -> bool {
+    directory.exists() && !directory.join(LOG_FILE).exists()
+}
+
+fn log_into(path: &Path) {
     // A client may have put a link in the place of the file.
-    let _ = std::fs::remove_file(&path);
-    let log = File::create_new(&path).or_else(|_| File::options().write(true).open("/dev/null"));
+    let _ = std::fs::remove_file(path);
+    let log = File::create_new(path).or_else(|_| File::options().write(true).open("/dev/null"));
     if let Err(error) = log.and_then(|log| Ok(rustix::stdio::dup2_stderr(log)?)) {
         tracing::warn!(
             event = "child.output_kept",

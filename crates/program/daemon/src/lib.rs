@@ -11,6 +11,7 @@ pub mod child;
 mod clock_behind;
 mod clock_log;
 pub mod counters;
+mod directory_files;
 mod drain;
 mod endpoints;
 mod gateway;

@@ -285,6 +285,8 @@ pub(super) fn serve(
         Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
     worker.change_note =
         ChangeNote::in_directory(&config.serving.ipc_dir, !mode.looks_up_each_read());
+    let ipc_dir = config.serving.ipc_dir.clone();
+    worker.files.keep(move || crate::admin_note::restore(&ipc_dir, admin_address));
     let handle = worker.handle();
     if let Some(keeper) = keeper {
         let worker = handle.clone();
@@ -324,7 +326,7 @@ pub(super) fn serve(
     }
     let is_daemon = child.is_none();
     let replacement = match child {
-        Some(child) => child.start_tasks(&runtime, &loaded, &health, endpoints),
+        Some(child) => child.start_tasks(&runtime, &loaded, &health, endpoints, &mut worker.files),
         None => (config.store.kind == StorageKind::Embedded)
             .then(|| Replacement::for_daemon(store.clone(), config.store.data_dir.clone())),
     };

@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::time::sleep;
 
 use super::directory;
+use crate::directory_files::DirectoryFiles;
 use crate::endpoints::LazyEndpoints;
 use crate::health::SidecarHealth;
 use aft_core::Timestamp;
@@ -134,13 +135,24 @@ fn line_of(message: &impl Serialize) -> String {
     serde_json::to_string(message).unwrap_or_default() + "\n"
 }
 
-/// Serves the socket until the runtime ends. Must be called within a runtime.
-pub(super) fn start(directory: &Path, health: Arc<SidecarHealth>, endpoints: Arc<LazyEndpoints>) {
+/// Serves the socket until the runtime ends, and binds it again if it is removed. Must be called within a runtime.
+pub(super) fn start(
+    directory: &Path,
+    health: Arc<SidecarHealth>,
+    endpoints: Arc<LazyEndpoints>,
+    files: &mut DirectoryFiles,
+) {
     let path = directory.join(SOCKET_FILE);
     // A killed child has left its socket.
     let _ = std::fs::remove_file(&path);
-    let listener = match UnixListener::bind(&path) {
-        Ok(listener) => listener,
+    let runtime = tokio::runtime::Handle::current();
+    let listen = move |path: &Path| {
+        let _entered = runtime.enter();
+        let listener = UnixListener::bind(path)?;
+        io::Result::Ok(tokio::spawn(accept(listener, health.clone(), endpoints.clone())))
+    };
+    let mut accepting = match listen(&path) {
+        Ok(accepting) => accepting,
         Err(error) => {
             return tracing::warn!(
                 event = "child.no_commands",
@@ -148,17 +160,26 @@ pub(super) fn start(directory: &Path, health: Arc<SidecarHealth>, endpoints: Arc
             );
         }
     };
-    tokio::spawn(async move {
-        loop {
-            match listener.accept().await {
-                // An error means that the command has gone.
-                Ok((command, _)) => {
-                    drop(tokio::spawn(serve(command, health.clone(), endpoints.clone())))
-                }
-                Err(_) => sleep(ACCEPT_PAUSE).await,
-            }
+    files.keep(move || {
+        if path.try_exists()? {
+            return Ok(false);
         }
+        // The commands that are connected have tasks of their own, which continue.
+        std::mem::replace(&mut accepting, listen(&path)?).abort();
+        Ok(true)
     });
+}
+
+async fn accept(listener: UnixListener, health: Arc<SidecarHealth>, endpoints: Arc<LazyEndpoints>) {
+    loop {
+        match listener.accept().await {
+            // An error means that the command has gone.
+            Ok((command, _)) => {
+                drop(tokio::spawn(serve(command, health.clone(), endpoints.clone())))
+            }
+            Err(_) => sleep(ACCEPT_PAUSE).await,
+        }
+    }
 }
 
 async fn serve(

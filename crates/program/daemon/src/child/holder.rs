@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::Options;
+use crate::directory_files::DirectoryFiles;
 use aft_config::Config;
 use aft_store_embedded::fingerprint;
 
@@ -57,15 +58,23 @@ impl Holder {
     /// Notes that this process has opened the store.
     pub(super) fn note(&mut self, config: &Config) {
         self.store = fingerprint(&config.store.data_dir);
-        let text = serde_json::to_string(self).unwrap_or_default();
         if let Err(error) =
-            crate::admin_note::replace(&config.serving.ipc_dir.join(NOTE_FILE), &text)
+            crate::admin_note::replace(&config.serving.ipc_dir.join(NOTE_FILE), &self.text())
         {
             tracing::warn!(
                 event = "child.not_noted",
                 "the next aft.start will replace this sidecar: {error}"
             );
         }
+    }
+
+    /// Without its note, the next child would take this one for an older release, and replace it.
+    pub(super) fn keep_note(&self, directory: &Path, files: &mut DirectoryFiles) {
+        files.keep_text(directory.join(NOTE_FILE), self.text());
+    }
+
+    fn text(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Whether the directory no longer has the store that this child has opened.

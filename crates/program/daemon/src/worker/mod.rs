@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use super::change_note::ChangeNote;
 use super::clock_log::ClockLog;
 use super::counters::SocketStatus;
+use super::directory_files::DirectoryFiles;
 use super::history::HistoryWriter;
 use super::observer::Observer;
 use super::refutation_log::RefutationLog;
@@ -69,6 +70,7 @@ pub(super) struct Worker {
     calls: Calls,
     // Declared before `frontend`: these files must be removed before the directory is unlocked.
     pub(super) change_note: ChangeNote,
+    pub(super) files: DirectoryFiles,
     sockets: Sockets,
     frontend: Frontend,
     /// The sockets for other nodes. `None` if this node is not part of a cluster.
@@ -133,6 +135,7 @@ impl Worker {
             door,
             calls: Calls::new(tracer.is_some()),
             change_note: ChangeNote::default(),
+            files: DirectoryFiles::default(),
             frontend,
             peers,
             bad_messages: BadMessageLog::default(),
@@ -428,7 +431,11 @@ impl Worker {
         self.look_at = self.clock.elapsed() + LOOK_EACH;
         self.observer.tidy(self.clock.elapsed());
         self.refutation_log.note(&self.node, self.clock.elapsed());
-        let found = self.frontend.restore_sockets(&mut self.sockets);
+        let mut found = self.frontend.restore_sockets(&mut self.sockets);
+        // After a failure, the directory may belong to another sidecar.
+        if found.call_failure.is_none() {
+            found.restored += self.files.restore() + usize::from(self.change_note.restore());
+        }
         if found.restored > 0 {
             tracing::warn!(
                 event = "sockets.restored",
