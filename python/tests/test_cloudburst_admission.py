@@ -99,6 +99,15 @@ def test_a_batch_on_one_key_commits_at_a_steady_rate(new_world, kind, functions,
     assert sum(job.runs for job in world.jobs) < 2.05 * 1500
 
 
+def test_many_replicas_do_not_multiply_the_runs_before_the_first_commits(new_world):
+    world = new_world(1, 1, "abcdefgh")
+    for _ in range(1000):
+        world.submit(SingleJob(world.schedulers[0], ["abcdefgh"], ["total"], seconds=0.02))
+    while world.store["total"] < 100:
+        world.run_for(0.1)
+    assert sum(job.runs for job in world.jobs) < 500
+
+
 def test_a_few_hundred_calls_without_conflicts_are_placed_at_once_and_no_more(new_world):
     world = new_world(1, 1, "ab")
     for number in range(2000):

@@ -18,6 +18,9 @@ _SHARE_MAX = 512
 _BYTES_MAX, _SHARE_OF_LARGE = 64 << 20, 2
 #: A window opens fully when it has had no conflict for this long, and no conflicted call is left.
 _QUIET_S = 1.0
+#: After this many conflicts in a row, futures get only two slots, however many replicas there are.
+#: More first tries would bring no commit, and take the executors from other work.
+_ALL_HOT, _SLOTS_IF_ALL_HOT = 16, 2
 #: A recall spares this many of the oldest calls, which are likely to have begun.
 _SPARED_MIN = 8
 
@@ -37,12 +40,32 @@ class _Window:
         #: The calls that have had a conflict, until their end.
         self.conflicted: Set[Call] = set()
         self.conflict_at = float("-inf")
-        #: Whether the last call that has left the window had a conflict.
-        self.has_just_conflicted = False
+        #: How many calls have left the window with a conflict since the last success.
+        self.conflicts_in_row = 0
         #: When a call has last entered or left.
         self.moved_at = 0.0
 
-    def has_room(self, call: Call) -> bool:
+    def take_next(self) -> Optional[Call]:
+        for caller, calls in self.backlog.items():
+            call = calls[0][1]
+            if self._has_room(call) and not call.must_wait_for_executor():
+                heapq.heappop(calls)
+                # Callers take turns, so one that waits for a response does not wait for a whole batch.
+                del self.backlog[caller]
+                if calls:
+                    self.backlog[caller] = calls
+                self.slots[call] = ()
+                self.size += call.size
+                return call
+            # No call finds room where one with a direct response finds none.
+            if caller:
+                break
+        return None
+
+    def _has_room(self, call: Call) -> bool:
+        is_all_hot = self.conflicts_in_row >= _ALL_HOT and not call.response_address
+        if is_all_hot and len(self.slots) >= _SLOTS_IF_ALL_HOT:
+            return False
         share = self.share if self.size < _BYTES_MAX else min(self.share, _SHARE_OF_LARGE)
         if len(self.slots) < share:
             return True
@@ -77,18 +100,11 @@ class Windows:
     def take_next(self) -> Optional[Call]:
         """Give a slot to a waiting call, if one can be placed."""
         for group, window in self._backlogged.items():
-            caller, calls = next(iter(window.backlog.items()))
-            call = calls[0][1]
-            if window.has_room(call) and not call.must_wait_for_executor():
-                heapq.heappop(calls)
-                # Callers take turns, so one that waits for a response does not wait for a whole batch.
-                del window.backlog[caller], self._backlogged[group]
-                if calls:
-                    window.backlog[caller] = calls
+            call = window.take_next()
+            if call is not None:
+                del self._backlogged[group]
                 if window.backlog:
                     self._backlogged[group] = window
-                window.slots[call] = ()
-                window.size += call.size
                 window.moved_at = self._clock()
                 return call
         return None
@@ -123,7 +139,7 @@ class Windows:
         window.conflicted.discard(call)
         if self.leave(call):
             window.share = min(window.share + 1, _SHARE_MAX)
-            window.has_just_conflicted = False
+            window.conflicts_in_row = 0
 
     def note_conflict(self, call: Call) -> List[Call]:
         """Free the slot of a call that has had a conflict. Returns the placed calls to recall."""
@@ -135,9 +151,9 @@ class Windows:
             return []
         window.share = max(1, in_use // 2)
         window.conflict_at = self._clock()
-        is_second, window.has_just_conflicted = window.has_just_conflicted, True
+        window.conflicts_in_row += 1
         # A recall costs a second placement, which one conflict among many successes is not worth.
-        if not is_second:
+        if window.conflicts_in_row == 1:
             return []
         excess = itertools.islice(window.slots, max(_SPARED_MIN, window.share * window.replicas), None)
         recalled = [one for one in excess if one.executors and not one.context.retry.failures]
@@ -154,5 +170,6 @@ class Windows:
                     self.leave(call)
             if not window.conflicted and now >= window.conflict_at + _QUIET_S:
                 window.share = _SHARE_MAX
+                window.conflicts_in_row = 0
                 if not (window.slots or window.backlog):
                     del self._windows[group]
