@@ -247,7 +247,7 @@ class Handover(NamedTuple):
 
 
 class Note(NamedTuple):
-    """The plan and the session tokens of the call of a single function."""
+    """The context and the session tokens of the call of a single function."""
 
     context: CallContext = CallContext()
     after: Sequence[str] = ()

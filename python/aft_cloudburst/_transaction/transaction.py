@@ -264,7 +264,7 @@ class Transaction:
             self._sets.merge()
 
     def check_members(self) -> None:
-        """Before the call ends: raise ``Refused`` if a set has a member only because of a lost try."""
+        """Before the call ends: raise ``Refused`` if a set has a member only because of a failed try."""
         if self._sets:
             self._sets.check_orphaned_members()
         # Only a commit asks the schedulers whether another call has joined a set that this one has read.

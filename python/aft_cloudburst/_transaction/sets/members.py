@@ -75,7 +75,7 @@ class Members:
         return wire.Entry(key=key, lattice=lattice_type, value=value)
 
     def require(self, orphaned: Iterable[MemberDigest]) -> None:
-        """Raise ``Refused`` unless this try has put all the members that lost tries have left."""
+        """Raise ``Refused`` unless this try has put all the members that failed tries have left."""
         for key, _ in self._not_put(orphaned):
             raise _orphaned_in(key, "has not put it")
 
