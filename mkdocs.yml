@@ -16,6 +16,7 @@ nav:
       - Guarantees: docs/guarantees.md
   - Chains:
       - Chains and DAGs: docs/dags.md
+      - Plans with aft.dag: docs/plans.md
       - Without a daemon: docs/library.md
   - Jobs:
       - Jobs: docs/jobs.md

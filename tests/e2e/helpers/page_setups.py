@@ -28,7 +28,7 @@ _WITHOUT_DAEMON = {
     "README.md",
     *(
         f"docs/{name}.md"
-        for name in ("tutorial", "recipes", "dags", "jobs", "messages", "locks", "watch")
+        for name in ("tutorial", "recipes", "dags", "plans", "jobs", "messages", "locks", "watch")
     ),
 }
 
@@ -129,8 +129,8 @@ def _from_the_original(terminal: Terminal) -> Iterator[None]:
     yield
 
 
-@_page("docs/dags.md")
-def _dags(terminal: Terminal) -> Iterator[None]:
+@_page("docs/plans.md")
+def _plans(terminal: Terminal) -> Iterator[None]:
     yield
     terminal.python("assert client.get('order/18/bill') == b'30'")
 
