@@ -38,7 +38,7 @@ fn values_that_survive_a_loss_and_are_not_read_are_caught() {
 #[test]
 fn a_lost_commit_that_no_living_node_has_heard_of_is_caught() {
     let options = Options { nodes: 2, flaw: Some(Flaw::TrustsWitnesses), ..on_anna() };
-    assert_caught("what has survived is read", &options);
+    assert_caught_within(RARE_CANARY_SEEDS, "what has survived is read", &options);
 }
 
 /// The fault shows only around the first commit of a key, so the runs are short and have many keys.
