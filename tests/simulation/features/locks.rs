@@ -21,11 +21,17 @@ fn holders_wait_renew_commit_and_lose_their_locks_under_faults() {
 
 #[test]
 fn each_store_with_guards_stops_a_holder_that_was_replaced() {
-    use StoreKind::{AnnaIsolation, DynamoDb, Embedded, Postgres, Redis, RedisCluster};
-    for store in [Embedded, AnnaIsolation, Postgres, DynamoDb, Redis, RedisCluster] {
+    use StoreKind::{DynamoDb, Embedded, Postgres, Redis, RedisCluster};
+    for store in [Embedded, Postgres, DynamoDb, Redis, RedisCluster] {
         let kinds = ["locks: holder: commits", "locks: holder: is stopped at the commit"];
         assert_happens(&on(store, Feature::Locks), &kinds);
     }
+}
+
+#[test]
+fn locks_on_anna_stop_a_holder_that_was_replaced() {
+    let kinds = ["locks: holder: commits", "locks: holder: is stopped at the fence"];
+    assert_happens(&on(StoreKind::AnnaIsolation, Feature::Locks), &kinds);
 }
 
 #[test]
