@@ -91,7 +91,7 @@ def test_an_unknown_part_is_refused_before_anything_runs(run_long, arguments):
 def test_each_line_names_a_test():
     """Otherwise a renamed test would return to CI unnoticed, or leave it."""
     for line in LINES:
-        files = [file for file in FILES if line in long_tests.lines_of(file)]
+        files = [file for file in FILES if long_tests.matches(line.file, str(file.relative_to(FOLDER)))]
         names = [name for file in files for name in names_in(file)]
         assert any(long_tests.matches(line.name.partition("[")[0], name) for name in names), line
 
