@@ -179,6 +179,7 @@ class Mark(Protocol):
 
     def rewind(self) -> bool:
         """Bring the source back there. Returns whether the next run finds it as the first one did."""
+        ...
 
 
 def mark_of(source: Any) -> Mark:

@@ -28,7 +28,7 @@ pub struct IdentityRead {
 /// Asks for a read. Holds the identities of the refused peers.
 pub(super) type ReadRequest = Vec<StoreIdentity>;
 
-/// See the [module's page](self).
+/// Keeps the identity of the store current, so that this sidecar can tell its peers from those of another store.
 pub struct IdentityKeeper {
     store: Arc<dyn Storage>,
     /// The identity at the start. `None` if the store could neither write nor show one.
