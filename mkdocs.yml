@@ -11,34 +11,24 @@ nav:
   - Start:
       - Overview: README.md
       - Why, and when not: docs/why.md
-      - Install: docs/install.md
-      - Tutorial: docs/tutorial.md
+      - How it works: docs/how-it-works.md
       - Guarantees: docs/guarantees.md
-  - Chains:
-      - Chains and DAGs: docs/dags.md
-      - Plans with aft.dag: docs/plans.md
-      - Without a daemon: docs/library.md
-  - Jobs:
-      - Jobs: docs/jobs.md
-      - Beside your tables: docs/sql.md
-      - Messages: docs/messages.md
+      - Install: docs/install.md
   - Cloudburst:
-      - Cloudburst: docs/cloudburst.md
+      - Your first DAG: docs/cloudburst.md
+      - Write functions: docs/cloudburst/functions.md
+      - Deploy: docs/cloudburst/deploy.md
+      - Handle failures: docs/cloudburst/failures.md
+      - Options, differences and limits: docs/cloudburst/reference.md
       - Anna: docs/stores/anna.md
+      - The ZeroMQ sockets: docs/zeromq.md
       - Move over from the original AFT: docs/from-the-original.md
-  - Clients:
-      - Python: python/README.md
-      - TypeScript: docs/typescript.md
-      - Rust: docs/rust.md
-      - Side by side: docs/clients.md
-      - Recipes: docs/recipes.md
-      - Watch: docs/watch.md
-      - Locks: docs/locks.md
-      - HTTP: docs/http.md
-      - The API: docs/api.md
-      - Examples of gRPC: examples/grpc/README.md
   - Operate:
+      - Run a cluster: docs/cluster.md
       - Operations: docs/operations.md
+      - Monitoring: docs/observability.md
+      - Load, back up and move: docs/data.md
+      - Compatibility: docs/compatibility.md
       - Stores:
           - Overview: docs/stores.md
           - Embedded: docs/stores/embedded.md
@@ -46,12 +36,28 @@ nav:
           - PostgreSQL: docs/stores/postgres.md
           - DynamoDB: docs/stores/dynamodb.md
           - S3: docs/stores/s3.md
-      - Monitoring: docs/observability.md
-      - Load, back up and move: docs/data.md
-      - Run a cluster: docs/cluster.md
-      - Compatibility: docs/compatibility.md
       - Security: SECURITY.md
       - Performance: docs/performance.md
+  - Other platforms:
+      - Transactions from Python: docs/tutorial.md
+      - Chains and DAGs: docs/dags.md
+      - Plans with aft.dag: docs/plans.md
+      - Without a daemon: docs/library.md
+      - Recipes: docs/recipes.md
+      - Other features:
+          - Jobs: docs/jobs.md
+          - Beside your tables: docs/sql.md
+          - Messages: docs/messages.md
+          - Locks: docs/locks.md
+          - Watch: docs/watch.md
+  - Clients:
+      - Python: python/README.md
+      - TypeScript: docs/typescript.md
+      - Rust: docs/rust.md
+      - Side by side: docs/clients.md
+      - HTTP: docs/http.md
+      - The API: docs/api.md
+      - Examples of gRPC: examples/grpc/README.md
   - Reference:
       - Configuration: docs/configuration.md
       - Errors: docs/errors.md
