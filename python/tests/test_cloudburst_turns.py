@@ -207,3 +207,16 @@ def test_a_future_is_coming_unless_its_call_waits_for_a_cycle(scheduler):
     assert futures.coming(awaited, is_polling=True) == []
     scheduler.end("map")
     assert futures.coming(["map"], is_polling=False) == []
+
+
+def test_a_cycle_is_found_after_another_branch_has_got_its_reference(scheduler):
+    for name in "hen", "egg":
+        scheduler.enter(name, CallContext())
+    scheduler.started()
+    admission, hen = scheduler.admission, scheduler.calls["hen"]
+    admission.suspend(scheduler.calls["egg"], ["hen"])
+    for keys in ["egg"], ["corn"], []:
+        admission.suspend(hen, keys)
+    assert admission.futures.coming(["hen", "egg"], is_polling=False) == []
+    admission.suspend(hen, [])
+    assert admission.futures.coming(["hen", "egg"], is_polling=False) == ["hen", "egg"]

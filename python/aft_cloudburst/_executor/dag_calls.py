@@ -15,8 +15,17 @@ from .._protocol.call_context import (
     CallContext,
     Handover,
 )
-from .._protocol.errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
+from .._protocol.control import Pushers
+from .._protocol.errors import (
+    AlreadyCommitted,
+    Expired,
+    Hidden,
+    MissingReferences,
+    Refused,
+    TemporaryError,
+)
 from .._protocol.session_tokens import decode, encode
+from .._protocol.try_summary import EXPIRED_IN_QUEUE
 from .._sidecar.read_cache import Copies
 from .._sidecar.requests import Sidecar
 from .._transaction.joins import joined
@@ -61,7 +70,10 @@ class _Part:
         self.triggers = triggers
         #: The triggers that make Cloudburst bring this part again.
         self.reminders = triggers
-        self.before = before = joined([Handover.of(trigger) for trigger in triggers])
+        before = joined([Handover.of(trigger) for trigger in triggers])
+        if before.tokens and time.time() > before.summary.handed_over_at + sidecar.idle_s:
+            before = before._replace(summary=before.summary._replace(has_queued_long=True))
+        self.before = before
         self.followers = _followers(invocation)
         self.transaction = Transaction(
             sidecar,
@@ -109,6 +121,9 @@ class _Part:
         """End the attempt after an error."""
         self.transaction.end("abort")
         self.invocation = self.invocation._replace(context=self.transaction.context)
+        # Behind a shorter queue, the call may well end within its lifetime.
+        if isinstance(error, Expired) and self.before.summary.has_queued_long:
+            error = TemporaryError(f"after a long wait for an executor, {error}", EXPIRED_IN_QUEUE)
         text = f"{self.name}: {describe(error)}"[:_ERROR_CHARACTERS_MAX]
         if isinstance(error, AlreadyCommitted):
             result = None if error.result is None else encode(error.result)
@@ -141,6 +156,9 @@ class DagCalls:
         self._sink = sink
         self._answers = answers
         self._waiting = waiting
+        #: Cloudburst's own sockets block at 1,000 unsent messages. An executor could then wait
+        #: indefinitely for itself, for one that waits for it in turn, or for a dead one.
+        self._pushers = Pushers()
         #: The functions that wait for references. Cloudburst keeps their schedules.
         self._suspended: Dict[Tuple[str, ...], _Part] = {}
         #: The functions of conditional DAGs that still expect triggers.
@@ -149,7 +167,7 @@ class DagCalls:
 
     def execute(
         self,
-        pushers: Any,
+        _pushers: Any,
         _kvs: Any,
         trigger_sets: List[List[Any]],
         function: Any,
@@ -165,7 +183,7 @@ class DagCalls:
             self.batches.follow(schedules)
         contexts = [_context_of(schedule) for schedule in schedules]
         invocations = [
-            Invocation(schedule, context, pushers, schedulers)
+            Invocation(schedule, context, self._pushers, schedulers)
             for schedule, context in zip(schedules, contexts)
         ]
         work = _Work(function, library, runtimes)
@@ -185,12 +203,12 @@ class DagCalls:
                 self._pass_on(part.invocation, part.failure)
         return [not part.is_suspended for part in parts]
 
-    def decline(self, schedule: Any, pushers: Any, schedulers: Sequence[str]) -> None:
+    def decline(self, schedule: Any, schedulers: Sequence[str]) -> None:
         """End a try that was placed here before this executor restarted, and lost the function.
 
         Cloudburst would write an error into the future, although another branch may still commit.
         """
-        invocation = Invocation(schedule, _context_of(schedule), pushers, schedulers)
+        invocation = Invocation(schedule, _context_of(schedule), self._pushers, schedulers)
         # A conditional function comes here for each trigger, and may be pinned again between two.
         choice = self._choices.setdefault(_name_of(invocation), Choice(invocation))
         if choice.is_made:
@@ -302,6 +320,10 @@ class DagCalls:
                 shared = _begin(part.transaction)
             elif part.failure is None:
                 self._recalls.check_later(context.ids.try_name, part.before.summary)
+                if part.before.summary.has_queued_long:
+                    # If the transaction has expired meanwhile, the function would run in vain.
+                    part.transaction.open()
+                    part.transaction.start_over()
                 if len(part.before.tokens) > 1:
                     part.transaction.open()
         except Exception as error:
@@ -377,7 +399,8 @@ class DagCalls:
     def _send(
         self, invocation: Invocation, trigger: Any, handover: Handover, targets: Sequence[str]
     ) -> None:
-        handover.append_to(trigger)
+        summary = handover.summary._replace(handed_over_at=time.time())
+        handover._replace(summary=summary).append_to(trigger)
         for target in targets:
             trigger.target_function = target
             endpoint = self._cloudburst.utils.get_dag_trigger_address(

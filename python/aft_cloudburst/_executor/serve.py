@@ -4,7 +4,6 @@ import signal
 from argparse import Namespace
 from typing import Any
 
-from .._protocol.control import Pushers
 from .._sidecar.read_cache import Copies
 from .._upstream import patches
 from .._upstream.compat import repair_empty_receives, sparing_empty_inboxes
@@ -55,7 +54,6 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     singles = SingleCalls(cloudburst, store, copies, functions, answers, waiting, recalls, conf["ip"])
     sink = Sink(cloudburst, store, answers)
     dags = DagCalls(cloudburst, sidecar, copies, functions, sink, answers, waiting, recalls)
-    pushers = Pushers()
     patches.apply(
         patches.EXECUTOR,
         {
@@ -69,9 +67,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
             "exec_dag_function": by(dags.execute),
             "exec_function": by(singles.execute),
             "fork": store.sharing_transactions,
-            "generate_error_response": by(
-                lambda schedule, *_: dags.decline(schedule, pushers, schedulers)
-            ),
+            "generate_error_response": by(lambda schedule, *_: dags.decline(schedule, schedulers)),
             "pin": lambda pin: Pinning(pin).handle,
             "retrieve_function": by(surviving_errors(functions.find_for_pin)),
         },

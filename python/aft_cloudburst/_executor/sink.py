@@ -25,7 +25,7 @@ _log = logging.getLogger("aft_cloudburst")
 
 
 class Invocation(NamedTuple):
-    """One function in one try of a DAG, with what Cloudburst's main loop provides for it."""
+    """One function in one try of a DAG, with what it needs to send its result."""
 
     schedule: Any
     context: CallContext

@@ -110,6 +110,8 @@ class RetryState(NamedTuple):
     reserved: Sequence[int] = ()
     #: The call's place among the conflicted calls of all schedulers. The lowest ticket goes first.
     ticket: float = 0.0
+    #: Whether the last try has expired in a queue, so that this one waits in the backlog instead.
+    needs_window: bool = False
     #: Whether the functions run one after the other, because branches have overlapped.
     is_serial: bool = False
     #: The keys whose reads have disagreed. If there are any, the triggers carry all plain values.

@@ -49,6 +49,10 @@ class Refused(Exception):
     """The request has no effect, and would fail again."""
 
 
+class Expired(Refused):
+    """The transaction is older than the sidecars' ``--txn-lifetime``."""
+
+
 class OtherLattice(Refused):
     """A key has a set, or another value that no transaction can read. The attempt goes on."""
 

@@ -8,6 +8,7 @@ from .errors import Refused
 from .try_summary import (
     CONFLICT,
     EXECUTOR_DIED,
+    EXPIRED_IN_QUEUE,
     FOREIGN_CHANGED,
     FRACTURED,
     OTHER_ID,
@@ -59,6 +60,9 @@ class RetryPolicy:
             why += f", on the key {key!r}"
         if PARALLEL_WRITES in summary.causes and not context.retry.is_serial:
             context = _after_overlap(context, summary)
+        elif context.retry.needs_window:
+            # Other calls have taken the time, so the wait behind them must not use up the deadline.
+            context = context.with_retry(first_failed_at=0.0, began_at=0.0, pause_s=0.0)
         elif self._must_give_up(context, summary, now):
             earlier = (
                 f"; its last conflict was on the key {key!r}" if key and repr(key) not in why else ""
@@ -92,6 +96,7 @@ def _with_causes(failed: CallContext, summary: TrySummary) -> CallContext:
     """Record what the causes of a failure mean for all later tries."""
     causes = summary.causes
     context = failed.with_orphaned(summary.merged_members)
+    context = context.with_retry(needs_window=EXPIRED_IN_QUEUE in causes)
     if EXECUTOR_DIED in causes:
         context = context.with_retry(deaths=failed.retry.deaths + 1)
     if OTHER_ID in causes:

@@ -14,6 +14,8 @@ OTHER_ID = "other_id"
 YIELDED = "yielded"
 #: The scheduler has taken the call back before its first function has run. That is no failure.
 RECALLED = "recalled"
+#: The transaction has reached its lifetime, and has spent a long part of it in an executor's queue.
+EXPIRED_IN_QUEUE = "expired_in_queue"
 #: The scheduler's reason: an executor has died, and this try may be the cause.
 EXECUTOR_DIED = "executor_died"
 #: Among digests, this stands for further keys, such as those that the child of a fork has put.
@@ -50,6 +52,10 @@ class TrySummary(NamedTuple):
     began_at: float = 0.0
     #: At update-atomic: the keys of some digests in `written`, to name a conflict.
     names: Mapping[int, str] = {}
+    #: When the last function sent its trigger, on the wall clock.
+    handed_over_at: float = 0.0
+    #: Whether the transaction has waited for an executor for longer than the sidecars' idle timeout.
+    has_queued_long: bool = False
 
     @property
     def has_sets(self) -> bool:
@@ -78,6 +84,8 @@ def merged(branches: Sequence[TrySummary]) -> TrySummary:
         names={digest: key for branch in branches for digest, key in branch.names.items()},
         polled_sets=tuple({key for branch in branches for key in branch.polled_sets}),
         set_updates=tuple({update for branch in branches for update in branch.set_updates}),
+        handed_over_at=max(branch.handed_over_at for branch in branches),
+        has_queued_long=any(branch.has_queued_long for branch in branches),
     )
 
 

@@ -97,6 +97,10 @@ class SingleCall(Call):
     def replicas(self) -> Sequence[Collection[str]]:
         return [self._shared.policy.replicas_of(None)]
 
+    def awaited_executors(self) -> Collection[str]:
+        awaited: Collection[str] = self._shared.policy.awaited
+        return awaited
+
     def must_wait_for_executor(self) -> bool:
         return bool(self._shared.policy.are_all_taken())
 

@@ -5,7 +5,14 @@ from typing import Any, Callable, List, Sequence
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
-from .._protocol.errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from .._protocol.errors import (
+    Expired,
+    OtherLattice,
+    OutcomeUnknown,
+    Refused,
+    SidecarAway,
+    TemporaryError,
+)
 from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, decode
 from .connection import PUT, TRANSACT, CallStream, Connection, Meanwhile
@@ -37,7 +44,7 @@ _BY_CODE = {
     "STORE_UNAVAILABLE": TemporaryError,
 }
 #: Anna may have lost the secret of a token. The next try makes a new one.
-_BY_REASON = {"lifetime": Refused, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
+_BY_REASON = {"lifetime": Expired, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
 #: Begins the error of a call whose id has the result of another one. It travels as a text.
 ID_REUSED = "a call with other arguments has taken effect under this client_id"
 #: Only these words tell the store's lasting refusals of a commit from those that pass.
@@ -56,6 +63,8 @@ class Sidecar:
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0
         self._level_until = 0.0
+        #: The sidecar's ``--txn-timeout``, once it is known.
+        self.idle_s = float("inf")
 
     def another(self) -> "Sidecar":
         """Give the same sidecar on a connection of its own, for another thread."""
@@ -84,6 +93,7 @@ class Sidecar:
     def note_limits(self, limits: Any) -> None:
         """Take note of the limits that the sidecar has just named."""
         self._level = limits.isolation
+        self.idle_s = limits.idle_ms / 1000
         self._level_until = time.monotonic() + _LIMITS_KEPT_S
 
     def take_id(self) -> str:

@@ -13,6 +13,7 @@ from cloudburst_cluster import (
     dump,
     error_of,
     gate,
+    messages,
     running,
     runs,
 )
@@ -36,11 +37,11 @@ def impatient():
 
 
 @contextlib.contextmanager
-def in_cluster_mode(*of_scheduler):
+def in_cluster_mode(*of_scheduler, deadline_s=PATIENCE_S):
     with contextlib.ExitStack() as cleanup:
         cloudburst = Cloudburst(Installation(), cleanup, *ISOLATION)
         cloudburst.environment["STANDIN_TAKES_EXECUTORS"] = "1"
-        cloudburst.start("--deadline", str(PATIENCE_S), is_local=False, of_scheduler=of_scheduler)
+        cloudburst.start("--deadline", str(deadline_s), is_local=False, of_scheduler=of_scheduler)
         # The scheduler learns the level of the store from an executor's report.
         cloudburst.put_object("ready", True)
         yield cloudburst
@@ -127,15 +128,17 @@ def test_single_functions_wait_for_free_executors_and_keep_their_turn(prefix, tm
 def test_callers_wait_at_a_full_backlog_while_retries_go_on(prefix, tmp_path):
     with in_cluster_mode("--backlog-calls", "3") as cloudburst, ThreadPoolExecutor(1) as caller:
         name, steps = cloudburst.function(), [["count", prefix], *gate(tmp_path)]
-        futures = [cloudburst.single(steps, name=name) for _ in range(2 + 3)]
-        until(lambda: "new callers wait" in cloudburst.logs("scheduler"), PATIENCE_S)
-        further = caller.submit(cloudburst.single, steps, name=name)
-        until(lambda: runs(tmp_path / "arrived") == 2, PATIENCE_S)
-        was_taken = further.done()
-        (tmp_path / "open").touch()
-        futures.append(further.result())
-        assert_all_succeed(cloudburst, futures)
-        assert (was_taken, cloudburst.result(prefix)) == (False, 6)
+        call = messages().FunctionCall(name=name, arguments={"values": [dump({"steps": steps})]})
+        # A report that is on its way makes a busy executor seem free, so more than two may be placed.
+        batch = caller.submit(lambda: [cloudburst.submit(call) for _ in range(12)])
+        try:
+            until(lambda: "new callers wait" in cloudburst.logs("scheduler"), PATIENCE_S)
+            until(lambda: runs(tmp_path / "arrived") == 2, PATIENCE_S)
+            was_taken = batch.done()
+        finally:
+            (tmp_path / "open").touch()
+        assert_all_succeed(cloudburst, batch.result())
+        assert (was_taken, cloudburst.result(prefix)) == (False, 12)
 
 
 def test_a_key_that_calls_only_put_makes_none_run_again(cloudburst, prefix, tmp_path):
@@ -249,3 +252,43 @@ def test_the_logs_and_the_error_name_the_call_and_its_key(impatient, prefix, is_
     assert len(lines) >= 10
     for number in range(1, 11):
         assert any(f"attempt {number} of the call" in line and prefix in line for line in lines)
+
+
+def test_an_executor_sends_itself_more_triggers_than_a_socket_holds(tmp_path):
+    with running(Installation(), executors=1) as cloudburst:
+        branches = "bcdefghijklmnopq"
+        dag = cloudburst.dag(" ".join(f"a{branch} {branch}z" for branch in branches))
+        steps = {letter: [["return", 1]] for letter in branches}
+        call = dag.call({**steps, "a": [*gate(tmp_path), ["return", "x" * 10_000]]})
+        futures = [cloudburst.submit(call) for _ in range(250)]
+        (tmp_path / "open").touch()
+        assert_all_succeed(cloudburst, futures)
+
+
+def test_only_a_call_that_is_too_long_itself_fails_of_its_lifetime(prefix, tmp_path):
+    times = "--txn-lifetime", "4s", "--txn-timeout", "1s"
+    with running(Installation(), of_sidecars=times) as cloudburst:
+        dag = cloudburst.dag("ab")
+        slow = cloudburst.submit(dag.call({"a": [["count", prefix]], "b": [["compute", 6]]}))
+        keys = [f"{prefix}{number}" for number in range(5)]
+        calls = [dag.call({"a": [["count", key]], "b": [note(tmp_path / "runs")]}) for key in keys]
+        assert_all_succeed(cloudburst, list(map(cloudburst.submit, calls)))
+        assert [cloudburst.result(key) for key in keys] == [1] * 5
+        assert runs(tmp_path / "runs") == 5
+        assert "lifetime" in error_of(cloudburst.result(slow))
+
+
+def test_functions_that_poll_a_future_do_not_keep_its_retry_from_all_executors(prefix, tmp_path):
+    with in_cluster_mode(deadline_s=2) as cloudburst:
+        name = cloudburst.function()
+        in_retry = ["if set", prefix, "wait for", str(tmp_path / "end")]
+        steps = [["get", prefix], *gate(tmp_path), in_retry, ["count", prefix]]
+        first = cloudburst.single(steps, name=name)
+        # After the second conflict, it is the turn of a new call, which takes the last executor.
+        for attempt, file in (1, "open"), (2, "end"):
+            until(lambda attempt=attempt: runs(tmp_path / "arrived") == attempt, PATIENCE_S)
+            cloudburst.put_object(prefix, attempt)
+            cloudburst.single([["poll", first]], name=name)
+            (tmp_path / file).touch()
+        assert_all_succeed(cloudburst, [first])
+        assert cloudburst.result(prefix) == 3

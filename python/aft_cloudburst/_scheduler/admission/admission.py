@@ -95,7 +95,9 @@ class Admission:
     def retry(self, call: Call, context: CallContext) -> List[Call]:
         """Let a call wait for its next try. Returns the placed calls that should be recalled."""
         call.context = context
-        recalled = self._windows.note_conflict(call) if _follows_conflict(context) else []
+        # Both failures show that too many calls are placed at once.
+        is_crowded = _follows_conflict(context) or context.retry.needs_window
+        recalled = self._windows.note_conflict(call) if is_crowded else []
         self._end_try(call)
         self._set_waiting(call, True)
         self._queue(call)
@@ -159,11 +161,11 @@ class Admission:
 
     def _queue(self, call: Call) -> None:
         retry = call.context.retry
-        if not retry.failures:
-            self._windows.add(call)
-        elif _follows_conflict(call.context):
+        if _follows_conflict(call.context):
             call.context = call.context.with_retry(ticket=retry.ticket or self.reservations.new_ticket())
             self.reservations.add(call)
+        elif retry.needs_window or not retry.failures:
+            self._windows.add(call)
         else:
             # A call without a sidecar must not keep its keys from the others. It keeps its ticket.
             self._pause(call)

@@ -41,6 +41,10 @@ class Call:
         """List the executors that could run each function."""
         raise NotImplementedError
 
+    def awaited_executors(self) -> Collection[str]:
+        """Name the busy executors of which the call needs one. Any thread may call this method."""
+        return ()
+
     def must_wait_for_executor(self) -> bool:
         """Whether each executor that could take the call is busy, and takes one call at a time."""
         return False

@@ -16,8 +16,12 @@ class Futures:
         self._clock = clock
         #: How many calls will write each key.
         self._producers: Counter[str] = collections.Counter()
+        #: The youngest of these calls.
+        self._last_producer: Dict[str, Call] = {}
         #: The calls that wait for references, with these keys.
         self._suspended: Dict[Call, Sequence[str]] = {}
+        #: How many functions of each such call wait. Parallel branches do that on their own.
+        self._waits: Counter[Call] = collections.Counter()
         #: The calls that need an executor on which a function has polled.
         self._stalled: Set[Call] = set()
         #: The keys of ended calls with a continuation, each with the time until which it counts.
@@ -27,13 +31,16 @@ class Futures:
         """Take note of a new call."""
         if not call.response_address:
             self._producers[call.output_key] += 1
+            self._last_producer[call.output_key] = call
 
     def suspend(self, call: Call, keys: Sequence[str]) -> None:
-        """Take note of the references that a call waits for. Without any, it goes on."""
+        """Take note of the references that a function waits for. Without any, a function goes on."""
+        self._waits[call] += 1 if keys else -1
         if keys:
-            self._suspended[call] = keys
-        else:
+            self._suspended[call] = [*self._suspended.get(call, ()), *keys]
+        elif self._waits[call] <= 0:
             self._suspended.pop(call, None)
+            del self._waits[call]
 
     def is_suspended(self, call: Call) -> bool:
         """Whether a call waits for references."""
@@ -46,6 +53,7 @@ class Futures:
     def end_try(self, call: Call) -> None:
         """Forget what the last try of a call has waited for."""
         self._suspended.pop(call, None)
+        self._waits.pop(call, None)
         self._stalled.discard(call)
 
     def end(self, call: Call) -> None:
@@ -76,10 +84,20 @@ class Futures:
         def is_active(key: str) -> bool:
             return self._producers[key] > idle_producers[key]
 
-        if is_polling or all(map(is_active, held)):
-            return [key for key in held if is_active(key)]
+        if is_polling:
+            return [key for key in held if is_active(key) and not self._is_shut_out(key)]
+        if all(map(is_active, held)):
+            return held
         stuck = self._deadlocked({key for key in idle_producers if not is_active(key)})
         return [key for key in held if key not in stuck]
+
+    def _is_shut_out(self, key: str) -> bool:
+        """Whether the producer of a key waits for a free executor, and a function polls on each one."""
+        producer = self._last_producer[key]
+        awaited = producer.awaited_executors()
+        if producer.executors or not awaited:
+            return False
+        return {location for call in self._stalled for location in call.executors}.issuperset(awaited)
 
     def _deadlocked(self, idle_keys: Set[str]) -> Set[str]:
         """Of the keys that only suspended calls will write, name those that wait for a cycle."""
@@ -106,3 +124,4 @@ class Futures:
         self._producers[key] -= 1
         if not self._producers[key]:
             del self._producers[key]
+            del self._last_producer[key]

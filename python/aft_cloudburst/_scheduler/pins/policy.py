@@ -35,6 +35,8 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         self._unreported: Dict[Executor, Dict[str, float]] = {}
         #: In cluster mode, an executor with a single function is not free until its next report.
         self._taken: Set[Executor] = set()
+        #: The executors that single functions had to wait for at the last look. Any thread may read it.
+        self.awaited: Collection[str] = ()
 
     def replicas_of(self, name: Optional[str]) -> List[str]:
         """List the executors with a sidecar for a function of a DAG, or for any single function."""
@@ -46,8 +48,9 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
     def are_all_taken(self) -> bool:
         """Whether a single function must wait for an executor that will be free again."""
         away = self._membership.away
-        will_be_free = any(location_of(one) not in away for one in self._taken)
-        return will_be_free and all(location_of(one) in away for one in self.unpinned_cpu_executors)
+        is_any_free = any(location_of(one) not in away for one in self.unpinned_cpu_executors)
+        self.awaited = () if is_any_free else set(map(location_of, self._taken)).difference(away)
+        return bool(self.awaited)
 
     def pick_avoiding(
         self, avoided: Sequence[Collection[str]], references: Any, name: Optional[str], *more: Any
