@@ -308,6 +308,10 @@ pub(super) async fn extent_of(
     let (chain, first, stage) =
         try_join3(Chain::load(kv, log.buckets()), read_max(kv, &first), retire::stage(kv, log))
             .await?;
+    // A reader stops reading a retired log. If only a minority had the seal, the owner could miss it and commit there.
+    if stage == Stage::Retired && kv.needs_write_back() {
+        retire::advance(kv, log, stage).await?;
+    }
     Ok(Extent { chain, first, resumed_at, stage })
 }
 

@@ -340,3 +340,22 @@ async fn a_few_futures_do_not_keep_a_log_of_other_commits_in_place() {
     assert_eq!(stage(&kv, "gone").await, Stage::Emptied);
     assert_readable_at_a_start(&kv, &written).await;
 }
+
+#[tokio::test]
+async fn a_reader_relies_on_a_retirement_only_when_a_quorum_has_it() {
+    let kv = Arc::new(Objects::default());
+    kv.has_quorum.store(true, Ordering::Relaxed);
+    let owner = node(&kv, "slow").await;
+    commit(&owner, &generated(1)).await;
+    let mut reader = Follower::new(&kv, "reader").await;
+    retire::advance(&*kv, &owner.name, Stage::Retired).await.unwrap();
+
+    *kv.refused.lock() = Some("");
+    let refused = reader.store.commits_since(&reader.position, LogScope::Others).await;
+    assert!(refused.is_err());
+
+    *kv.refused.lock() = None;
+    kv.puts.lock().clear();
+    reader.scan().await;
+    assert!(kv.puts.lock().contains(&owner.name.seal()));
+}
