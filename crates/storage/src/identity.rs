@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-/// See the [module's page](self).
+/// The random number by which sidecars find out whether they use the same store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreIdentity(pub NonZeroU64);
 
