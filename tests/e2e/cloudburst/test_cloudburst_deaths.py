@@ -32,7 +32,14 @@ def cloudburst(request):
         "zeromq" if request.param == "zeromq" else "call",
     )
     with running(installation, *options, of_sidecars=of_sidecars) as started:
+        wait_for_report(started)
         yield started
+
+
+def wait_for_report(cloudburst):
+    """The scheduler watches an executor from its first report on, and this put needs such a report."""
+    cloudburst.put_object("reported", 1)
+    cloudburst.stored("reported")
 
 
 in_all_setups = pytest.mark.parametrize(
@@ -163,6 +170,7 @@ def test_a_commit_whose_executor_dies_is_not_repeated(cloudburst, prefix, tmp_pa
 
 def test_a_call_gets_an_error_if_no_executor_is_left(tmp_path):
     with running(Installation(), "--deadline", "1", executors=1) as cloudburst:
+        wait_for_report(cloudburst)
         dag = cloudburst.dag("a")
         future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
         wait_at_gate(tmp_path)
@@ -184,6 +192,7 @@ def test_a_call_that_ends_its_executors_gives_up(tmp_path, links):
 @pytest.mark.parametrize("links", ["a", "ab"])
 def test_a_call_in_the_queue_of_dying_executors_does_not_give_up(tmp_path, links):
     with running(Installation(), "--deadline", str(PATIENCE_S), executors=len(links)) as cloudburst:
+        wait_for_report(cloudburst)
         dag = cloudburst.dag(links)
         # Only one of these calls runs at each death.
         futures = [cloudburst.submit(dag.call({"a": gate(tmp_path)})) for _ in range(4)]
