@@ -25,6 +25,7 @@ nav:
       - Move over from the original AFT: docs/from-the-original.md
   - Operate:
       - Run a cluster: docs/cluster.md
+      - Kubernetes: docs/kubernetes.md
       - Operations: docs/operations.md
       - Monitoring: docs/observability.md
       - Load, back up and move: docs/data.md

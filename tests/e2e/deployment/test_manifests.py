@@ -35,7 +35,7 @@ from manifests import (
 )
 
 RENDERED = Path(__file__).with_name("recordings") / "rendered.txt"
-#: The oldest version that docs/cluster.md names, and a recent one.
+#: The oldest version that docs/kubernetes.md names, and a recent one.
 VERSIONS = ("1.29", "1.34")
 DOCKERFILE = (CLUSTER / "Dockerfile").read_text().replace("\\\n", " ")
 
