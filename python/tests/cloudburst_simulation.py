@@ -16,6 +16,7 @@ from aft_cloudburst._protocol.retry_policy import RetryPolicy
 from aft_cloudburst._protocol.try_summary import CONFLICT, RECALLED, TrySummary, digest_of
 from aft_cloudburst._scheduler.admission.admission import Limits
 from aft_cloudburst._scheduler.admission.call import Call
+from aft_cloudburst._scheduler.membership import Membership
 from aft_cloudburst._scheduler.rules import Rules
 from aft_cloudburst._scheduler.tries import Try
 
@@ -69,6 +70,10 @@ class Scheduler:
         self.taken, self._claims_version = set(), 0
         world.repeat(0.2, self._check)
 
+    def forget_reports(self):
+        """Be a scheduler that has just started."""
+        self.rules.membership = Membership(self.world.clock)
+
     def handle(self, event, *arguments):
         """Take an event, and then do what the dispatcher and the main loop do."""
         if not self.is_alive:
@@ -95,7 +100,9 @@ class Scheduler:
 
     def _check(self):
         sockets = {executor.socket for executor in self.world.executors.values() if executor.is_alive}
-        self.handle(self.rules.check, sockets.__contains__)
+        self.handle(
+            self.rules.check, sockets.__contains__, lambda one: self.world.executors[one].is_alive
+        )
         if self.is_alive and self.rules.admission.reservations.claims():
             self._send_claims()
 

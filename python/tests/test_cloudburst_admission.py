@@ -83,6 +83,21 @@ def test_each_call_takes_effect_once_while_executors_and_a_scheduler_die(new_wor
     assert retried > SEEDS / 4
 
 
+def test_no_call_is_lost_if_an_executor_dies_before_its_first_report(new_world):
+    for seed in range(SEEDS // 4):
+        world = with_random_calls(new_world, seed)
+        draw = world.random
+        for scheduler in world.schedulers:
+            scheduler.forget_reports()
+        executor = draw.choice(list(world.executors.values()))
+        dies_at = world.now + draw.uniform(0, 0.5)
+        world.at(dies_at, executor.kill)
+        world.at(dies_at + draw.choice([0.05, 2, 5]), executor.start)
+        world.drain(DEADLINE_S / 2)
+        for job in world.jobs:
+            assert (job.effects, job.errors) == (1, []), seed
+
+
 @pytest.mark.parametrize(("kind", "functions"), [(Job, ["a", "b"]), (Job, ["ab"]), (SingleJob, ["ab"])])
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_a_batch_on_one_key_commits_at_a_steady_rate(new_world, kind, functions, schedulers):

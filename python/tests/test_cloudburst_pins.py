@@ -47,7 +47,7 @@ def test_only_a_pin_that_stays_unreported_is_forgotten(monkeypatch, reports, loc
     }
     policy = policy_with(Membership(time.monotonic), Deployments(None, None), **members)
     for now, functions in reports:
-        status = SimpleNamespace(ip=EXECUTOR[0], tid=EXECUTOR[1], functions=functions)
+        status = SimpleNamespace(ip=EXECUTOR[0], tid=EXECUTOR[1], running=True, functions=functions)
         with monkeypatch.context() as patch:
             patch.setattr(time, "monotonic", lambda now=now: now)
             policy.process_status(status)
@@ -58,7 +58,9 @@ def test_a_late_first_report_of_a_registered_function_gets_one_warning(caplog):
     deployments = Deployments(None, None)
     deployments.registered["pay"] = "mark"
     for _ in range(2):
-        deployments.note_report(SimpleNamespace(ip="127.0.0.1", tid=0, functions=["pay", "ship"]))
+        deployments.note_report(
+            SimpleNamespace(ip="127.0.0.1", tid=0, running=True, functions=["pay", "ship"])
+        )
     assert ["earlier code of pay" in message for message in caplog.messages] == [True]
 
 
@@ -91,7 +93,7 @@ class Scheduler:
     def kill(self, location):
         self.membership.note_report(location, b"socket", True)
         self.now += 2
-        self.membership.find_deaths(lambda _: False)
+        self.membership.find_deaths(lambda _: False, lambda _: False)
 
     def _pusher(self, address):
         return SimpleNamespace(

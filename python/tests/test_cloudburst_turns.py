@@ -57,7 +57,7 @@ class Scheduler:
             self.now += 1 / 4
             for executor in reporting:
                 self.membership.note_report(executor, executor.encode(), True)
-            self.membership.find_deaths(lambda _: True)
+            self.membership.find_deaths(lambda _: True, lambda _: True)
             self.admission.expire()
             self.admission.release_duplicates(self.membership.silent)
             started += self.started()
@@ -109,7 +109,7 @@ def test_a_restart_counts_as_one_death(scheduler, is_found_dead):
     membership = scheduler.membership
     scheduler.now += 2
     if is_found_dead:
-        assert membership.find_deaths(lambda socket: socket != b"a") == {"a"} == membership.dead
+        assert membership.find_deaths(lambda socket: socket != b"a", bool) == {"a"} == membership.dead
     assert membership.note_report("a", b"another socket", True) != is_found_dead
     assert (membership.count_deaths()["a"], membership.dead, membership.away) == (1, set(), {})
 

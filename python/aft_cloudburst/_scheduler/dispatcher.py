@@ -16,6 +16,7 @@ from .._protocol.call_context import CallContext
 from .._protocol.try_summary import digest_of
 from .claims import ClaimSender
 from .commit_barrier import HELD_S
+from .probes import HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS, Probes
 from .put_relay import Relay
 from .rules import Rules
 
@@ -23,8 +24,6 @@ from .rules import Rules
 _TICK_S = 0.005
 #: How often the thread looks for dead executors and other time-outs.
 _CHECK_S = 0.2
-#: A dead machine closes no connection. So ZeroMQ closes it if heartbeats get no answer for this long.
-_HEARTBEAT_MS, _HEARTBEAT_TIMEOUT_MS = 1000, 5000
 #: A flood of messages must not hold up the tries that are due.
 _READ_AT_ONCE = 1000
 _log = logging.getLogger("aft_cloudburst")
@@ -61,8 +60,10 @@ class Dispatcher:
         deadline_s: float,
         wake_main_loop: Callable[[], None],
         adopt: Callable[[bytes, CallContext, bytes], None],
+        probes: Probes,
     ) -> None:
         self._rules = rules
+        self._probes = probes
         self._wake_main_loop = wake_main_loop
         #: Gets the request for the retry of a call from before this scheduler's start.
         self._adopt = adopt
@@ -70,8 +71,8 @@ class Dispatcher:
         self._socket = context.socket(zmq.ROUTER)
         # A message to an executor that has ended must fail.
         self._socket.router_mandatory = 1
-        self._socket.heartbeat_ivl = _HEARTBEAT_MS
-        self._socket.heartbeat_timeout = _HEARTBEAT_TIMEOUT_MS
+        self._socket.heartbeat_ivl = HEARTBEAT_MS
+        self._socket.heartbeat_timeout = HEARTBEAT_TIMEOUT_MS
         self._socket.bind(address)
         self._wakeup = Wakeup()
         self._check_at = 0.0
@@ -153,7 +154,10 @@ class Dispatcher:
         with self.rules() as rules:
             if time.monotonic() >= self._check_at:
                 self._check_at = time.monotonic() + _CHECK_S
-                rules.check(lambda socket: control.is_connected(self._socket, socket))
+                rules.check(
+                    lambda socket: control.is_connected(self._socket, socket), self._probes.is_reachable
+                )
+                self._probes.keep_only(rules.membership.unreported.locations())
                 self._claims.repeat()
             if self._relay.has_jobs():
                 self._relay.send_due()

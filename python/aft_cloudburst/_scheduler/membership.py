@@ -5,7 +5,9 @@ still answers heartbeats then. So only a closed connection or a new one counts.
 """
 
 import collections
-from typing import Callable, Counter, Dict, FrozenSet, List, Optional, Set
+from typing import Callable, Collection, Counter, Dict, FrozenSet, List, Optional, Set
+
+from .unreported import Unreported
 
 #: An executor reports more than once in a second. After this time without a sidecar, it is silent.
 SILENT_S = 3.0
@@ -32,11 +34,23 @@ class Membership:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._executors: Dict[str, _Executor] = {}
+        self.unreported = Unreported(clock)
         #: The executors without a sidecar, among them the dead ones, and since when they have none.
         self.away: Dict[str, float] = {}
         self.dead: FrozenSet[str] = frozenset()
         #: The executors that have reported no sidecar for `SILENT_S`, and when they last did.
         self.silent: Dict[str, float] = {}
+
+    def expect(self, location: str) -> None:
+        """In any thread: take note of an executor that Cloudburst knows."""
+        if self.socket_of(location) is None:
+            self.unreported.add(location)
+
+    def awaits_report(self, locations: Collection[str]) -> bool:
+        """Whether the first report of one of these executors may still come."""
+        return any(
+            self.socket_of(one) is None and self.unreported.is_undecided(one) for one in locations
+        )
 
     def note_report(self, location: str, socket: bytes, has_sidecar: bool) -> bool:
         """Take note of a report. Returns whether the executor has restarted without a known death."""
@@ -47,6 +61,7 @@ class Membership:
         executor.socket = socket
         executor.reported_at = now
         executor.is_dead = False
+        self.unreported.remove(location)
         if has_sidecar:
             executor.present_at = now
             executor.away_since = None
@@ -63,10 +78,16 @@ class Membership:
             executor.away_since = self._clock()
             self._derive()
 
-    def find_deaths(self, is_connected: Callable[[bytes], bool]) -> Set[str]:
+    def find_deaths(
+        self, is_connected: Callable[[bytes], bool], is_reachable: Callable[[str], bool]
+    ) -> Set[str]:
         """Name the executors that have died since the last call of this method."""
+        # `expect` may have run concurrently with the first report.
+        for location in filter(self.socket_of, self.unreported.locations()):
+            self.unreported.remove(location)
+        self.unreported.check(is_reachable)
+        died = self.unreported.dead().keys() - self.dead
         overdue_before = self._clock() - _OVERDUE_S
-        died = set()
         for location, executor in self._executors.items():
             if executor.is_dead or executor.socket is None or executor.reported_at >= overdue_before:
                 continue
@@ -103,6 +124,8 @@ class Membership:
         """Replace the summaries, which each placement reads."""
         since = self._clock() - SILENT_S
         executors = self._executors.items()
-        self.away = {name: one.away_since for name, one in executors if one.away_since is not None}
-        self.dead = frozenset(name for name, one in executors if one.is_dead)
+        unreachable = self.unreported.dead()
+        away = {name: one.away_since for name, one in executors if one.away_since is not None}
+        self.away = {**unreachable, **away}
+        self.dead = frozenset(name for name, one in executors if one.is_dead).union(unreachable)
         self.silent = {name: one.present_at for name, one in executors if one.present_at <= since}

@@ -16,8 +16,8 @@ from .membership import Membership
 from .recent_writes import RecentWrites
 from .tries import Message, Tries, Try
 
-#: An executor that has not reported after this time does not know this scheduler.
-_FIRST_REPORT_S = 10.0
+#: A try counts as ended after this time if its sink does not know this scheduler.
+_UNTOLD_END_S = 10.0
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -47,7 +47,9 @@ class Rules:
         self.has_isolation = False
         #: The try that runs on each executor, if its call has met a death before.
         self._watched: Dict[str, str] = {}
-        #: The tries whose last executor had not reported, each with the end of the wait for that.
+        #: The tries that wait for the first report of an executor, with their schedules.
+        self._held: List[Tuple[Try, Sequence[Message]]] = []
+        #: The tries whose sink does not know this scheduler, each with the time of its assumed end.
         self._unreported: Deque[Tuple[float, Try]] = deque()
         #: What to send: to Cloudburst's ports, and to the heartbeats of executors.
         self.outbox: List[Message] = []
@@ -60,9 +62,15 @@ class Rules:
         if not self.membership.dead.isdisjoint(executors):
             self.retry_unplaced(placed.call)
             return
+        for location in executors:
+            self.membership.expect(location)
+        # Before an executor's first report, its death or restart would lose the try unnoticed.
+        if self.membership.awaits_report(executors):
+            self._held.append((placed, schedules))
+            return
         tells_end = self.membership.socket_of(placed.sink_location) is not None
         if not tells_end:
-            self._unreported.append((self._clock() + _FIRST_REPORT_S, placed))
+            self._unreported.append((self._clock() + _UNTOLD_END_S, placed))
         self.tries.running[placed.name] = placed
         self.admission.place(placed.call, placed.name, executors, tells_end)
         self.outbox += schedules
@@ -157,20 +165,27 @@ class Rules:
             self.has_isolation = report.has_isolation
         if self.membership.note_report(report.location, socket, report.has_sidecar):
             self._rescue_calls({report.location})
+        self._place_held()
 
-    def check(self, is_connected: Callable[[bytes], bool]) -> None:
+    def check(self, is_connected: Callable[[bytes], bool], is_reachable: Callable[[str], bool]) -> None:
         """Look for dead executors, and apply all time-outs."""
-        died = self.membership.find_deaths(is_connected)
+        died = self.membership.find_deaths(is_connected, is_reachable)
         for location in sorted(died):
             _log.warning("the executor %s is dead", location)
         if died:
             self._rescue_calls(died)
+        self._place_held()
         while self._unreported and self._unreported[0][0] <= self._clock():
             placed = self._unreported.popleft()[1]
             # Such a sink never tells the end of a call.
             if self.membership.socket_of(placed.sink_location) is None:
                 self.end_try(placed.name)
         self.admission.expire()
+
+    def _place_held(self) -> None:
+        held, self._held = self._held, []
+        for placed, schedules in held:
+            self.place(placed, schedules)
 
     def _start(self, placed: Try) -> None:
         placed.started_at = self._clock()
@@ -194,8 +209,10 @@ class Rules:
             placed.is_suspect = placed.is_started and may_have_run
             placed.status.has_failed = True
             self.outbox += placed.call.bypass(placed, died)
-            # A living sink decides about a running try itself.
-            if placed.sink_location in died or not placed.is_started:
+            # A living sink decides about a running try itself. One that does not know this scheduler
+            # may have answered the caller long ago.
+            is_sink_known = self.membership.socket_of(placed.sink_location) is not None
+            if (placed.sink_location in died and is_sink_known) or not placed.is_started:
                 self.tries.abandon(placed)
                 self._take_over(placed)
 

@@ -22,6 +22,7 @@ from .main_loop import DeferredJobs, zmq_for_main_loop
 from .pins.deployments import Deployments
 from .pins.policy import SidecarAwarePolicy
 from .placer import Placer
+from .probes import Probes
 from .rules import Rules
 
 
@@ -48,8 +49,9 @@ class _Scheduler:
         )
         self._rules = Rules(options.deadline, limits, time.monotonic, time.time, random.random())
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
+        probes = Probes(cloudburst.utils.get_dag_trigger_address)
         self._dispatcher = Dispatcher(
-            address, ip, self._rules, options.deadline, self._jobs.wakeup.set, self._adopt
+            address, ip, self._rules, options.deadline, self._jobs.wakeup.set, self._adopt, probes
         )
         self._placer = Placer(cloudburst, self._dispatcher, self._rules, self._anna)
         #: Both exist once the main loop has made its policy, which it does before it takes a message.

@@ -23,7 +23,6 @@ from cloudburst_cluster import (
     dump,
     gate,
     load,
-    messages,
     running,
     runs,
 )
@@ -156,9 +155,6 @@ def test_a_commit_that_the_scheduler_never_hears_of_is_not_repeated(prefix: str,
         cloudburst = Cloudburst(Installation(), cleanup)
         link = SlowLink(cloudburst.ip, cleanup)
         cloudburst.start(scheduler_at=link.ip, executors=1)
-        # The scheduler sees the death only of an executor that has reported. A put waits for a report.
-        upload = {"values": [{"body": b"uploaded"}, {"body": b"value"}]}
-        cloudburst.submit(messages().FunctionCall(name="_aft.put_object", arguments=upload))
         # An output key does not show whether this call has written it.
         future = cloudburst.single([["count", prefix], *gate(tmp_path)], response_key=prefix + "output")
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)

@@ -32,14 +32,7 @@ def cloudburst(request):
         "zeromq" if request.param == "zeromq" else "call",
     )
     with running(installation, *options, of_sidecars=of_sidecars) as started:
-        wait_for_report(started)
         yield started
-
-
-def wait_for_report(cloudburst):
-    """The scheduler watches an executor from its first report on, and this put needs such a report."""
-    cloudburst.put_object("reported", 1)
-    cloudburst.stored("reported")
 
 
 in_all_setups = pytest.mark.parametrize(
@@ -78,6 +71,24 @@ def test_the_calls_of_a_dead_executor_run_elsewhere(cloudburst, prefix, tmp_path
     for number, future in enumerate(futures):
         assert isinstance(result := cloudburst.result(future), dict), result
         assert cloudburst.result(f"{prefix}{number}") == 1
+
+
+def test_no_call_is_lost_on_an_executor_that_died_before_its_first_report(prefix):
+    with running(Installation(), "--deadline", str(PATIENCE_S)) as cloudburst:
+        # The new scheduler of the stand-in knows both executors, as if another scheduler had named them.
+        with cloudburst.without_executor(cloudburst.scheduler().pid):
+            cloudburst.kill_executor(cloudburst.executors()[0].pid)
+        futures = [cloudburst.single([["count", prefix + digit]]) for digit in "0123"]
+        for number, future in enumerate(futures):
+            assert isinstance(result := cloudburst.result(future), dict), result
+            assert cloudburst.result(f"{prefix}{number}") == 1
+
+
+def test_calls_run_on_an_executor_that_does_not_know_the_scheduler(prefix):
+    with running(Installation(), executors=1, scheduler_at="127.0.0.254") as cloudburst:
+        assert isinstance(cloudburst.result(cloudburst.single([["count", prefix]])), dict)
+        assert cloudburst.result(prefix) == 1
+        assert "is dead" not in cloudburst.logs("scheduler")
 
 
 @pytest.mark.parametrize("adder", "ab")
@@ -170,7 +181,6 @@ def test_a_commit_whose_executor_dies_is_not_repeated(cloudburst, prefix, tmp_pa
 
 def test_a_call_gets_an_error_if_no_executor_is_left(tmp_path):
     with running(Installation(), "--deadline", "1", executors=1) as cloudburst:
-        wait_for_report(cloudburst)
         dag = cloudburst.dag("a")
         future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
         wait_at_gate(tmp_path)
@@ -192,7 +202,6 @@ def test_a_call_that_ends_its_executors_gives_up(tmp_path, links):
 @pytest.mark.parametrize("links", ["a", "ab"])
 def test_a_call_in_the_queue_of_dying_executors_does_not_give_up(tmp_path, links):
     with running(Installation(), "--deadline", str(PATIENCE_S), executors=len(links)) as cloudburst:
-        wait_for_report(cloudburst)
         dag = cloudburst.dag(links)
         # Only one of these calls runs at each death.
         futures = [cloudburst.submit(dag.call({"a": gate(tmp_path)})) for _ in range(4)]

@@ -94,6 +94,9 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
     def process_status(self, status: Any) -> None:
         executor = status.ip, status.tid
         self._taken.discard(executor)
+        # A pin would wait for ever for an executor that dies between this status and its first report.
+        if status.running:
+            self._membership.expect(location_of(executor))
         # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
         for locations in self.function_locations.values():
             locations[:] = dict.fromkeys(locations)
