@@ -13,6 +13,10 @@ def main(arguments: list[str]) -> int:
         from benchmark import client_costs
 
         client_costs.main(arguments[1:])
+    elif arguments[:1] == ["cloudburst"]:
+        from benchmark.cloudburst import command
+
+        return command.main(program, arguments[1:])
     elif arguments[:1] == ["rivals"]:
         from benchmark import rivals
 

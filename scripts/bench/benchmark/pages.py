@@ -1,9 +1,8 @@
-"""Writes results between the marks in docs/performance.md and in README.md."""
+"""Writes results between the marks in docs/performance.md."""
 
 from __future__ import annotations
 
 import importlib.metadata
-import os
 import platform
 import re
 import subprocess
@@ -13,39 +12,19 @@ from pathlib import Path
 from benchmark import picture
 from benchmark.distant import KINDS, TITLE
 from benchmark.figure import Figure, Results, lines_of
+from benchmark.marks import PAGE, machine, replace
 from benchmark.rows import DISTANT
 
-PAGE = "docs/performance.md"
 PICTURE = "docs/pictures/performance.svg"
-
-HEADLINES = (
-    (
-        "distant-redis",
-        0,
-        "A transfer that takes effect once, on Redis: {}. Without `aft`, in Redis's transaction: {}.",
-    ),
-    ("distant-postgres", 0, "The same on PostgreSQL: {}, and {} in pipelined SQL."),
-    ("distant-postgres", 4, "One get on PostgreSQL: {}, and {} in SQL."),
-)
-"""Each has a row, the place of a figure in that row, and a text."""
 
 
 def write(root: Path, results: Results, program: str) -> None:
-    """Write the tables, the picture and the headlines."""
+    """Write the tables and the picture."""
     near = results | {"all": {name: row for name, row in results["all"].items() if name not in DISTANT}}
     distant = [figure for name in DISTANT for figure in results["all"].get(name, ())]
     lines = ["", _machine(program), "", *_table(near), "", *_distant_table(distant), ""]
-    _replace(root / PAGE, "\n".join(lines))
-    _replace(root / "README.md", "\n".join(_headlines(results)))
+    replace(root / PAGE, "figures", "\n".join(lines))
     picture.draw(near, root / PICTURE)
-
-
-def _replace(page: Path, text: str) -> None:
-    before, opening, rest = page.read_text().partition("<!-- figures -->\n")
-    _, closing, after = rest.partition("<!-- /figures -->")
-    if not closing:
-        raise RuntimeError(f"{page} lacks the marks <!-- figures --> and <!-- /figures -->")
-    page.write_text(f"{before}{opening}{text}\n{closing}{after}")
 
 
 def _table(results: Results) -> Iterator[str]:
@@ -76,22 +55,10 @@ def _score(figure: Figure) -> str:
     return f"{figure.cost:.2f}" if figure.peer else figure.amount(figure.own)
 
 
-def _headlines(results: Results) -> Iterator[str]:
-    for name, place, text in HEADLINES:
-        for figure in results["all"].get(name, [])[place : place + 1]:
-            yield "- " + text.format(figure.amount(figure.own), figure.amount(figure.peer))
-
-
 def _machine(program: str) -> str:
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    processor = model[1] if model else platform.machine()
     redis = re.findall(r"v=(\S+)", subprocess.check_output(["redis-server", "--version"], text=True))
-    version = subprocess.check_output([program, "--version"], text=True).split()[1]
     libraries = ", ".join(
         f"{title} {importlib.metadata.version(name)}"
         for name, title in (("redis", "redis-py"), ("hiredis", "hiredis"), ("psycopg", "psycopg"))
     )
-    return (
-        f"Machine: {len(os.sched_getaffinity(0))} cores of {processor}. aft {version}, "
-        f"Redis {redis[0]}, Python {platform.python_version()}, {libraries}."
-    )
+    return f"{machine(program)}, Redis {redis[0]}, Python {platform.python_version()}, {libraries}."

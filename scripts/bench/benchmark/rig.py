@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import socket
 import subprocess
 import tempfile
 import threading
-import time
-from collections import deque
 from collections.abc import Callable
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
@@ -19,31 +16,11 @@ from urllib.parse import urlsplit
 import aft
 
 from benchmark import servers
+from benchmark.relay import pass_on
 from benchmark.timing import FORK, Effort
 
 ROOT = Path(__file__).resolve().parents[3]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
-
-
-def _copy(
-    source: socket.socket, sink: socket.socket, delay_s: float, requests: Synchronized[int] | None = None
-) -> None:
-    """Pass each part on `delay_s` after its arrival. As in a network, no part waits for another."""
-    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    waiting: deque[tuple[float, bytes]] = deque()
-    with contextlib.suppress(OSError):
-        while True:
-            left_s = waiting[0][0] - time.perf_counter() if waiting else None
-            if left_s is not None and left_s <= 0:
-                sink.sendall(waiting.popleft()[1])
-            elif left_s is None or select.select([source], [], [], left_s)[0]:
-                if not (received := source.recv(1 << 18)):
-                    break
-                if requests is not None and not waiting:
-                    requests.value += 1
-                waiting.append((time.perf_counter() + delay_s, received))
-        sink.sendall(b"".join(part for _, part in waiting))
-        sink.shutdown(socket.SHUT_RDWR)
 
 
 class Rig(contextlib.ExitStack):
@@ -112,9 +89,7 @@ class Rig(contextlib.ExitStack):
         """Give the URL of a relay to a server. Each request waits in the relay, which counts it."""
 
         def relay(client: socket.socket) -> None:
-            server = socket.create_connection(("127.0.0.1", urlsplit(url).port))
-            threading.Thread(target=_copy, args=(server, client, 0), daemon=True).start()
-            _copy(client, server, delay_s, requests)
+            pass_on(client, ("127.0.0.1", urlsplit(url).port or 0), delay_s, requests)
 
         listener = socket.create_server(("127.0.0.1", 0))
         port = listener.getsockname()[1]

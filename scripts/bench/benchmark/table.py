@@ -10,6 +10,7 @@ import traceback
 from pathlib import Path
 
 from benchmark.figure import Figure, Results
+from benchmark.marks import PAGE
 from benchmark.rig import ROOT, TARGET
 from benchmark.rows import ONCE, ROWS, measure
 from benchmark.timing import FULL, SHORT
@@ -95,7 +96,7 @@ def main(program: str, arguments: list[str]) -> int:
         kept.parent.mkdir(exist_ok=True)
         kept.write_text(json.dumps(results, default=dataclasses.asdict, indent=1))
         pages.write(options.root, results, program)
-        print(f"Written: {pages.PAGE}, {pages.PICTURE}, README.md")
+        print(f"Written: {PAGE}, {pages.PICTURE}")
     if failed:
         print(f"Failed: {', '.join(failed)}")
     return int(bool(failed or (options.check and missed)))

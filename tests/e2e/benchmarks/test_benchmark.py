@@ -15,7 +15,7 @@ import pytest
 from daemon import BINARY
 
 ROOT = Path(__file__).parents[3]
-PAGES = ("README.md", "docs/performance.md")
+PAGE = "docs/performance.md"
 MARKED = re.compile(r"(?s)<!-- figures -->\n(.*)<!-- /figures -->")
 
 
@@ -29,8 +29,7 @@ def run(*command: object, **variables: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.timeout(600)
 def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
     (tmp_path / "docs/pictures").mkdir(parents=True)
-    for page in PAGES:
-        shutil.copy(ROOT / page, tmp_path / page)
+    shutil.copy(ROOT / PAGE, tmp_path / PAGE)
     listed = run("-m", "benchmark", "--help").stdout.partition("\nrows:\n")[2]
     # The TypeScript client has a build of its own. `scripts/test-long` counts with a release build.
     rows = re.findall(r"^  (?!typescript|costs-)(\S+)", listed, re.MULTILINE)
@@ -40,7 +39,7 @@ def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
 
     results = json.loads((tmp_path / "benchmark.json").read_text())
     assert (list(results["all"]), list(results["one"])) == (rows, ["paper"])
-    headlines, table = (MARKED.findall((tmp_path / page).read_text())[0] for page in PAGES)
+    [table] = MARKED.findall((tmp_path / PAGE).read_text())
     picture = (tmp_path / "docs/pictures/performance.svg").read_text()
     for figure in (figure for row in results["all"].values() for figure in row):
         title = re.sub(r"(.+), (\w+) 0\.5 ms away, .+", r"\2 | \1", figure["title"])
@@ -53,9 +52,7 @@ def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
     (on_one,) = results["one"]["paper"]
     assert f"| {on_one['own'] / on_one['peer']:.2f} |\n" in table
     assert results["all"]["anomalies"][0]["own"] == 0
-    assert len(headlines.splitlines()) == 3
-    for page in PAGES:
-        assert MARKED.sub("", (tmp_path / page).read_text()) == MARKED.sub("", (ROOT / page).read_text())
+    assert MARKED.sub("", (tmp_path / PAGE).read_text()) == MARKED.sub("", (ROOT / PAGE).read_text())
 
 
 def test_an_unknown_row_is_refused() -> None:

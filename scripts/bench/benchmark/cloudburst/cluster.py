@@ -1,0 +1,180 @@
+"""One variant of Cloudburst on two nodes, with a scheduler, an Anna and clients of its own."""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from benchmark.cloudburst.machines import Machine, Machines
+from benchmark.cloudburst.prepared import Prepared
+
+CLIENTS = 8
+ALONE, AFT, ISOLATION = "alone", "aft", "isolation"
+SETUPS = {ALONE: "Cloudburst alone", AFT: "aft", ISOLATION: "with `--anna-isolation`"}
+
+_BENCH = Path(__file__).resolve().parents[2]
+_WAIT_MAX_S = 90
+#: Cloudburst's clients ask each of four routing threads.
+_ROUTING_THREADS = 4
+_ANNA_PORTS = 6200, *range(6450, 6450 + _ROUTING_THREADS)
+
+
+@dataclass(frozen=True)
+class Variant:
+    """What a cluster runs. Cloudburst alone uses neither the program nor the adapter."""
+
+    setup: str
+    program: str
+    #: The folder that holds `aft_cloudburst`.
+    adapter: str
+    #: The name from `--compare`.
+    label: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.setup} ({self.label})" if self.label else self.setup
+
+
+class Cluster:
+    """Each node has one executor, so that each function of the DAG gets a node of its own."""
+
+    def __init__(self, machines: Machines, prepared: Prepared, variant: Variant, delay_s: float) -> None:
+        self.machines = machines
+        self.variant = variant
+        #: The results of all increments of the counter.
+        self.counts: list[int] = []
+        self._prepared = prepared
+        self._has_aft = variant.setup != ALONE
+        self._variables = prepared.environment(*([variant.adapter] if self._has_aft else []))
+        self._anna = self._start_anna(delay_s)
+        self._head = machines.add()
+        self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
+        nodes = [machines.add(), machines.add()]
+        nodes = self._start_sidecars(nodes) if self._has_aft else self._start_caches(nodes)
+        self._start_cloudburst(nodes)
+        self._clients = self._start_clients()
+
+    def load(self) -> None:
+        """Register the DAG, store the keys, and fill the caches."""
+        self.ask("deploy", [{}])
+        self.ask("store", [{"part": part, "parts": CLIENTS} for part in range(CLIENTS)])
+        self.ask("warm", [{}])
+
+    def ask(self, method: str, of_clients: list[dict[str, Any]]) -> list[Any]:
+        """Let as many clients as there are sets of arguments run a method at once."""
+        orders, reports = self._clients.stdin, self._clients.stdout
+        assert orders is not None
+        assert reports is not None
+        self.machines.check()
+        print(json.dumps([method, of_clients]), file=orders, flush=True)
+        self._wait_until(lambda: bool(select.select([reports], [], [], 1)[0]), "the clients")
+        if not (line := reports.readline()):
+            raise RuntimeError(f"the clients have exited:\n{self.machines.output('clients')}")
+        answers = json.loads(line)
+        for answer in answers:
+            if "failure" in answer:
+                raise RuntimeError(f"{self.variant}: {answer['failure']}")
+        return [answer["result"] for answer in answers]
+
+    def _start_anna(self, delay_s: float) -> str:
+        """Returns the address under which the others reach Anna."""
+        anna = self.machines.add()
+        # Anna announces its public address, so all requests pass the relay. Responses go directly.
+        public = self.machines.add() if delay_s else anna
+        if delay_s:
+            relay = [sys.executable, str(_BENCH / "benchmark/relay.py"), anna.ip, str(delay_s)]
+            self.machines.start(public, "relay", [*relay, *map(str, _ANNA_PORTS)], {})
+        settings = _anna_settings(anna.ip, public.ip)
+        self._start_of_anna(anna, "anna-route", self._prepared.anna_route, settings)
+        self._start_of_anna(anna, "anna-kvs", self._prepared.anna_kvs, settings)
+        # Anna's Python client loses a put until the routing tier knows a storage node.
+        logs = [self.machines.folder("anna-route") / f"log_{n}.txt" for n in range(_ROUTING_THREADS)]
+        self._wait_until(lambda: all(log.exists() and "join" in log.read_text() for log in logs), "Anna")
+        return public.ip
+
+    def _start_of_anna(self, machine: Machine, name: str, program: str, settings: object) -> None:
+        (self.machines.folder(f"{name}/conf") / "anna-config.yml").write_text(json.dumps(settings))
+        self.machines.start(machine, name, [program], {"SERVER_TYPE": "memory"})
+
+    def _start_caches(self, nodes: list[Machine]) -> list[Machine]:
+        nodes = [self.machines.with_own_requests(node) for node in nodes]
+        for number, node in enumerate(nodes):
+            user = {"ip": node.ip, "routing": [self._anna]}
+            settings = {"threads": {"routing": _ROUTING_THREADS}, "user": user}
+            self._start_of_anna(node, f"cache{number}", self._prepared.anna_cache, settings)
+        return nodes
+
+    def _start_sidecars(self, nodes: list[Machine]) -> list[Machine]:
+        key = self.machines.place / "cluster.pem"
+        subprocess.run([self.variant.program, "keys", "new", key], capture_output=True, check=True)
+        shared = [
+            "--storage=anna",
+            f"--anna-routing={self._anna}",
+            f"--peer={','.join(node.ip for node in nodes)}",
+            f"--cluster-key={key}",
+            *(["--anna-isolation"] if self.variant.setup == ISOLATION else []),
+        ]
+        for number, node in enumerate(nodes):
+            self._start_sidecar(node, f"sidecar{number}", shared)
+        return nodes
+
+    def _start_sidecar(self, node: Machine, name: str, options: list[str]) -> None:
+        own = [f"--ip={node.ip}", f"--ipc-dir={self._sockets(node)}"]
+        self.machines.start(node, name, [self.variant.program, "sidecar", *own, *options], {})
+        self._wait_until(lambda: "\nready" in "\n" + self.machines.output(name), name)
+
+    def _sockets(self, node: Machine) -> Path:
+        return self.machines.place / node.ip
+
+    def _start_cloudburst(self, nodes: list[Machine]) -> None:
+        policy = {"routing_address": self._anna, "policy": "locality"}
+        self._start_role(self._head, "scheduler", "scheduler", policy)
+        for number, node in enumerate(nodes):
+            settings = {"scheduler_ips": [self._head.ip], "thread_id": 0}
+            self._start_role(node, "executor", f"executor{number}", settings)
+
+    def _start_role(self, machine: Machine, role: str, name: str, settings: object) -> None:
+        conf = self.machines.folder(name) / "cloudburst.yml"
+        conf.write_text(json.dumps({"ip": machine.ip, "mgmt_ip": self._head.ip, role: settings}))
+        with_aft = ["aft_cloudburst", role, str(conf), f"--ipc-dir={self._sockets(machine)}"]
+        alone = [f"cloudburst.server.{role}.server", str(conf)]
+        self._python(machine, name, "-m", *(with_aft if self._has_aft else alone))
+
+    def _start_clients(self) -> subprocess.Popen[str]:
+        machine = self.machines.add()
+        command = [str(_BENCH / "in_cloudburst/clients.py"), self._head.ip, machine.ip, str(CLIENTS)]
+        command += ["--adapter"] if self._has_aft else []
+        return self._python(machine, "clients", *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def _python(
+        self, machine: Machine, name: str, *arguments: str, **pipes: int
+    ) -> subprocess.Popen[str]:
+        command = [self._prepared.python, *arguments]
+        return self.machines.start(machine, name, command, self._variables, **pipes)
+
+    def _wait_until(self, is_done: Callable[[], bool], subject: str) -> None:
+        end = time.monotonic() + _WAIT_MAX_S
+        while not is_done():
+            self.machines.check()
+            if time.monotonic() > end:
+                raise RuntimeError(f"{self.variant}: no response from {subject} in {_WAIT_MAX_S} s")
+            time.sleep(0.02)
+
+
+def _anna_settings(ip: str, public_ip: str) -> dict[str, Any]:
+    """One storage node in memory with one thread, without monitoring and management."""
+    addresses = {"seed_ip": ip, "public_ip": public_ip, "private_ip": ip, "mgmt_ip": "NULL"}
+    return {
+        "routing": {"ip": ip, "monitoring": []},
+        "server": {"routing": [ip], "monitoring": [], **addresses},
+        "ebs": "./",
+        "capacities": {"memory-cap": 4, "ebs-cap": 0},
+        "threads": {"memory": 1, "ebs": 1, "routing": _ROUTING_THREADS},
+        "replication": {"memory": 1, "ebs": 0, "minimum": 1, "local": 1},
+    }

@@ -1,0 +1,159 @@
+"""The options of `scripts/benchmark cloudburst`, and the course of a run."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import dataclasses
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from benchmark import marks
+from benchmark.cloudburst import report
+from benchmark.cloudburst.cluster import ALONE, SETUPS, Cluster, Variant
+from benchmark.cloudburst.machines import Machines
+from benchmark.cloudburst.prepared import SETTINGS, Prepared, faults_of_machine, option_of
+from benchmark.cloudburst.rows import ROWS, measure
+
+ROOT = Path(__file__).resolve().parents[4]
+_COMMAND = "scripts/benchmark cloudburst"
+
+
+def main(program: str, arguments: list[str]) -> int:
+    """Returns 2 if something is missing, and 1 if a call has failed or has had a wrong result."""
+    options = _parser().parse_intermixed_args(arguments)
+    prepared = Prepared(**{name: getattr(options, name) for name in SETTINGS})
+    variants = list(_variants(_program(program), options))
+    if faults := list(_faults(prepared, variants, options)):
+        print(f"{_COMMAND} cannot run:", *faults, sep="\n- ", file=sys.stderr)
+        return 2
+    if options.check:
+        return 0
+    place = Path(tempfile.mkdtemp(prefix="aft-bench-"))
+    try:
+        results = _measure(prepared, variants, options, place)
+    except RuntimeError as error:
+        print(f"Failed: {error}\nThe logs are in {place}", file=sys.stderr)
+        return 1
+    shutil.rmtree(place)
+    is_whole = not (options.rows or options.only or options.compare or options.adapter)
+    if is_whole and options.effort >= 1:
+        machine = f"{marks.machine(program)}, {prepared.versions()}."
+        report.write(options.root, results, machine)
+        print(f"Written: {marks.PAGE}, README.md")
+    return 0
+
+
+def _measure(
+    prepared: Prepared, variants: list[Variant], options: argparse.Namespace, place: Path
+) -> dict[str, report.Results]:
+    rows = {name: ROWS[name] for name in options.rows or ROWS}
+    results = {}
+    for delay_s in sorted({row.delay_s for row in rows.values()}):
+        with contextlib.ExitStack() as stack:
+            clusters = []
+            for number, variant in enumerate(variants):
+                folder = place / f"{'far' if delay_s else 'near'}{number}-{variant.setup}"
+                machines = stack.enter_context(Machines(folder))
+                clusters.append(Cluster(machines, prepared, variant, delay_s))
+            with ThreadPoolExecutor() as threads:
+                list(threads.map(Cluster.load, clusters))
+            for name in (name for name, row in rows.items() if row.delay_s == delay_s):
+                results[name] = measure(rows[name], clusters, options.effort)
+                lines = report.lines(name, results[name], with_processes=options.processes)
+                print(*lines, sep="\n", flush=True)
+    return results
+
+
+def _variants(program: str, options: argparse.Namespace) -> Iterator[Variant]:
+    for setup in dict.fromkeys(options.only or SETUPS):
+        plain = Variant(setup, program, options.adapter or str(ROOT / "python"))
+        yield plain
+        for label, paths in dict(options.compare if setup != ALONE else ()).items():
+            parts = {"adapter" if os.path.isdir(path) else "program": path for path in paths}
+            yield dataclasses.replace(plain, label=label, **parts)
+
+
+def _faults(prepared: Prepared, variants: list[Variant], options: argparse.Namespace) -> Iterator[str]:
+    for name in options.rows:
+        if name not in ROWS:
+            yield f"there is no row {name}: choose from {', '.join(ROWS)}"
+    with tempfile.TemporaryDirectory() as place:
+        yield from prepared.faults(place)
+    for adapter in sorted({variant.adapter for variant in variants}):
+        if not Path(adapter, "aft_cloudburst").is_dir():
+            yield f"{adapter} has no folder aft_cloudburst"
+    for program in sorted({variant.program for variant in variants}):
+        # The script checks first, and then builds its own program.
+        is_unbuilt = options.check and "AFT_BIN" not in os.environ and program == variants[0].program
+        if not is_unbuilt and not shutil.which(program):
+            yield f"{program} is not a program"
+    yield from faults_of_machine()
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        _COMMAND,
+        description="Measures Cloudburst alone, with aft, and with aft and --anna-isolation, in turns.\n"
+        "A whole run takes 5 minutes, and writes docs/performance.md and README.md. It needs root.",
+        epilog="rows:\n" + "\n".join(f"  {name:12}{row.title}" for name, row in ROWS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("rows", nargs="*", metavar="ROW", help="only print these rows")
+    for name, setting in SETTINGS.items():
+        add(
+            option_of(name),
+            metavar="PATHS" if name == "cloudburst" else "PROGRAM",
+            type=_folders if name == "cloudburst" else _program,
+            default=os.environ.get(setting.variable, ""),
+            help=f"{setting.meaning} (default: ${setting.variable})",
+        )
+    add(
+        "--adapter",
+        metavar="DIR",
+        type=os.path.abspath,
+        help="the folder that holds aft_cloudburst (default: python of this checkout)",
+    )
+    add(
+        "--compare",
+        metavar="NAME=PATH[,PATH]",
+        type=_comparison,
+        action="append",
+        default=[],
+        help="also measure another aft binary, another adapter's folder, or both; may be repeated",
+    )
+    add("--only", action="append", choices=SETUPS, help="run only this setup; may be repeated")
+    add("--effort", metavar="FACTOR", type=_factor, default=1, help="scales the number of turns")
+    add("--processes", action="store_true", help="print the processor time of each process for a call")
+    add("--check", action="store_true", help="only check that nothing is missing")
+    add("--root", type=Path, default=ROOT, metavar="DIR", help="the checkout to write to")
+    return parser
+
+
+def _program(text: str) -> str:
+    """Make a path absolute, since each process has a working directory of its own."""
+    return text and os.path.abspath(shutil.which(text) or text)
+
+
+def _folders(text: str) -> str:
+    return os.pathsep.join(os.path.abspath(path) for path in text.split(os.pathsep) if path)
+
+
+def _comparison(text: str) -> tuple[str, list[str]]:
+    label, _, paths = text.partition("=")
+    if not label or not paths:
+        raise argparse.ArgumentTypeError("expected a name and a path, as in before=../old/python")
+    return label, [os.path.abspath(path) for path in paths.split(",")]
+
+
+def _factor(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 0 < float(text) <= 1000:
+            return float(text)
+    raise argparse.ArgumentTypeError("expected a number above 0, up to 1000")
