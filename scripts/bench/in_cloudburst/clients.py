@@ -92,11 +92,14 @@ class Client:
         self._connection = connection
 
     def deploy(self) -> None:
-        """Register the DAG. The scheduler refuses it until both executors have reported."""
+        """Register the DAG."""
         for name in ("first", "second"):
             self._connection.register(run_steps, name)
-        dag = "pair", ["first", "second"], [("first", "second")]
-        _wait_until(lambda: self._connection.register_dag(*dag)[0], "the scheduler refuses the DAG")
+        is_taken, error = self._connection.register_dag(
+            "pair", ["first", "second"], [("first", "second")]
+        )
+        if not is_taken:
+            raise RuntimeError(f"the scheduler has refused the DAG with the error {error}")
         self._connection.put_object(COUNTER, 0)
 
     def store(self, part: int, parts: int) -> None:

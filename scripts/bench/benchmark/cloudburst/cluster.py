@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import select
 import subprocess
 import sys
@@ -21,6 +22,7 @@ SETUPS = {ALONE: "Cloudburst alone", AFT: "aft", ISOLATION: "with `--anna-isolat
 
 _BENCH = Path(__file__).resolve().parents[2]
 _WAIT_MAX_S = 90
+_NODES = 2
 #: Cloudburst's clients ask each of four routing threads.
 _ROUTING_THREADS = 4
 _ANNA_PORTS = 6200, *range(6450, 6450 + _ROUTING_THREADS)
@@ -55,13 +57,15 @@ class Cluster:
         self._anna = self._start_anna(delay_s)
         self._head = machines.add()
         self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
-        nodes = [machines.add(), machines.add()]
+        nodes = [machines.add() for _ in range(_NODES)]
         nodes = self._start_sidecars(nodes) if self._has_aft else self._start_caches(nodes)
         self._start_cloudburst(nodes)
         self._clients = self._start_clients()
 
     def load(self) -> None:
         """Register the DAG, store the keys, and fill the caches."""
+        # A DAG that finds only one executor is deleted again, which ends that executor.
+        self._wait_until(self._have_executors_reported, "the executors")
         self.ask("deploy", [{}])
         self.ask("store", [{"part": part, "parts": CLIENTS} for part in range(CLIENTS)])
         self.ask("warm", [{}])
@@ -81,6 +85,13 @@ class Cluster:
             if "failure" in answer:
                 raise RuntimeError(f"{self.variant}: {answer['failure']}")
         return [answer["result"] for answer in answers]
+
+    def _have_executors_reported(self) -> bool:
+        log = self.machines.folder("scheduler") / "log_scheduler.txt"
+        reported = (
+            re.findall(r"status update from executor (\S+)\n", log.read_text()) if log.exists() else ()
+        )
+        return len(set(reported)) == _NODES
 
     def _start_anna(self, delay_s: float) -> str:
         """Returns the address under which the others reach Anna."""
