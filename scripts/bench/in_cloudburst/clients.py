@@ -102,17 +102,14 @@ class Client:
             raise RuntimeError(f"the scheduler has refused the DAG with the error {error}")
         self._connection.put_object(COUNTER, 0)
 
-    def store(self, part: int, parts: int) -> None:
-        """Give a part of the keys their first values."""
-        for key in KEYS[part::parts]:
-            self._connection.put_object(key, value_of(key, "first"))
-
-    def warm(self) -> None:
-        """Read and write each key on both nodes, so that no row pays for the first use of a key."""
+    def fill(self) -> None:
+        """Write each key and read it on both nodes, so that no row pays for the first use of a key."""
+        # aft would store the values of a large commit in another way than those of the measured calls.
+        for start in range(0, len(KEYS), 4):
+            self._call(([], [f"put:{key}" for key in KEYS[start : start + 4]]), "fill", direct=True)
         for start in range(0, len(KEYS), 100):
-            keys = KEYS[start : start + 100]
-            steps = ["get-all:" + ",".join(keys), *(f"put:{key}" for key in keys)]
-            self._call((steps, steps), "warm", direct=True)
+            steps = ["get-all:" + ",".join(KEYS[start : start + 100])]
+            self._call((steps, steps), "fill", direct=True)
 
     def turn(self, plan: str, direct: bool, calls: int, seconds: float, alone: bool) -> Dict[str, Any]:
         """Make at least this many calls, for at least this long."""

@@ -89,7 +89,7 @@ class Cloudburst:
 def test_the_calls_of_each_row_pass_their_checks(bench):
     for name, row in bench.rows.ROWS.items():
         client = bench.clients.Client(Cloudburst(bench.clients))
-        client.warm()
+        client.fill()
         turn = client.turn(row.plan, row.is_direct, calls=3, seconds=0, alone=True)
         assert len(turn["durations_s"]) == 3
         assert turn["counts"] == ([1, 2, 3] if name == "counter" else [])

@@ -67,8 +67,7 @@ class Cluster:
         # A DAG that finds only one executor is deleted again, which ends that executor.
         self._wait_until(self._have_executors_reported, "the executors")
         self.ask("deploy", [{}])
-        self.ask("store", [{"part": part, "parts": CLIENTS} for part in range(CLIENTS)])
-        self.ask("warm", [{}])
+        self.ask("fill", [{}])
 
     def ask(self, method: str, of_clients: list[dict[str, Any]]) -> list[Any]:
         """Let as many clients as there are sets of arguments run a method at once."""
