@@ -13,6 +13,7 @@ from typing import Any, Callable, List
 from .._protocol import wire
 from . import patches
 from .patches import by
+from .plain_pickles import pickling_in_c
 
 #: How a pickle of the protocols 2 to 5 begins.
 _PICKLE = re.compile(b"\x80[\x02-\x05]")
@@ -30,7 +31,8 @@ def repair_serializer() -> None:
     if patches.AFT_MESSAGES not in sys.modules and find_spec(patches.AFT_MESSAGES) is None:
         patches.supply_module(patches.AFT_MESSAGES, KeyValuePair=wire.KeyValuePair)
     patches.check(patches.SERIALIZER)
-    has_arrow = hasattr(import_module("cloudburst.shared.serializer").pa, "serialize")
+    module = import_module("cloudburst.shared.serializer")
+    has_arrow = hasattr(module.pa, "serialize")
     patches.apply(
         patches.SERIALIZER,
         {
@@ -38,6 +40,7 @@ def repair_serializer() -> None:
             "Serializer._dump_numpy": lambda dump: dump if has_arrow else _pickle_array,
             "Serializer._load_default": warning_of_lost_objects,
             "Serializer._load_numpy": lambda load: load if has_arrow else _unpickle_array,
+            "Serializer.dump_lattice": functools.partial(pickling_in_c, getattr(module, "cp", None)),
         },
     )
 

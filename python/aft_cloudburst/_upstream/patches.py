@@ -131,6 +131,7 @@ TABLE: Dict[str, List[Target]] = {
         Target(_SERIALIZER, "Serializer._dump_numpy", None, "pyarrow 12 cannot serialize"),
         Target(_SERIALIZER, "Serializer._load_numpy", None, "the same"),
         Target(_SERIALIZER, "Serializer._load_default", None, "a value that stays a pickle is logged"),
+        Target(_SERIALIZER, "Serializer.dump_lattice", None, "cloudpickle 0.6 pickles in Python"),
         Target(_SERIALIZER, "KeyValuePair", None, "protobuf logs an error for each value", AFT_SUPPORT),
     ],
 }
