@@ -237,7 +237,7 @@ class Store:
         missing = [key for key in keys if found[key] is None]
         if missing or run.polling.has_misses:
             self._follow_polling(run, missing, [key for key in keys if found[key] is not None])
-        changeable = [key for key in keys if self._can_change(run, key, found[key])]
+        changeable = self._changeable(run, found)
         if changeable:
             self._note_questions(changeable)
         return found
@@ -248,9 +248,14 @@ class Store:
         run.polling.note(missing, present)
         run.polling.check([key for key in missing if not self._is_outside(run, key)])
 
-    def _can_change(self, run: _Run, key: str, lattice: Any) -> bool:
-        """Whether a later get of the same try can give another answer."""
-        return not _is_last_writer_wins(lattice) or self._is_outside(run, key)
+    def _changeable(self, run: _Run, found: Dict[str, Any]) -> List[str]:
+        """List the keys for which a later get of the same try can give another answer."""
+        has_outside = any(self._outside)
+        return [
+            key
+            for key, lattice in found.items()
+            if not _is_last_writer_wins(lattice) or (has_outside and self._is_outside(run, key))
+        ]
 
     def _note_questions(self, subjects: Sequence[str]) -> None:
         """Let a function that waits withhold nothing that the awaited function may need."""

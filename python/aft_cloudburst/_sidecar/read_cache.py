@@ -23,7 +23,8 @@ _KEPT_S = 0.05
 _QUIET_S = 0.01
 #: A sidecar that keeps no such file is asked for it this seldom.
 _ASKS_EACH_S = 5.0
-_KEYS_MAX, _UNCOPIED_MAX = 32, 1024
+KEYS_MAX = 32
+_UNCOPIED_MAX = 1024
 #: Of a larger value, only the version is kept.
 _VALUE_BYTES_MAX = 64 << 10
 #: Stands for a key of which no version is kept yet.
@@ -76,7 +77,7 @@ class Copies:
         if self._has_just_changed:
             return
         for entry in entries:
-            if not _may_be_copied(entry):
+            if not is_fixed(entry):
                 self._leave_out(entry.key)
             elif entry.key not in self._entries:
                 # Most entries never serve a call. So `_make` reads a small value again.
@@ -114,7 +115,7 @@ class Copies:
         # The note comes first: a change during the get must end the copies.
         self._open()
         self._note = self._read_note()
-        if len(keys) > 2 * _KEYS_MAX:
+        if len(keys) > 2 * KEYS_MAX:
             return
         if not self._note:
             self._ask_for_note(now)
@@ -126,14 +127,14 @@ class Copies:
         entries = list(response.results[0].entries)
         for key, entry in zip(keys, entries):
             before = self._entries.pop(key, None)
-            if _may_be_copied(entry):
+            if is_fixed(entry):
                 is_same = before is not None and before.timestamp_ns == entry.timestamp_ns
                 self._versions[key] = entry.timestamp_ns
                 self._keep(key, before if is_same else _detached(entry))
             else:
                 self._leave_out(key)
         # The token would bind a call to a value that changes without a commit.
-        if not all(map(_may_be_copied, entries)):
+        if not all(map(is_fixed, entries)):
             self._versions = {}
         self.token, self._until = response.next_token, now + _KEPT_S
 
@@ -159,7 +160,7 @@ class Copies:
     def _keep(self, key: str, entry: Any) -> None:
         self._uncopied.discard(key)
         self._entries[key] = entry
-        if len(self._entries) > _KEYS_MAX:
+        if len(self._entries) > KEYS_MAX:
             oldest = next(iter(self._entries))
             del self._entries[oldest]
             self._versions.pop(oldest, None)
@@ -182,10 +183,10 @@ def versions_after(
         return None
     versions = dict(before)
     for entry in entries:
-        if not _may_be_copied(entry):
+        if not is_fixed(entry):
             return None
         versions[entry.key] = entry.timestamp_ns
-    return versions if len(versions) <= _KEYS_MAX else None
+    return versions if len(versions) <= KEYS_MAX else None
 
 
 def _detached(entry: Any) -> Any:
@@ -200,6 +201,6 @@ def _has_small_value(entry: Any) -> bool:
     return bool(entry.HasField("value") and entry.ByteSize() < _VALUE_BYTES_MAX)
 
 
-def _may_be_copied(entry: Any) -> bool:
-    """Values of other programs, and values with a lifetime, change without a commit."""
+def is_fixed(entry: Any) -> bool:
+    """Whether only a commit changes an entry, unlike values of other programs or with a lifetime."""
     return bool(entry.timestamp_ns >= COMMITS_BEGIN and not entry.expires_ms)

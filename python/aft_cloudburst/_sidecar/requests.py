@@ -65,6 +65,8 @@ class Sidecar:
         self._level_until = 0.0
         #: The sidecar's ``--txn-timeout``, once it is known.
         self.idle_s = float("inf")
+        #: The size of the last response. protobuf would walk the whole message to tell it.
+        self.response_bytes = 0
 
     def another(self) -> "Sidecar":
         """Give the same sidecar on a connection of its own, for another thread."""
@@ -74,6 +76,7 @@ class Sidecar:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
         try:
             answer = self._connection.ask(TRANSACT, request.SerializeToString(), timeout_s, meanwhile)
+            self.response_bytes = len(answer)
             response = wire.TransactResponse.FromString(answer)
             if response.HasField("error"):
                 raise _error_of(response.error)

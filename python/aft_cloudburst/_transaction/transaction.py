@@ -25,7 +25,7 @@ from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, Session, decode
 from .._protocol.try_summary import OTHER_ID, UNKNOWN_KEYS, TrySummary, digest_of
 from .._sidecar.connection import Meanwhile
-from .._sidecar.read_cache import Copies, versions_after
+from .._sidecar.read_cache import KEYS_MAX, Copies, versions_after
 from .._sidecar.requests import (
     COMMITS_BEGIN,
     END_S,
@@ -37,6 +37,7 @@ from .._sidecar.requests import (
     token_in,
 )
 from .read_write_set import ReadWriteSet
+from .recent_reads import RecentReads
 from .repeatable_reads import PlainValues
 from .sets.buffered import BufferedSets
 from .sets.immediate import ImmediateSets
@@ -93,6 +94,7 @@ class Transaction:
         self._waiting: Dict[str, bytes] = {}
         self._waiting_bytes = 0
         self._is_forked = False
+        self._recent = RecentReads()
         self._keys_used = ReadWriteSet(before.summary, keeps_names=context.needs_commit_permission)
         #: What the try has done, but for the keys, the sets and the plain values of this function.
         self._summary = before.summary
@@ -172,6 +174,7 @@ class Transaction:
                 self._seal()
             self._summary = self._summary._replace(has_waited=True)
             self._copies = None
+            self._recent.clear()
 
     def must_read(self, token: bytes) -> None:
         """Let the later functions of the call read a commit of this function."""
@@ -238,6 +241,7 @@ class Transaction:
                 self._sets.merge()
             if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
                 self.flush()
+            self._recent.forget(key)
             self._waiting[key] = value
             self._waiting_bytes += len(value)
             self.has_written = True
@@ -284,6 +288,7 @@ class Transaction:
             self.end("abort")
             self._tokens, self._versions = self._before.tokens, self._before.versions
             self._attempt, self._is_over = "", False
+            self._recent.clear()
             self._plain = self._inherited_values()
             return not self._tokens
 
@@ -412,6 +417,13 @@ class Transaction:
     def _read(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
         if not keys:
             return {}
+        # The other process of a fork may have put the keys.
+        repeated = None if self._is_forked else self._recent.read(keys)
+        if repeated:
+            return repeated
+        # The copies could not hold so many keys.
+        if len(keys) > KEYS_MAX:
+            self._versions = None
         copies, versions = self._copies, self._versions
         if copies is not None and versions is not None and not self._attempt:
             found = copies.read(keys, known, self.after, versions)
@@ -428,7 +440,9 @@ class Transaction:
             self._versions = versions_after(versions, entries)
         if self._plain is not None:
             self._plain.keep(entries)
-        return dict(zip(keys, entries))
+        found = dict(zip(keys, entries))
+        self._recent.keep(found, self._sidecar.response_bytes)
+        return found
 
     def _with_waiting(self, request: Any) -> Any:
         if self._waiting:
