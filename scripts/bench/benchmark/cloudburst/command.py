@@ -100,7 +100,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
         description="Measures Cloudburst alone, with aft, and with aft and --anna-isolation, in turns.\n"
-        "A whole run takes 5 minutes, and writes docs/performance.md and README.md. It needs root.",
+        "A whole run takes 4 minutes, and writes docs/performance.md and README.md. It needs root.",
         epilog="rows:\n" + "\n".join(f"  {name:12}{row.title}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -11,7 +11,7 @@ from benchmark.cloudburst.cluster import CLIENTS, ISOLATION, Cluster, Variant
 
 DELAY_S = 0.001
 _CALLS_OF_TURN = 10
-_CROWD_TURN_S = 1.0
+_CROWD_TURN_S = 0.5
 
 
 @dataclass(frozen=True)
@@ -30,9 +30,9 @@ class Row:
 ROWS = {
     "direct": Row("latency of a call with a direct response", "basic", 60),
     "direct-far": Row("the same with Anna 1 ms away", "basic", 40, delay_s=DELAY_S),
-    "rate": Row("calls a second of eight clients", "basic", 9, CLIENTS),
-    "rate-far": Row("the same with Anna 1 ms away", "basic", 9, CLIENTS, DELAY_S),
-    "counter": Row("calls a second of eight clients on one counter", "counter", 5, CLIENTS),
+    "rate": Row("calls a second of eight clients", "basic", 24, CLIENTS),
+    "rate-far": Row("the same with Anna 1 ms away", "basic", 24, CLIENTS, DELAY_S),
+    "counter": Row("calls a second of eight clients on one counter", "counter", 12, CLIENTS),
     "future": Row("latency of a call with a future", "basic", 30, is_direct=False),
     "puts": Row("latency with eight puts", "puts", 25),
     "keys": Row("latency of a read of 100 keys", "keys", 20),
