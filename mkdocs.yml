@@ -65,6 +65,7 @@ nav:
       - Log events: docs/log-events.md
       - Python API: docs/python-api.md
       - Formats: docs/formats.md
+      - Glossary: docs/glossary.md
       - Changelog: CHANGELOG.md
       - Moved pages:
           - Garbage collection: docs/garbage.md
@@ -76,7 +77,6 @@ nav:
       - Design reasons: docs/design.md
       - Adding a store: docs/adding-a-store.md
       - Contributing: CONTRIBUTING.md
-      - Glossary: docs/glossary.md
 
 # With `strict`, each warning fails the build.
 validation:
