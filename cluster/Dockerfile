@@ -1,4 +1,5 @@
-# The image of the sidecar, the manager and the load balancer. Build it from the root of the repository:
+# The image of the sidecar, the manager and the load balancer, which also carries the adapter for Cloudburst.
+# Build it from the root of the repository:
 #   docker build --file cluster/Dockerfile --tag aft-sidecar:0.8.0 .
 
 FROM rust:1.95-slim-bookworm AS build
@@ -23,6 +24,11 @@ RUN apt-get update \
     && install --directory --owner aft --group aft --mode 2770 /requests \
     && install --directory --owner aft --group aft --mode 0700 /var/lib/aft /var/lib/aft-key
 COPY --from=build /source/target/release/aft /usr/local/bin/aft
+# An init container copies this folder into Cloudburst's pods, whose own Python runs it.
+COPY python/aft_cloudburst /usr/share/aft/adapter/aft_cloudburst
+COPY cluster/kubernetes/overlays/cloudburst/bash-env.sh /usr/share/aft/adapter/bash-env.sh
+# COPY keeps the modes of the checkout, which may be readable only for its owner.
+RUN chmod -R a+rX /usr/share/aft
 # Kubernetes can tell only from a number that the user is not root.
 USER 10001:10001
 ENV AFT_ADMIN=0.0.0.0:9464

@@ -96,6 +96,22 @@ require_installed() {
         fail "aft is not in the namespace $namespace; run cluster/scripts/create, or give another --namespace"
 }
 
+# Whether the overlay cloudburst is installed. While it is only partly so, its config map exists without the sidecars.
+has_cloudburst() {
+    local kind found label='jsonpath={.metadata.name}={.metadata.labels.aft/overlay}'
+    for kind in daemonsets.apps configmaps; do
+        found=$(ask get "$kind" aft-sidecar --ignore-not-found --output "$label") || exit
+        if [ -n "$found" ]; then break; fi
+    done
+    [ "$found" = aft-sidecar=cloudburst ]
+}
+
+refuse_cloudburst() {
+    if has_cloudburst; then
+        fail "the sidecars follow Cloudburst's function and GPU nodes, so nothing was changed; add or remove such a node with Hydro's tools"
+    fi
+}
+
 require_nodes() {
     local node
     for node in "${nodes[@]}"; do
@@ -151,9 +167,10 @@ change() {
     "$@" || fail "could not $description; the steps before were made, and the script can run again"
 }
 
-# carry_out PLAN: calls the function once to check all rights, and again to make the changes.
+# carry_out PLAN [ANNOUNCEMENT]: calls the plan once to check all rights, and again to make the changes.
 carry_out() {
     "$1"
+    if [ $# -gt 1 ]; then "$2"; fi
     if $is_dry_run; then return; fi
     phase=apply
     "$1"

@@ -18,6 +18,7 @@ from kubernetes_validate import validate  # type: ignore[import-untyped]
 from daemon import run
 from manifests import (
     CLUSTER,
+    OVERLAYS,
     ROOT,
     STORES,
     TREE,
@@ -46,7 +47,7 @@ def instructions(name: str) -> list[str]:
 
 def all_objects() -> list[Object]:
     """Each different object once."""
-    objects = [one for store in STORES for one in rendered(f"overlays/{store}")]
+    objects = [one for name in OVERLAYS for one in rendered(f"overlays/{name}")]
     objects += [executors("on-node"), executors("in-pod"), *parse((TREE / "clients.yaml").read_text())]
     objects += parse((TREE / "plain-peers.yaml").read_text())
     return list({repr(one): one for one in objects}.values())
@@ -68,7 +69,7 @@ def test_the_rendered_objects_are_the_reviewed_ones() -> None:
     """After a change, run this test with AFT_WRITE_GENERATED=1, and review the difference."""
     base = yaml.safe_dump_all(rendered("base"))
     text = base + "# monitoring\n" + yaml.safe_dump_all(rendered("monitoring"))
-    for store in STORES:
+    for store in OVERLAYS:
         overlay = yaml.safe_dump_all(rendered(f"overlays/{store}"))
         changes = difflib.unified_diff(base.splitlines(True), overlay.splitlines(True), n=0)
         text += f"# {store}, as changes of the base\n"
@@ -78,15 +79,18 @@ def test_the_rendered_objects_are_the_reviewed_ones() -> None:
     assert text == RENDERED.read_text()
 
 
-@pytest.mark.parametrize("store", STORES)
-def test_a_sidecar_accepts_the_options_of_an_overlay(store: str) -> None:
-    objects = rendered(f"overlays/{store}") + parse((TREE / "clients.yaml").read_text())
+@pytest.mark.parametrize("overlay", OVERLAYS)
+def test_a_sidecar_accepts_the_options_of_an_overlay(overlay: str) -> None:
+    store = "anna" if overlay == "cloudburst" else overlay
+    objects = rendered(f"overlays/{overlay}") + parse((TREE / "clients.yaml").read_text())
     (container,) = pod_of(named(objects, "DaemonSet", "aft-sidecar"))["containers"]
-    given = environment_of(container, objects, example_settings(store), "10.0.0.21", "10.0.0.9")
+    given = environment_of(container, objects, example_settings(overlay), "10.0.0.21", "10.0.0.9")
     ended = run("sidecar", "--print-config", **given)
     assert ended.returncode == 0, ended.stderr
     assert f'storage = "{store}"' in ended.stdout
     for variable, value in given.items():
+        if variable.startswith("ADAPTER_"):
+            continue
         option = variable.removeprefix("AFT_").lower().replace("_", "-")
         shown = rf'^({option} = "?{re.escape(value)}"?|# {option} is set, and not shown)$'
         assert re.search(shown, ended.stdout, re.MULTILINE), f"{variable} has no effect"
@@ -164,7 +168,8 @@ def test_the_image_is_the_one_that_the_manifests_expect() -> None:
 
 def test_the_files_that_the_image_copies_are_a_whole_workspace(tmp_path: Path) -> None:
     """The build itself takes too long for a test. So cargo only resolves what the build step names."""
-    for copy in instructions("COPY")[:-1]:
+    build_stage = DOCKERFILE[: DOCKERFILE.rindex("\nFROM ")]
+    for copy in re.findall(r"^COPY (.+)$", build_stage, re.MULTILINE):
         *copied, target = copy.split()
         for source in copied:
             if (ROOT / source).is_dir():

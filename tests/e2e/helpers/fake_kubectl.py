@@ -47,8 +47,15 @@ def ask(real: str, arguments: list[str], call: str) -> str:
     # A replay starts this program very often, and does not need this slow import.
     import subprocess
 
-    ended = subprocess.run([real, *arguments], capture_output=True, text=True, check=False)
-    return json.dumps([call, ended.returncode, ended.stdout, ended.stderr]) + "\n"
+    command = [real, *arguments]
+    files = ""
+    if "--namespace default exec " in call and "FAKE_KUBECTL_PODS" in os.environ:
+        # No container runs, so a folder for each pod stands for its files.
+        files = os.path.join(os.environ["FAKE_KUBECTL_PODS"], arguments[arguments.index("exec") + 1])
+        words = arguments[arguments.index("--") + 1 :]
+        command = [files + word if word.startswith("/") else word for word in words]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    return json.dumps([call, ended.returncode, ended.stdout, ended.stderr.replace(files, "")]) + "\n"
 
 
 def keep_applied(directory: str, copy: str) -> None:

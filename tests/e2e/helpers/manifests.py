@@ -15,7 +15,8 @@ import yaml
 ROOT = Path(__file__).parents[3]
 CLUSTER = ROOT / "cluster"
 TREE = CLUSTER / "kubernetes"
-STORES = sorted(path.name for path in (TREE / "overlays").iterdir())
+OVERLAYS = sorted(path.name for path in (TREE / "overlays").iterdir())
+STORES = [name for name in OVERLAYS if name != "cloudburst"]
 Object: TypeAlias = dict[str, Any]
 
 

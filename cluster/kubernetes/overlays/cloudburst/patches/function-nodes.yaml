@@ -1,0 +1,44 @@
+# For `kubectl patch` of Hydro's DaemonSet function-nodes: the executors get the adapter, and use their node's sidecar.
+spec:
+  template:
+    spec:
+      initContainers:
+        - name: aft-adapter
+          image: aft-sidecar:0.8.0
+          command: [cp, -R, /usr/share/aft/adapter/., /aft-adapter]
+          resources:
+            requests: {cpu: 10m, memory: 16Mi}
+            limits: {memory: 64Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: aft-adapter, mountPath: /aft-adapter}
+      containers:
+        - name: function-1
+          env:
+            - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
+            - {name: ADAPTER_OPTIONS, value: ""}
+          volumeMounts:
+            - {name: aft-adapter, mountPath: /aft-adapter}
+        - name: function-2
+          env:
+            - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
+            - {name: ADAPTER_OPTIONS, value: ""}
+          volumeMounts:
+            - {name: aft-adapter, mountPath: /aft-adapter}
+        - name: function-3
+          env:
+            - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
+            - {name: ADAPTER_OPTIONS, value: ""}
+          volumeMounts:
+            - {name: aft-adapter, mountPath: /aft-adapter}
+        # The sidecar has a pod of its own, so that it can restart while the executors keep their functions.
+        - name: cache-container
+          $patch: delete
+      volumes:
+        - name: ipc
+          hostPath: {path: /run/aft-requests, type: DirectoryOrCreate}
+        - name: aft-adapter
+          emptyDir: {}

@@ -1,0 +1,27 @@
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: aft-sidecar
+  labels:
+    aft/overlay: cloudburst
+spec:
+  template:
+    # The pods must not get the label `role`, because Hydro would count them as executors.
+    spec:
+      # Hydro adds and removes the nodes, so its own label decides which of them get a sidecar.
+      nodeSelector: null
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions: [{key: role, operator: In, values: [function, gpu]}]
+      # This makes the pod's address in AFT_IP that of the node and its executors. The scheduler looks for the report
+      # of cached keys under that address, and Anna sends its updates there.
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      containers:
+        - name: sidecar
+          # What Cloudburst's cache has on a function node.
+          resources:
+            requests: {memory: 8G}
+            limits: {memory: 8G}

@@ -1,0 +1,133 @@
+# Sourced by `create` for the overlay cloudburst: checks Cloudburst's DaemonSets, and makes their patches.
+# shellcheck shell=bash disable=SC2154 # `create` sets the other variables
+
+# shellcheck source=cluster/scripts/cloudburst.sh
+. "$(dirname "${BASH_SOURCE[0]}")/cloudburst.sh"
+
+readonly PATCHES=$tree/overlays/cloudburst/patches
+# The adapter's limit of 366 days.
+readonly LIFETIME_MAX_S=31622400
+restarts_cloudburst=false
+
+# setting NAME
+setting() { sed -n "s/^$1=//p" "$settings" | tail -n 1; }
+
+check_adapter_settings() {
+    local name value
+    [ ${#nodes[@]} -eq 0 ] || misused "the overlay cloudburst takes no nodes, because each function and GPU node gets a sidecar"
+    while IFS='=' read -r name value; do
+        case $name in
+            ADAPTER_FUTURE_LIFETIME)
+                if ! [[ $value =~ ^[1-9][0-9]{0,7}$ ]] || [ "$value" -gt $LIFETIME_MAX_S ]; then
+                    misused "$name in $settings takes seconds from 1 to $LIFETIME_MAX_S"
+                fi
+                ;;
+            ADAPTER_SCHEDULER_OPTIONS | ADAPTER_EXECUTOR_OPTIONS)
+                [[ $value =~ ^--[-A-Za-z0-9_./:=\ ]+$ ]] ||
+                    misused "$name in $settings takes options with only letters, digits, spaces and -_./:="
+                ;;
+            *) misused "$settings sets $name, which is not in $tree/overlays/cloudburst/settings.env" ;;
+        esac
+    done < <(grep '^ADAPTER_' "$settings")
+}
+
+# An executor that the patch misses would run without transactions, and nothing would show that.
+check_daemon_set() {
+    local name=$1 role found wanted container
+    role=$(field "$name" "{$POD.nodeSelector.role}")
+    [ "$role" = "${name%-nodes}" ] || fail "$name does not select the nodes with role=${name%-nodes}, as Hydro's does"
+    found=$(containers_with "$name" ROLE | awk '$2 == "executor" || $2 == "scheduler" { print $1 }' | sort | xargs)
+    wanted=$(awk '/^        - name: / { name = $3 } /BASH_ENV/ { print name }' "$PATCHES/$name.yaml" | sort | xargs)
+    [ "$found" = "$wanted" ] ||
+        fail "$name runs Cloudburst in the containers '$found', but the patch is for '$wanted'; adapt $PATCHES/$name.yaml"
+    found=$(containers_with "$name" BASH_ENV | awk -v ours="/$ADAPTER/" 'index($2, ours) != 1 { print $1 }' | xargs)
+    for container in $found; do
+        [[ " $wanted " != *" $container "* ]] ||
+            fail "the container $container of $name sets BASH_ENV, which the adapter needs for itself"
+    done
+}
+
+# The annotations from which `delete` restores the cache. A DaemonSet that is already patched keeps those that it has.
+saved_cache() {
+    local name=$1 cache host_path names
+    cache=$(field "$name" "{$POD.containers[?(@.name==\"$CACHE\")]}") || exit
+    if [ -z "$cache" ]; then
+        has "$name" '{.metadata.annotations.aft/cache}' || fail "$name has no container $CACHE, which the sidecar would replace"
+        return
+    fi
+    host_path=$(field "$name" "{$POD.volumes[?(@.name==\"ipc\")].hostPath}") || exit
+    [ -n "$host_path" ] || fail "$name has no hostPath volume named ipc, through which its executors would reach the sidecar"
+    names=$(field "$name" "{$POD.containers[*].name}") || exit
+    cat <<END
+metadata:
+  annotations:
+    aft/cache: |-
+      $cache
+    aft/cache-position: "$(wc -w <<<"${names%%"$CACHE"*}" | xargs)"
+    aft/ipc: |-
+      $host_path
+END
+}
+
+# render_patch DAEMON_SET
+render_patch() {
+    local options
+    if [ "$1" = scheduler-nodes ]; then
+        options="--future-lifetime $(setting ADAPTER_FUTURE_LIFETIME) $(setting ADAPTER_SCHEDULER_OPTIONS)"
+    else
+        options=$(setting ADAPTER_EXECUTOR_OPTIONS)
+        saved_cache "$1"
+    fi
+    sed -e '/^ *#/d' -e "s|image: aft-sidecar:.*|image: \"$image\"|" \
+        -e "s|\(ADAPTER_OPTIONS, value: \)\".*\"|\1\"${options% }\"|" "$PATCHES/$1.yaml"
+    echo "      nodeSelector: {$STOPPED: null}"
+}
+
+# The API server tries each patch, so one that it refuses changes nothing, and one without effect restarts nothing.
+prepare_cloudburst() {
+    local name before after
+    find_daemon_sets
+    for name in scheduler-nodes function-nodes; do
+        [[ " ${daemon_sets[*]} " == *" $name "* ]] ||
+            fail "the namespace $HYDRO_NAMESPACE has no DaemonSet $name; deploy Cloudburst first, or check the context"
+    done
+    in_hydro needs patch daemonsets.apps
+    for name in "${daemon_sets[@]}"; do
+        check_daemon_set "$name"
+        patches[$name]=$(render_patch "$name")
+        before=$(field "$name" '{.spec.template}')
+        after=$(patch_daemon_set "$name" "${patches[$name]}" --dry-run=server --output 'jsonpath={.spec.template}') ||
+            fail "the cluster refuses the patch of $name, so nothing was changed"
+        if [ "$before" != "$after" ]; then restarts_cloudburst=true; fi
+    done
+}
+
+announce_cloudburst() {
+    if $restarts_cloudburst; then
+        announce_restart "${daemon_sets[@]}"
+    else
+        echo "Cloudburst's executors and schedulers keep running."
+    fi
+    if $is_installed; then
+        echo "The sidecars restart one after the other."
+        return
+    fi
+    echo "Once a call has written a key, Cloudburst without aft can read that key, but no longer overwrite it."
+    if [ "$(setting AFT_ANNA_ISOLATION)" != false ]; then echo "Anna keeps the isolation levels permanently."; fi
+}
+
+# The manager starts first, so that an image that the cluster cannot pull leaves Cloudburst running.
+plan_before_sidecars() {
+    $restarts_cloudburst || return 0
+    change "apply all but the sidecars, with the image $image" apply --filename "$work/objects" --selector 'aft/role!=sidecar'
+    change "wait until the manager runs this image" kube rollout status deployment/aft-manager --timeout "${timeout_s}s"
+    plan_stop "${daemon_sets[@]}"
+}
+
+plan_after_sidecars() {
+    if ! $is_installed; then
+        change "wait for the sidecars" kube rollout status daemonset/aft-sidecar --timeout "${timeout_s}s"
+    fi
+    if $restarts_cloudburst; then plan_start "with the adapter" "${daemon_sets[@]}"; fi
+    plan_wait
+}

@@ -1,0 +1,203 @@
+"""The scripts in `cluster/scripts` with the overlay cloudburst.
+
+`test_kubectl_scripts.py` says how to record the answers of kubectl anew. On a real control plane, each
+test continues with the cluster that the one before has left.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from control_plane import BROKEN_NODE
+from hydro import ANNA_CONFIG, CONTAINERS, after, daemon_set
+from kubectl_scripts import IMAGE, Ended, Scripts, real_cluster
+from manifests import TREE, pod_of
+
+SETTINGS = TREE / "overlays/cloudburst/settings.env"
+CREATE = ("create", "--store", "cloudburst", "--settings", str(SETTINGS), "--image", IMAGE)
+NAMES = [f"{role}-nodes" for role in CONTAINERS]
+RESTART = f"restarts all pods of these DaemonSets in the namespace default: {' '.join(NAMES)}.\n"
+
+
+@pytest.fixture(scope="module")
+def config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path | None]:
+    with real_cluster(tmp_path_factory.mktemp("kubernetes")) as config:
+        yield config
+
+
+@pytest.fixture
+def scripts(place: Path, config: Path | None) -> Scripts:
+    scripts = Scripts(place, config)
+    scripts.environment["FAKE_KUBECTL_PODS"] = str(place / "pods")
+    (place / "pods/management-pod/hydro/anna/conf").mkdir(parents=True)
+    (place / "pods/management-pod/hydro/anna/conf/anna-config.yml").write_text(ANNA_CONFIG)
+    return scripts
+
+
+def steps(ended: Ended) -> list[str]:
+    return [line.removeprefix("== ") for line in ended.out.splitlines() if line.startswith("== ")]
+
+
+def templates(scripts: Scripts) -> str:
+    """Cloudburst's pods and annotations in the real cluster, if there is one."""
+    if not scripts.config:
+        return ""
+    rows = "jsonpath={.items[*].spec.template} {.items[*].metadata.annotations.aft/cache}"
+    command = [scripts.real, "--namespace=default", "get", "daemonsets", "--output", rows]
+    return subprocess.check_output(command, env=scripts.environment, text=True)
+
+
+def change_executors(scripts: Scripts, container: dict[str, object]) -> None:
+    patch = json.dumps({"spec": {"template": {"spec": {"containers": [container]}}}})
+    scripts.prepare("--namespace=default", "patch", "daemonset/function-nodes", "--patch", patch)
+
+
+def test_cloudburst_must_be_there_and_fit_the_patches(scripts: Scripts, place: Path) -> None:
+    def refusal(recording: str, *options: str) -> str:
+        ended = scripts.run(f"cloudburst-{recording}", *CREATE, *options)
+        assert (ended.status, ended.changes) == (1, [])
+        return ended.error
+
+    assert "deploy Cloudburst first" in refusal("missing")
+    for role in CONTAINERS:
+        (place / "hydro.json").write_text(json.dumps(daemon_set(role)))
+        scripts.prepare("--namespace=default", "create", "--filename", str(place / "hydro.json"))
+    scripts.prepare("label", "nodes", "one", "role=function")
+    scripts.prepare("label", "nodes", "two", "role=gpu")
+    scripts.prepare("label", "nodes", BROKEN_NODE, "role=scheduler")
+    assert "may not patch daemonsets.apps (namespace default)" in refusal(
+        "viewer", "--context", "viewer"
+    )
+    executor = [{"name": "ROLE", "value": "executor"}]
+    change_executors(scripts, {"name": "function-4", "image": "cloudburst", "env": executor})
+    assert "function-3 function-4', but the patch is for" in refusal("fourth-executor")
+    change_executors(scripts, {"name": "function-4", "$patch": "delete"})
+    change_executors(scripts, {"name": "function-2", "env": [{"name": "BASH_ENV", "value": "/mine"}]})
+    assert "function-2 of function-nodes sets BASH_ENV" in refusal("own-bash-env")
+    change_executors(scripts, {"name": "function-2", "env": [{"name": "BASH_ENV", "$patch": "delete"}]})
+
+
+def test_a_dry_run_names_the_restarts(scripts: Scripts) -> None:
+    ended = scripts.run("cloudburst-dry", *CREATE, "--dry-run")
+    assert (ended.status, ended.changes) == (0, []), ended.error
+    assert RESTART in ended.out
+
+
+def test_a_create_that_fails_halfway_can_be_undone(scripts: Scripts) -> None:
+    before = templates(scripts)
+    scripts.prepare("label", "nodes", BROKEN_NODE, "--overwrite", "role=function")
+    failed = scripts.run("cloudburst-create-fails", *CREATE, "--timeout", "8")
+    assert (failed.status, steps(failed)[-1]) == (1, "wait for the sidecars")
+    status = scripts.run("cloudburst-status-stopped", "status")
+    assert status.status == 1
+    assert "function-nodes: stopped; run cluster/scripts/create or" in status.out
+    scripts.prepare("label", "nodes", BROKEN_NODE, "--overwrite", "role=scheduler")
+    ended = scripts.run("cloudburst-delete-stopped", "delete")
+    assert ended.status == 0, ended.error
+    assert templates(scripts) == before
+    stopped = after("cloudburst-create-fails", daemon_set("function"))
+    assert stopped != daemon_set("function") == after("cloudburst-delete-stopped", stopped)
+
+
+def test_cloudburst_is_stopped_while_the_sidecars_start(scripts: Scripts) -> None:
+    ended = scripts.run("cloudburst-create", *CREATE)
+    assert ended.status == 0, ended.error
+    announced = ended.out[: ended.out.index("== ")]
+    assert RESTART in announced
+    assert "no longer overwrite it" in announced
+    assert "keeps the isolation levels permanently" in announced
+    assert steps(ended) == [
+        f"apply all but the sidecars, with the image {IMAGE}",
+        "wait until the manager runs this image",
+        *(f"stop the pods of {name}" for name in NAMES),
+        "wait until these pods have ended",
+        f"apply the secrets and the overlay cloudburst with the image {IMAGE}",
+        "wait for the manager",
+        "wait for the sidecars",
+        *(f"start {name} with the adapter" for name in NAMES),
+        *(f"wait for the pods of {name}" for name in NAMES),
+    ]
+    assert ended.out.index("these pods have ended") < ended.out.index("daemonset.apps/aft-sidecar")
+    status = scripts.run("cloudburst-status", "status")
+    assert (status.status, status.out.count("aft-sidecar-")) == (0, 2)
+    assert status.out.count(": ready, with the adapter\n") == 3
+
+
+def test_a_second_run_leaves_cloudburst_running(scripts: Scripts) -> None:
+    ended = scripts.run("cloudburst-create-again", *CREATE)
+    assert ended.status == 0, ended.error
+    assert ended.out.startswith(
+        "Cloudburst's executors and schedulers keep running.\nThe sidecars restart"
+    )
+    assert [change for change in ended.changes if change.startswith(("patch", "delete"))] == []
+
+
+def test_commands_for_other_overlays_are_refused(scripts: Scripts) -> None:
+    for script in ("add-nodes", "remove-node"):
+        ended = scripts.run(f"cloudburst-{script}", script, "one")
+        assert (ended.status, ended.changes) == (1, [])
+        assert "with Hydro's tools" in ended.error
+    ended = scripts.run("cloudburst-other-store", *CREATE, "--store", "anna")
+    assert (ended.status, ended.changes) == (1, [])
+    assert "aft is installed for Cloudburst" in ended.error
+
+
+def test_new_options_of_the_adapter_restart_cloudburst(scripts: Scripts, place: Path) -> None:
+    options = "ADAPTER_EXECUTOR_OPTIONS=--outside-prefix a/b\nADAPTER_SCHEDULER_OPTIONS=--deadline 9\n"
+    (place / "settings").write_text(SETTINGS.read_text().replace("=86400", "=60") + options)
+    ended = scripts.run("cloudburst-options", *CREATE, "--settings", str(place / "settings"))
+    assert ended.status == 0, ended.error
+    assert RESTART in ended.out
+    wanted = {"gpu": "--outside-prefix a/b", "scheduler": "--future-lifetime 60 --deadline 9"}
+    for role, value in wanted.items():
+        pod = pod_of(after("cloudburst-options", after("cloudburst-create", daemon_set(role))))
+        assert {"name": "ADAPTER_OPTIONS", "value": value} in pod["containers"][0]["env"]
+
+
+def test_delete_restores_cloudburst_and_configures_its_caches(scripts: Scripts, place: Path) -> None:
+    shutil.move(place / "pods/management-pod/hydro/anna/conf/anna-config.yml", place / "anna.yml")
+    refused = scripts.run("cloudburst-delete-no-config", "delete")
+    assert (refused.status, refused.changes[1:]) == (1, [])
+    assert "pass a copy with --anna-config" in refused.error
+    ended = scripts.run("cloudburst-delete", "delete", "--anna-config", str(place / "anna.yml"))
+    assert ended.status == 0, ended.error
+    announced = ended.out[: ended.out.index("== ")]
+    assert RESTART in announced
+    assert "lost without an error" in announced
+    assert steps(ended) == [
+        *(f"stop the pods of {name}" for name in NAMES),
+        "wait until these pods have ended",
+        "delete the daemons of aft",
+        "wait until the daemons have ended",
+        *(f"start {name} without aft" for name in NAMES),
+        *(f"wait for the pods of {name}" for name in NAMES),
+        "copy Anna's configuration into each cache that waits for it",
+        "delete the other objects of aft",
+        "delete the secrets",
+    ]
+    assert sum("--container cache-container" in change for change in ended.changes) == 2
+
+
+@pytest.mark.parametrize(
+    ("arguments", "setting", "says"),
+    [
+        (("one",), "", "takes no nodes"),
+        ((), "ADAPTER_FUTURE_LIFETIME=1d", "takes seconds from 1 to"),
+        ((), "ADAPTER_FUTURE_LIFETIME=99999999", "takes seconds from 1 to"),
+        ((), "ADAPTER_EXECUTOR_OPTIONS=--outside-prefix a|b", "takes options with only"),
+        ((), "ADAPTER_OPTIONS=--deadline 9", "sets ADAPTER_OPTIONS, which is not in"),
+    ],
+)
+def test_broken_settings_never_reach_the_cluster(
+    scripts: Scripts, place: Path, arguments: tuple[str, ...], setting: str, says: str
+) -> None:
+    (place / "settings").write_text(SETTINGS.read_text() + setting + "\n")
+    ended = scripts.run(None, *CREATE, "--settings", str(place / "settings"), *arguments)
+    assert ended.status == 64
+    assert says in ended.error
