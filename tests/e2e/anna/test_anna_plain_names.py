@@ -232,3 +232,11 @@ def test_what_is_cached_is_told_to_the_scheduler(
         assert not {f"aft~{prefix}", prefix + "missing"} & cached()
         raw.write({prefix + "c": b"3"})
         until(lambda: prefix + "c" in cached())
+
+        # The committed keys stay the same from here on.
+        models = [prefix + "model", prefix + "weights"]
+        for key in [*models, prefix + "unread"]:
+            store.put_object(key, bytes(1 << 20))
+        raw.get([*models, prefix + "foreign"])
+        until(lambda: set(models) <= cached())
+        assert not {prefix + "foreign", prefix + "unread"} & cached()

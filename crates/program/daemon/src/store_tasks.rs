@@ -150,18 +150,11 @@ async fn recover_dead_logs(store: Arc<dyn Storage>, worker: Handle) {
 async fn report(store: Arc<dyn Storage>, worker: Handle, each: Duration) {
     let mut error_log = LogOnChange::new("cannot report the cached keys to the store");
     let clock = Clock::start();
-    let mut reported = None;
     let mut ticks = interval(each);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let Some(keys) = worker.cached_keys().await else { return };
-        if reported.as_ref() == Some(&keys) {
-            continue;
-        }
-        let told = store.report_cached_keys(keys.clone(), clock.now().wall_ns).await;
-        if error_log.note(told).is_some() {
-            reported = Some(keys);
-        }
+        error_log.note(store.report_cached_keys(keys, clock.now().wall_ns).await);
     }
 }

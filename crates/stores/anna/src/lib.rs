@@ -27,7 +27,7 @@
 //! a commit that has outlived its log entry must not hide them (`unlogged.rs`).
 //! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
 //! That walk finds foreign values in lists of their names (`used_names.rs`). With isolation levels, commits claim their keys (`isolation`).
-//! The backend reads the data of the original AFT where it is (`original.rs`).
+//! The backend reads the data of the original AFT where it is (`original.rs`), and tells Cloudburst what this machine has cached (`cache_report.rs`).
 //!
 //! | name | object |
 //! | --- | --- |
@@ -61,6 +61,7 @@
 
 mod adopt;
 mod all_replicas;
+mod cache_report;
 mod catalog;
 mod chain;
 mod commit;
@@ -145,6 +146,7 @@ use aft_storage::{
     Usage,
 };
 use aft_wire::lattice::Lattice;
+use cache_report::CacheReport;
 use foreign::Foreign;
 use ids::Ids;
 use inherited::Inherited;
@@ -269,8 +271,7 @@ pub struct AnnaStore {
     after_crash: bool,
     /// Whether the store's format was checked.
     is_readable: AtomicBool,
-    /// The time of the last report of cached keys. 0 if there was none.
-    reported_ns: AtomicU64,
+    cache_report: Mutex<CacheReport>,
 }
 
 impl AnnaStore {
@@ -364,7 +365,7 @@ impl AnnaStore {
             dead: Mutex::default(),
             after_crash: false,
             is_readable: AtomicBool::new(false),
-            reported_ns: AtomicU64::new(0),
+            cache_report: Mutex::default(),
             kv,
             options,
         }
@@ -575,10 +576,7 @@ impl Storage for AnnaStore {
     }
 
     async fn report_cached_keys(&self, cached: Vec<Key>, wall_ns: u64) -> Result<(), StorageError> {
-        self.kv.take_updates();
-        self.reported_ns.fetch_max(wall_ns, Ordering::Relaxed);
-        let object = plain::cached(cached, wall_ns);
-        self.kv.put(&plain::cached_name(&self.options.host), object).await
+        self.report_cache(cached, wall_ns).await
     }
 
     fn metrics(&self) -> Vec<StoreMetric> {
@@ -654,11 +652,8 @@ impl Storage for AnnaStore {
         }
         // If this write fails, idle sidecars find the last commits with their next scan.
         let _ = self.signal.raise(&*self.kv).await;
-        let reported_ns = self.reported_ns.load(Ordering::Relaxed);
-        if reported_ns > 0 {
-            // If this write fails, Anna keeps the updates for the next incarnation.
-            let _ = self.report_cached_keys(Vec::new(), reported_ns + 1).await;
-        }
+        // If this write fails, Anna keeps the updates for the next incarnation.
+        let _ = self.withdraw_cache_report().await;
     }
 }
 

@@ -17,13 +17,11 @@ use aft_anna::client::KEY_BYTES_MAX;
 use aft_core::{Key, Timestamp, Version};
 use aft_storage::{PlainValue, codec};
 use aft_wire::KeyValuePair;
-use aft_wire::anna::{LatticeType, StringSet};
+use aft_wire::anna::LatticeType;
 use aft_wire::lattice::Lattice;
 
-/// Maximum number of keys that are reported as cached.
-const CACHED_KEYS_MAX: usize = 50_000;
 /// Common prefix of the names that Anna uses for itself.
-const ANNAS_OWN: &str = "ANNA_METADATA";
+pub(super) const ANNAS_OWN: &str = "ANNA_METADATA";
 /// Common prefix of the keys in which the sidecar and its clients keep their own data.
 const SIDECARS_OWN: &str = "_aft.";
 /// The beginning of a mark: the tag of the protobuf field 2047, its length of 12 bytes, and a constant.
@@ -67,22 +65,6 @@ pub(super) fn may_be_read(key: &Key) -> bool {
 /// Whether the sidecar may write this user key as a plain key.
 pub(super) fn may_be_written(key: &Key) -> bool {
     may_be_read(key) && !key.as_str().starts_with(ANNAS_OWN)
-}
-
-/// The name under which Cloudburst's scheduler looks up the keys that are cached on a machine.
-pub(super) fn cached_name(host: &str) -> String {
-    format!("{ANNAS_OWN}|cache_ip|{host}")
-}
-
-/// The report of the keys that are cached on a machine. Anna sends the updates of these keys to the machine.
-pub(super) fn cached(keys: Vec<Key>, timestamp: u64) -> Lattice {
-    let names = keys.iter().filter(|key| may_be_written(key)).take(CACHED_KEYS_MAX);
-    let mut set = StringSet { keys: names.map(|key| key.as_str().to_owned()).collect() };
-    if set.keys.is_empty() {
-        // Anna would take an empty report for none, and keep the last one. Nothing writes this name.
-        set.keys.push(RESERVED.to_owned());
-    }
-    Lattice::Lww { timestamp, value: set.encode_to_vec().into() }
 }
 
 /// Encodes a committed value as a plain value.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 mod accesses;
 mod adoption;
+mod cache_reports;
 mod claim_races;
 mod contest;
 mod damage;

@@ -220,6 +220,7 @@ impl AnnaStore {
         let plain = self.with_commit(key, found).await?;
         if !plain.published && plain::may_be_written(key) {
             self.foreign.lock().found(key, &plain, self.options.foreign_bytes_max);
+            self.cache_report.lock().note_foreign(key, plain.value.len());
             self.used_names.note(key.as_str());
         }
         Ok(Some(plain))
