@@ -1,23 +1,27 @@
 """The command that replaces Cloudburst's own entry points."""
 
 import argparse
+import ipaddress
 import os
 import runpy
 import sys
 from importlib import import_module
 
+from ._client import commands
 from ._client.responses import set_default_timeout
 from ._executor.kvs_client import Outside, Store
 from ._executor.serve import serve as serve_executor
+from ._executor.supervisor import supervise
 from ._protocol.errors import UnknownCloudburst
 from ._scheduler.admission.admission import Limits
 from ._scheduler.serve import serve as serve_scheduler
 from ._sidecar.requests import TRANSPORTS, Sidecar
+from ._upstream.binding import listen_only_on
 from ._upstream.patches import IPC_CLIENT, supply_module
 from ._upstream.variants import load
 
 _ROLES = {"executor": serve_executor, "scheduler": serve_scheduler}
-_OF_SCHEDULER = "client_id", "future_lifetime", "backlog_calls", "backlog_mib"
+_OF_SCHEDULER = "client_id", "future_lifetime", "backlog_calls", "backlog_mib", "pin_everywhere"
 _DEADLINE_MAX_S = 3600
 _LIFETIME_MAX_S = 366 * 24 * 3600
 
@@ -27,6 +31,9 @@ def main(program: str = "python -m aft_cloudburst") -> None:
     if sys.argv[1:2] == ["client"]:
         _run_client(program)
         return
+    if sys.argv[1:2] in (["wait"], ["drain"]):
+        _ask_scheduler(program, sys.argv[1])
+        return
     options = _options(program)
     outside = Outside(options.outside_function, tuple(options.outside_prefix))
     store = Store(Sidecar(options.ipc_dir, options.transport), options.deadline, outside)
@@ -35,16 +42,22 @@ def main(program: str = "python -m aft_cloudburst") -> None:
     # Cloudburst's start script restarts an executor after each exit status but 1.
     try:
         cloudburst = load(options.role)
+        if options.bind:
+            listen_only_on(options.bind)
     except UnknownCloudburst as error:
         sys.exit(f"{program}: {error}")
     try:
         conf = import_module("cloudburst.server.utils").load_conf(options.conf)
     except OSError as error:
         sys.exit(f"{program}: cannot read Cloudburst's configuration: {error}")
+    if options.pin_everywhere and conf["mgmt_ip"]:
+        sys.exit(f"{program}: --pin-everywhere needs local mode, but {options.conf} has a mgmt_ip")
     sys.stderr.write(
         f"{options.role} of Cloudburst ({cloudburst.variant}), sidecar in {options.ipc_dir}\n"
     )
     sys.stderr.flush()
+    if options.restart:
+        supervise()
     _ROLES[options.role](cloudburst, store, conf, options)
 
 
@@ -72,6 +85,34 @@ def _run_client(program: str) -> None:
     runpy.run_path(sys.argv[0], run_name="__main__")
 
 
+def _ask_scheduler(program: str, command: str) -> None:
+    """Run the command ``wait`` or ``drain``."""
+    parser = argparse.ArgumentParser(prog=f"{program} {command}")
+    parser.add_argument("scheduler", metavar="SCHEDULER", type=_ip, help="the scheduler's address")
+    if command == "wait":
+        parser.description = "Wait until a scheduler can place calls on these executors."
+        parser.add_argument("what", metavar="IP:THREAD", nargs="+", help="an ip and a thread_id")
+    else:
+        parser.description = (
+            "Make a scheduler place no further calls on the executors of a node until they restart, "
+            "and wait until their calls have ended."
+        )
+        parser.add_argument("what", metavar="IP", type=_ip, help="the ip of the node's executors")
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=_seconds,
+        default=60.0,
+        help="how long to wait before exiting with status 1 (default: 60)",
+    )
+    options = parser.parse_args(sys.argv[2:])
+    ask = commands.wait_for if command == "wait" else commands.drain
+    try:
+        ask(options.scheduler, options.what, options.timeout)
+    except commands.Unfinished as error:
+        sys.exit(str(error))
+
+
 def _options(program: str) -> argparse.Namespace:
     parser = _parser(program)
     options = parser.parse_args()
@@ -80,6 +121,8 @@ def _options(program: str) -> argparse.Namespace:
             parser.error(f"--{name.replace('_', '-')} is an option of the scheduler")
     if options.role == "scheduler" and (options.outside_function or options.outside_prefix):
         parser.error("--outside-function and --outside-prefix are options of the executor")
+    if options.role == "scheduler" and options.restart:
+        parser.error("--restart is an option of the executor")
     return options
 
 
@@ -87,7 +130,8 @@ def _parser(program: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog=program,
         description="Run Cloudburst so that each call is one transaction of aft.",
-        epilog=f"`{program} client PROGRAM.py [ARGUMENT...]` runs a client whose put_object commits.",
+        epilog=f"`{program} client PROGRAM.py [ARGUMENT...]` runs a client whose put_object commits. "
+        "The commands `wait` and `drain` wait for executors, and take those of a node out of service.",
     )
     parser.add_argument("role", choices=sorted(_ROLES), help="the process of Cloudburst to run")
     parser.add_argument(
@@ -116,6 +160,26 @@ def _parser(program: str) -> argparse.ArgumentParser:
         default=60.0,
         help="how long a call is retried after its first failure, and how long a function waits for "
         "a missing key (default: 60)",
+    )
+    parser.add_argument(
+        "--bind",
+        metavar="IP",
+        type=_ip,
+        help="listen only on this address, which is usually the ip in Cloudburst's configuration "
+        "(default: all interfaces, as Cloudburst does)",
+    )
+    parser.add_argument(
+        "--restart",
+        action="store_true",
+        help="executor: start again after each exit, such as that after delete_dag, unless its status "
+        "is 1",
+    )
+    parser.add_argument(
+        "--pin-everywhere",
+        action="store_true",
+        default=None,
+        help="scheduler, in local mode: pin each function of a DAG on all executors, also on those "
+        "that join later (default: on one, as Cloudburst does)",
     )
     parser.add_argument(
         "--outside-function",
@@ -156,6 +220,13 @@ def _parser(program: str) -> argparse.ArgumentParser:
         help=f"scheduler: the same for the size of the waiting calls (default: {Limits().size >> 20})",
     )
     return parser
+
+
+def _ip(text: str) -> str:
+    try:
+        return str(ipaddress.IPv4Address(text))
+    except ValueError:
+        raise argparse.ArgumentTypeError("expected an IPv4 address, such as 127.0.0.1") from None
 
 
 def _count(text: str) -> int:

@@ -63,6 +63,12 @@ PUT = b"put"
 PUT_IF_MISSING = b"put if missing"
 #: To a scheduler, with the name of a put, and then the timestamp of its commit, or the text of an error.
 STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
+#: To a scheduler, from an operator, with a name. The decision maps each ``ip:thread`` to its state.
+WANTS_EXECUTORS = b"wants executors"
+#: The same, with a name and the address of a node, whose executors get no calls until they restart.
+DRAIN = b"drain"
+#: The states. An executor that has none is dead, has no sidecar, or has not reported yet.
+READY, DRAINING, DRAINED = "ready", "draining", "drained"
 
 
 class Intent(NamedTuple):

@@ -7,7 +7,7 @@ import os
 import select
 import threading
 import time
-from typing import Any, Callable, Dict, Iterator, List, Optional
+from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Set
 
 import zmq
 
@@ -18,6 +18,7 @@ from .claims import ClaimSender
 from .commit_barrier import HELD_S
 from .probes import HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS, Probes
 from .put_relay import Relay
+from .roster import Roster
 from .rules import Rules
 
 #: How often the thread looks at the clock while a value waits for an executor.
@@ -61,9 +62,11 @@ class Dispatcher:
         wake_main_loop: Callable[[], None],
         adopt: Callable[[bytes, CallContext, bytes], None],
         probes: Probes,
+        known_executors: Callable[[], Collection[str]] = set,
     ) -> None:
         self._rules = rules
         self._probes = probes
+        self._known_executors = known_executors
         self._wake_main_loop = wake_main_loop
         #: Gets the request for the retry of a call from before this scheduler's start.
         self._adopt = adopt
@@ -81,6 +84,7 @@ class Dispatcher:
         self._pushers = control.Pushers()
         self._claims = ClaimSender(ip, rules.admission.reservations)
         self._relay = Relay(self._socket, rules.membership, deadline_s)
+        self._roster = Roster(rules)
         self._handlers = self._make_handlers()
 
     def start(self) -> None:
@@ -115,6 +119,11 @@ class Dispatcher:
         """Give the session tokens of all calls that have answered."""
         with self._lock:
             return self._rules.barrier.tokens_without_wait()
+
+    def busy_executors(self) -> Set[str]:
+        """Name the executors that a running call needs."""
+        with self._lock:
+            return self._roster.busy_executors()
 
     def _run(self) -> None:
         # ZeroMQ's own poller makes further system calls for each wait.
@@ -183,6 +192,7 @@ class Dispatcher:
             control.COMMITTING: lambda _, name, intent: rules.decide(
                 name, control.Intent(*unpack(intent))
             ),
+            control.DRAIN: self._on_drain,
             control.ENDED: lambda _, name: rules.end_try(name.decode()),
             control.MERGING: self._on_merge,
             control.NOT_STORED: lambda _, *frames: relay.answered(control.NOT_STORED, *frames),
@@ -202,6 +212,7 @@ class Dispatcher:
             control.WANTS_BRANCH_STATUS: lambda _, __, name: rules.tries.branch_status(
                 name.decode()
             ).encode(),
+            control.WANTS_EXECUTORS: lambda *_: self._executors_frame(),
             control.WANTS_FUTURES: lambda _, __, query: control.pack(
                 rules.admission.futures.coming(*unpack(query))
             ),
@@ -210,6 +221,16 @@ class Dispatcher:
 
     def _session_frame(self) -> bytes:
         return " ".join(self._rules.barrier.tokens_without_wait()).encode()
+
+    def _executors_frame(self) -> bytes:
+        states = self._roster.states(
+            lambda socket: control.is_connected(self._socket, socket), self._known_executors()
+        )
+        return control.pack(states)
+
+    def _on_drain(self, _sender: bytes, _name: bytes, ip: bytes) -> bytes:
+        self._rules.membership.drain(ip.decode())
+        return self._executors_frame()
 
     def _on_claims(self, _sender: bytes, scheduler: bytes, claims: bytes) -> None:
         # Executors may know this scheduler under a second address.
@@ -233,6 +254,7 @@ class Dispatcher:
     def _on_report(self, sender: bytes, frame: bytes) -> None:
         report = control.Report(*control.unpack(frame))
         self._claims.meet(report.schedulers)
+        self._roster.note_report(report)
         self._rules.note_report(report, sender)
 
     def _on_retry(self, kind: bytes, encoded: bytes, call: bytes) -> None:

@@ -24,6 +24,8 @@ class _Executor:
         self.present_at = now
         self.away_since: Optional[float] = None
         self.is_dead = False
+        #: Whether an operator is about to stop this process.
+        self.is_draining = False
         #: How many of its processes have ended.
         self.incarnation = 0
 
@@ -35,7 +37,7 @@ class Membership:
         self._clock = clock
         self._executors: Dict[str, _Executor] = {}
         self.unreported = Unreported(clock)
-        #: The executors without a sidecar, among them the dead ones, and since when they have none.
+        #: The executors without a sidecar, among them the dead and the draining ones, and since when.
         self.away: Dict[str, float] = {}
         self.dead: FrozenSet[str] = frozenset()
         #: The executors that have reported no sidecar for `SILENT_S`, and when they last did.
@@ -58,6 +60,7 @@ class Membership:
         executor = self._executors.setdefault(location, _Executor(now))
         has_restarted = executor.socket not in (None, socket) and not executor.is_dead
         executor.incarnation += has_restarted
+        executor.is_draining = executor.is_draining and executor.socket == socket
         executor.socket = socket
         executor.reported_at = now
         executor.is_dead = False
@@ -77,6 +80,17 @@ class Membership:
         if executor.away_since is None:
             executor.away_since = self._clock()
             self._derive()
+
+    def drain(self, ip: str) -> None:
+        """Treat the executors of a node as away, until new processes take their places."""
+        for location, executor in self._executors.items():
+            if location.rpartition(":")[0] == ip:
+                executor.is_draining = True
+        self._derive()
+
+    def draining(self) -> List[str]:
+        """List the executors that `drain` has named."""
+        return [location for location, one in list(self._executors.items()) if one.is_draining]
 
     def find_deaths(
         self, is_connected: Callable[[bytes], bool], is_reachable: Callable[[str], bool]
@@ -111,7 +125,7 @@ class Membership:
         reports = [
             (executor.present_at, location)
             for location, executor in list(self._executors.items())
-            if executor.away_since is None and executor.present_at >= since
+            if executor.away_since is None and executor.present_at >= since and not executor.is_draining
         ]
         return [location for _, location in sorted(reports, reverse=True)]
 
@@ -126,6 +140,7 @@ class Membership:
         executors = self._executors.items()
         unreachable = self.unreported.dead()
         away = {name: one.away_since for name, one in executors if one.away_since is not None}
-        self.away = {**unreachable, **away}
+        # A draining executor will not come back soon, so its functions move without a delay.
+        self.away = {**unreachable, **away, **dict.fromkeys(self.draining(), float("-inf"))}
         self.dead = frozenset(name for name, one in executors if one.is_dead).union(unreachable)
         self.silent = {name: one.present_at for name, one in executors if one.present_at <= since}

@@ -21,6 +21,7 @@ from .intake import Intake
 from .main_loop import DeferredJobs, zmq_for_main_loop
 from .pins.deployments import Deployments
 from .pins.policy import SidecarAwarePolicy
+from .pins.spreading import SpreadingPolicy
 from .placer import Placer
 from .probes import Probes
 from .rules import Rules
@@ -51,7 +52,14 @@ class _Scheduler:
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
         probes = Probes(cloudburst.utils.get_dag_trigger_address)
         self._dispatcher = Dispatcher(
-            address, ip, self._rules, options.deadline, self._jobs.wakeup.set, self._adopt, probes
+            address,
+            ip,
+            self._rules,
+            options.deadline,
+            self._jobs.wakeup.set,
+            self._adopt,
+            probes,
+            self._deployments.reporters,
         )
         self._placer = Placer(cloudburst, self._dispatcher, self._rules, self._anna)
         #: Both exist once the main loop has made its policy, which it does before it takes a message.
@@ -94,7 +102,8 @@ class _Scheduler:
     def _make_policy(
         self, base: type, pin_socket: Any, pushers: Any, _anna: Any, *given: Any, **named: Any
     ) -> Any:
-        subclass = type(SidecarAwarePolicy.__name__, (SidecarAwarePolicy, base), {})
+        own = SpreadingPolicy if self._options.pin_everywhere else SidecarAwarePolicy
+        subclass = type(own.__name__, (own, base), {"busy_executors": self._dispatcher.busy_executors})
         policy = subclass(
             self._rules.membership, self._deployments, pin_socket, pushers, self._anna, *given, **named
         )

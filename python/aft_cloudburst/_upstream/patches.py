@@ -17,6 +17,8 @@ KNOWN = f"aft knows Cloudburst {VERSION} on the branches {MASTER} (07905ae) and 
 
 #: The roles. Each process has the serializer.
 EXECUTOR, SCHEDULER, CLIENT, SERIALIZER = "executor", "scheduler", "client", "serializer"
+#: An executor or a scheduler with ``--bind``.
+BINDING = "binding"
 
 #: Makes the replacement from the original.
 Replacement = Callable[[Any], Any]
@@ -126,6 +128,10 @@ TABLE: Dict[str, List[Target]] = {
         Target(_CLIENT, "CloudburstConnection.put_object", None, "a direct write loses to all commits"),
         Target(_CLIENT, "CloudburstConnection.call_dag", None, "it takes a late response for its own"),
         Target(_CLIENT, "AnnaTcpClient", None, "it waits for ever for a dead storage node"),
+    ],
+    BINDING: [
+        Target(_UTILS, "BIND_ADDR_TEMPLATE", None, "it names all interfaces"),
+        Target("zmq", "Socket.bind", None, "Anna's client names all interfaces in its constructor"),
     ],
     SERIALIZER: [
         Target(_SERIALIZER, "Serializer._dump_numpy", None, "pyarrow 12 cannot serialize"),

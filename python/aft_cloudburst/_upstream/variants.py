@@ -2,6 +2,7 @@
 
 import logging
 import re
+import sys
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
@@ -59,9 +60,16 @@ def load(role: str) -> Cloudburst:
             serializer=import_module("cloudburst.shared.serializer").Serializer(),
         )
     except (ImportError, SyntaxError) as error:
-        raise UnknownCloudburst(
-            f"cannot import Cloudburst: {error}. Put a built checkout and Anna's client on PYTHONPATH"
-        ) from error
+        raise UnknownCloudburst(f"cannot import Cloudburst: {error}. {_remedy(error)}") from error
+
+
+def _remedy(error: Exception) -> str:
+    missing = getattr(error, "name", None) or ""
+    if missing in ("cloudburst", "anna"):
+        return "Put Cloudburst's checkout and the folder client/python of Anna's on PYTHONPATH"
+    if not missing or missing.endswith("_pb2") or missing.startswith(("cloudburst.", "anna.")):
+        return "Compare your checkouts and their generated modules with docs/cloudburst.md#what-you-need"
+    return f"Install that library into {sys.executable}"
 
 
 def _module(name: str) -> Any:

@@ -10,7 +10,7 @@ import uuid
 from typing import Any, Callable, Dict, Set, Tuple
 
 from .peers import FORWARDED, Peers
-from .slow_pins import SlowPins
+from .slow_pins import SlowPins, location_of
 
 _MIXED_CODE = (
     "executors keep the earlier code of %s, and a pin on another one loads the new code, also for a "
@@ -60,6 +60,10 @@ class Deployments:
         self._barred_until = {name: until for name, until in self._barred_until.items() if now < until}
         for name in self._barred_until:
             self._dags.pop(name, None)
+
+    def reporters(self) -> Set[str]:
+        """In any thread: name the executors of which Cloudburst's policy has had a report."""
+        return set(map(location_of, list(self._reported)))
 
     def note_report(self, status: Any) -> None:
         """Follow the pins of an executor."""
