@@ -191,7 +191,7 @@ class Unsupported(InvalidRequest):
     """The sidecar or its store cannot do this."""
 
     code = "UNSUPPORTED"
-    hint = "use the option that the message names, if any; or use a newer sidecar or another store"
+    hint = "use the option or the update that the message calls for; otherwise do without this feature"
 
 
 class AccessDenied(InvalidRequest):

@@ -35,9 +35,13 @@ pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
 /// The shell command that points clients in any working directory to a sidecar.
 pub(super) fn export_line(ipc_dir: &Path) -> String {
     let absolute = std::path::absolute(ipc_dir).unwrap_or_else(|_| ipc_dir.to_owned());
-    let path = absolute.to_string_lossy();
-    if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-        return format!("export AFT_IPC_DIR={path}");
+    export("AFT_IPC_DIR", &absolute.to_string_lossy())
+}
+
+/// The shell command that sets a variable.
+pub(super) fn export(name: &str, value: &str) -> String {
+    if value.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
+        return format!("export {name}={value}");
     }
-    format!("export AFT_IPC_DIR='{}'", path.replace('\'', r"'\''"))
+    format!("export {name}='{}'", value.replace('\'', r"'\''"))
 }

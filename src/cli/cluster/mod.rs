@@ -1,28 +1,33 @@
 //! `aft cluster`: several nodes and a store on this machine.
 //!
-//! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends them,
-//! `network.rs` gives them addresses, `store.rs` chooses their store, and `status.rs` shows them.
+//! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends one, and
+//! `lifecycle.rs` does so for nodes. `up.rs` makes a cluster, `network.rs` gives it addresses, `store.rs` chooses its
+//! store, and `status.rs` shows it. `check.rs` examines a checkout of Cloudburst, and `cloudburst.rs` runs it.
 
+mod check;
+mod cloudburst;
+mod lifecycle;
 mod network;
 mod process;
 mod state;
 mod status;
 mod store;
+mod up;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use super::{dev, output};
-use network::Network;
-use state::{Cluster, Directory, Member};
-use store::{Redis, StoreKind};
+use super::output;
+use state::{Cluster, Member};
+use store::StoreKind;
+use up::UpArgs;
 
 /// The most nodes.
 const NODES_MAX: i64 = 16;
 
-/// Run several nodes and a store on this machine, and let them fail.
+/// Run several nodes and a store on this machine, with or without Cloudburst, and let them fail.
 ///
 /// The cluster is for examples and experiments: its store does not wait for the disk. The
 /// processes run until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log. The nodes
@@ -42,7 +47,9 @@ pub struct ClusterArgs {
 
 const EXAMPLES: &str = "Examples:
   aft cluster up 3
+  aft cluster up 3 --cloudburst ~/src/cloudburst
   aft cluster kill 2 && aft cluster restart 2
+  aft cluster add && aft cluster drain 1
   aft cluster down
   sudo aft cluster up 3 --namespaces && sudo aft cluster partition 2";
 
@@ -50,12 +57,18 @@ const EXAMPLES: &str = "Examples:
 enum Action {
     /// Start a store and the nodes, and wait until they serve. Running processes stay as they are
     Up(UpArgs),
-    /// Show the nodes
+    /// Show the nodes, and Cloudburst's scheduler and executors
     Status,
-    /// Kill a node with SIGKILL
-    Kill(NodeArg),
-    /// Start a node again. A running node first ends in order
-    Restart(NodeArg),
+    /// Print the shell commands that point clients to the cluster, for eval
+    Env,
+    /// Kill a node and its executors, or the scheduler, with SIGKILL
+    Kill(TargetArg),
+    /// Start a node and its executors again, or the scheduler. A running node is drained first
+    Restart(TargetArg),
+    /// Add a node with the next number, and wait until it serves
+    Add,
+    /// Let the work of a node finish, and stop the node. It stays down until aft cluster restart
+    Drain(NodeArg),
     /// Cut a node off from the other nodes and the store. Needs root, and up --namespaces
     Partition(NodeArg),
     /// Connect a node again after a partition
@@ -65,22 +78,23 @@ enum Action {
 }
 
 #[derive(Args)]
-struct UpArgs {
-    /// Number of nodes [default: 3, or the number of the cluster that is up]
-    #[arg(value_name = "N", value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
-    nodes: Option<u8>,
-    /// Give each node a network namespace of its own, so that aft cluster partition works. Needs root and iproute2
-    #[arg(long)]
-    namespaces: bool,
-    /// Store of a new cluster [default: redis if Redis or Valkey is installed, else anna]
-    #[arg(long, value_name = "STORE", value_enum)]
-    store: Option<StoreKind>,
-    /// Take Anna as the store of a new cluster, with all isolation levels
-    #[arg(long)]
-    anna_isolation: bool,
-    /// Offset of the TCP ports of the nodes. Each node has an IP address of its own
-    #[arg(long, env = "AFT_CLUSTER_OFFSET", value_name = "N", default_value_t = 20_000)]
-    port_offset: u16,
+struct TargetArg {
+    /// Number of the node, from 1, or "scheduler"
+    #[arg(value_name = "I", value_parser = parse_target)]
+    target: Target,
+}
+
+#[derive(Clone, Copy)]
+enum Target {
+    Node(u8),
+    Scheduler,
+}
+
+fn parse_target(text: &str) -> std::result::Result<Target, &'static str> {
+    if text == "scheduler" {
+        return Ok(Target::Scheduler);
+    }
+    text.parse().map(Target::Node).map_err(|_| "expected the number of a node, or \"scheduler\"")
 }
 
 #[derive(Args)]
@@ -109,21 +123,23 @@ pub fn run(args: ClusterArgs) -> ExitCode {
     match act(&path, &args.action) {
         Ok(cluster) if args.json => output::print_json(&status::of(cluster.as_ref())),
         Ok(None) => output::print_line("nothing is up"),
-        Ok(Some(cluster)) => {
-            output::print(status::of(Some(&cluster)).render());
-            if let Action::Up(up) = &args.action {
-                let lacks_levels =
-                    cluster.store_kind() == StoreKind::Anna && !cluster.state.anna_isolation;
-                if up.store.is_none() && lacks_levels {
-                    output::print_error(store::anna_warning());
-                }
-                let export = dev::export_line(&cluster.ipc_dir(1));
-                output::print_line(format_args!("\nTo use node 1:\n{export}"));
-            }
-        }
+        Ok(Some(cluster)) => print(&cluster, &args.action),
         Err(failure) => return super::fail(&failure, 1),
     }
     ExitCode::SUCCESS
+}
+
+fn print(cluster: &Cluster, action: &Action) {
+    if let Action::Env = action {
+        return output::print(status::exports(cluster));
+    }
+    output::print(status::of(Some(cluster)).render());
+    if let Action::Up(_) = action {
+        if cluster.store_kind() == StoreKind::Anna && !cluster.state.anna_isolation {
+            output::print_error(store::ANNA_WARNING);
+        }
+        output::print(format_args!("\n{}", status::how_to_connect(cluster)));
+    }
 }
 
 /// Returns the cluster as the action leaves it, or `None` if no cluster is up.
@@ -133,84 +149,38 @@ fn act(path: &Path, action: &Action) -> Result<Option<Cluster>> {
         Cluster::open(path)?.ok_or(Failure(why))
     };
     match action {
-        Action::Up(args) => up(path, args).map(Some),
-        Action::Status => existing().map(Some),
-        Action::Kill(node) => kill(existing()?, node.number).map(Some),
-        Action::Restart(node) => restart(existing()?, node.number).map(Some),
+        Action::Up(args) => up::up(path, args).map(Some),
+        Action::Status | Action::Env => existing().map(Some),
+        Action::Kill(given) => kill(existing()?, given.target).map(Some),
+        Action::Restart(TargetArg { target: Target::Node(number) }) => {
+            restart(existing()?, *number).map(Some)
+        }
+        Action::Restart(_) => restart_scheduler(existing()?).map(Some),
+        Action::Add => add(existing()?).map(Some),
+        Action::Drain(node) => drain(existing()?, node.number).map(Some),
         Action::Partition(node) => set_partitioned(existing()?, node.number, true).map(Some),
         Action::Heal(node) => set_partitioned(existing()?, node.number, false).map(Some),
-        Action::Down => Cluster::open(path)?.map_or(Ok(()), down).map(|()| None),
+        Action::Down => Cluster::open(path)?.map_or(Ok(()), lifecycle::down).map(|()| None),
     }
 }
 
-fn up(path: &Path, args: &UpArgs) -> Result<Cluster> {
-    if args.anna_isolation && args.store == Some(StoreKind::Redis) {
-        return Err(Failure("Redis has all levels, and takes no --anna-isolation".to_owned()));
-    }
-    if args.namespaces {
-        network::require_root()?;
-    }
-    let directory = Directory::create(path)?;
-    match directory.load()? {
-        Some(state) => complete(Cluster { directory, state }, args),
-        None => create(directory, args),
-    }
+fn scheduler_of(cluster: &Cluster) -> Result<Member> {
+    let why = "this cluster has no scheduler, because it was started without --cloudburst";
+    cluster.scheduler().ok_or(Failure(why.to_owned()))
 }
 
-/// Starts a new cluster. If one process cannot start, nothing stays.
-fn create(directory: Directory, args: &UpArgs) -> Result<Cluster> {
-    let network = Network::new(directory.path(), args.namespaces);
-    let nodes = args.nodes.unwrap_or(3);
-    let redis = if args.anna_isolation { None } else { Redis::choose(args.store)? };
-    let mut cluster =
-        Cluster::new(directory, network, nodes, args.port_offset, redis, args.anna_isolation)?;
-    let connected = cluster.state.network.create(cluster.state.nodes);
-    match connected.and_then(|()| start_missing(&mut cluster)) {
-        Ok(()) => Ok(cluster),
-        Err(failure) => {
-            down(cluster).unwrap_or_else(output::print_error);
-            Err(failure)
-        }
-    }
-}
-
-/// Starts the dead processes of a cluster that is up.
-fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
-    let nodes = cluster.state.nodes;
-    let lacks_namespaces = args.namespaces && !cluster.state.network.has_namespaces();
-    let has_other_store = args.store.is_some_and(|wanted| wanted != cluster.store_kind())
-        || (args.anna_isolation && !cluster.state.anna_isolation);
-    if args.nodes.is_some_and(|wanted| wanted != nodes) || lacks_namespaces || has_other_store {
-        let why = format!("another cluster of {nodes} is up already; run aft cluster down first");
+fn kill(cluster: Cluster, target: Target) -> Result<Cluster> {
+    let (named, executors) = match target {
+        Target::Node(number) => (cluster.node(number)?, cluster.executors(number).collect()),
+        Target::Scheduler => (scheduler_of(&cluster)?, Vec::new()),
+    };
+    let members = [executors, vec![named]].concat();
+    if members.iter().all(|&member| cluster.running(member).is_none()) {
+        let why =
+            format!("{named} does not run; to start it, run aft cluster restart {}", named.name());
         return Err(Failure(why));
     }
-    start_missing(&mut cluster)?;
-    Ok(cluster)
-}
-
-fn start_missing(cluster: &mut Cluster) -> Result<()> {
-    start(cluster, &[Member::Store])?;
-    start(cluster, &cluster.nodes().collect::<Vec<_>>())
-}
-
-/// Starts the members that do not run, all at once, and waits until they serve.
-fn start(cluster: &mut Cluster, members: &[Member]) -> Result<()> {
-    for &member in members {
-        if cluster.running(member).is_none() {
-            let process = process::spawn(cluster.command(member)?, &cluster.place(member))?;
-            cluster.remember(member, process)?;
-        }
-    }
-    for &member in members {
-        process::await_ready(member, || cluster.running(member).is_some(), &cluster.place(member))?;
-    }
-    cluster.remember_store_offset()
-}
-
-fn kill(cluster: Cluster, number: u8) -> Result<Cluster> {
-    let node = cluster.node(number)?;
-    let why = format!("{node} does not run; to start it, run aft cluster restart {number}");
-    cluster.running(node).ok_or(Failure(why))?.kill()?;
+    lifecycle::kill(&cluster, members)?;
     Ok(cluster)
 }
 
@@ -220,9 +190,39 @@ fn restart(mut cluster: Cluster, number: u8) -> Result<Cluster> {
         let why = format!("{node} cannot start without the store; run aft cluster heal {number}");
         return Err(Failure(why));
     }
-    cluster.running(node).map_or(Ok(()), process::Process::stop)?;
-    start(&mut cluster, &[Member::Store])?;
-    start(&mut cluster, &[node])?;
+    lifecycle::stop_node(&cluster, number)?;
+    cluster.state.drained.remove(&number);
+    lifecycle::publish_members(&cluster)?;
+    lifecycle::start(&mut cluster, &[number])?;
+    Ok(cluster)
+}
+
+fn restart_scheduler(mut cluster: Cluster) -> Result<Cluster> {
+    lifecycle::kill(&cluster, [scheduler_of(&cluster)?])?;
+    let serving: Vec<u8> = cluster.serving_nodes().collect();
+    lifecycle::start(&mut cluster, &serving)?;
+    Ok(cluster)
+}
+
+fn add(mut cluster: Cluster) -> Result<Cluster> {
+    let number = cluster.state.nodes.saturating_add(1);
+    lifecycle::admit_up_to(&mut cluster, number)?;
+    lifecycle::publish_members(&cluster)?;
+    lifecycle::start(&mut cluster, &[number])?;
+    Ok(cluster)
+}
+
+fn drain(mut cluster: Cluster, number: u8) -> Result<Cluster> {
+    let node = cluster.node(number)?;
+    if cluster.serving_nodes().all(|other| other == number) {
+        return Err(Failure(format!(
+            "no other node runs that could take the work of {node}; run aft cluster add first, or end the \
+             cluster with aft cluster down"
+        )));
+    }
+    lifecycle::stop_node(&cluster, number)?;
+    cluster.state.drained.insert(number);
+    lifecycle::publish_members(&cluster)?;
     Ok(cluster)
 }
 
@@ -233,13 +233,4 @@ fn set_partitioned(mut cluster: Cluster, number: u8, is_partitioned: bool) -> Re
     cluster.state.partitioned.extend(is_partitioned.then_some(number));
     cluster.save()?;
     Ok(cluster)
-}
-
-/// Kills the processes, because their data is removed anyway.
-fn down(cluster: Cluster) -> Result<()> {
-    for process in cluster.members().filter_map(|member| cluster.running(member)) {
-        process.kill()?;
-    }
-    cluster.state.network.remove(cluster.state.nodes)?;
-    cluster.remove()
 }

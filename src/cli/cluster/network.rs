@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::state::Member;
 use super::{Failure, Result};
 
-/// The last byte of the store's address. The last byte of a node's address is its number.
+/// The last byte of the address of the store and the scheduler. The last byte of a node's address is its number.
 const STORE_HOST: u8 = 254;
 /// Variables that the daemons inherit. Other options of the user's shell, such as `AFT_HTTP`, cannot suit all nodes.
 const INHERITED: [&str; 2] = ["AFT_LOG", "AFT_LOG_FORMAT"];
@@ -38,8 +38,8 @@ impl Network {
 
     pub(super) fn ip(&self, member: Member) -> Ipv4Addr {
         let host = match member {
-            Member::Store => STORE_HOST,
-            Member::Node(number) => number,
+            Member::Store | Member::Scheduler | Member::SchedulerSidecar => STORE_HOST,
+            Member::Node(node) | Member::Executor { node, .. } => node,
         };
         let [second, third, ..] = self.id.to_be_bytes();
         // Other programs use 127.0.x.x.
@@ -78,7 +78,13 @@ impl Network {
         ip(&format!("netns add {hub}"))?;
         ip(&format!("-n {hub} link add hub type bridge"))?;
         self.configure(Member::Store, "hub")?;
-        for number in 1..=nodes {
+        (1..=nodes).try_for_each(|number| self.add_node(number))
+    }
+
+    /// Creates the namespace of a node, if the network has any.
+    pub(super) fn add_node(&self, number: u8) -> Result<()> {
+        if self.has_namespaces {
+            let hub = self.namespace(Member::Store);
             let own = self.namespace(Member::Node(number));
             ip(&format!("netns add {own}"))?;
             ip(&format!("-n {hub} link add node{number} type veth peer name eth0 netns {own}"))?;

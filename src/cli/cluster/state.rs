@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::cloudburst::{Cloudburst, ROUTING_THREADS};
 use super::network::Network;
 use super::process::{self, Process};
 use super::store::{REDIS_PORT, Redis, StoreKind};
@@ -21,6 +22,8 @@ use crate::cli::cluster_key;
 const STATE_FILE: &str = "cluster.json";
 /// A cluster that an older version has started has no such file, and its nodes stay without a key.
 const KEY_FILE: &str = "cluster.pem";
+/// The configuration from which running sidecars learn of new nodes. A cluster of an older version has none either.
+const PEERS_FILE: &str = "peers.toml";
 /// How long a command waits for another command in the same directory.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -28,8 +31,16 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Member {
     Store,
-    /// Nodes count from 1.
+    /// The sidecar of a node. Nodes count from 1.
     Node(u8),
+    Scheduler,
+    /// It belongs to no node, so that the scheduler outlives each of them.
+    SchedulerSidecar,
+    /// Threads count from 0, as in Cloudburst.
+    Executor {
+        node: u8,
+        thread: u8,
+    },
 }
 
 impl Member {
@@ -38,6 +49,9 @@ impl Member {
         match self {
             Self::Store => "store".to_owned(),
             Self::Node(number) => number.to_string(),
+            Self::Scheduler => "scheduler".to_owned(),
+            Self::SchedulerSidecar => "scheduler/sidecar".to_owned(),
+            Self::Executor { node, thread } => format!("{node}/executor-{thread}"),
         }
     }
 }
@@ -47,6 +61,11 @@ impl fmt::Display for Member {
         match self {
             Self::Store => write!(formatter, "the store"),
             Self::Node(number) => write!(formatter, "node {number}"),
+            Self::Scheduler => write!(formatter, "the scheduler"),
+            Self::SchedulerSidecar => write!(formatter, "the scheduler's sidecar"),
+            Self::Executor { node, thread } => {
+                write!(formatter, "executor {thread} of node {node}")
+            }
         }
     }
 }
@@ -54,22 +73,45 @@ impl fmt::Display for Member {
 /// The contents of the state file.
 #[derive(Serialize, Deserialize)]
 pub(super) struct State {
-    /// Number of nodes.
+    /// Number of nodes, including the drained ones.
     pub(super) nodes: u8,
     pub(super) network: Network,
     /// Numbers of the nodes that are cut off.
     pub(super) partitioned: BTreeSet<u8>,
+    /// Numbers of the nodes that stay down.
+    #[serde(default)]
+    pub(super) drained: BTreeSet<u8>,
     /// Port offset of all nodes.
     port_offset: u16,
     /// `None` if the store is Anna.
     #[serde(default)]
-    redis: Option<Redis>,
+    pub(super) redis: Option<Redis>,
     #[serde(default)]
     pub(super) anna_isolation: bool,
+    #[serde(default)]
+    pub(super) cloudburst: Option<Cloudburst>,
     /// Port offset that Anna has chosen at its first start. A restarted store must have the same ports.
     store_offset: Option<String>,
     /// The latest process of each member, by the member's name. The process may have ended.
     processes: BTreeMap<String, Process>,
+}
+
+impl State {
+    /// A cluster on Anna without isolation levels, without Cloudburst and without processes.
+    pub(super) fn new(network: Network, nodes: u8, port_offset: u16) -> Self {
+        Self {
+            nodes,
+            network,
+            partitioned: BTreeSet::new(),
+            drained: BTreeSet::new(),
+            port_offset,
+            redis: None,
+            anna_isolation: false,
+            cloudburst: None,
+            store_offset: None,
+            processes: BTreeMap::new(),
+        }
+    }
 }
 
 /// A cluster's directory, locked against other commands until the value is dropped.
@@ -123,32 +165,18 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Records a cluster without processes. The directory must be empty, because `down` removes files from it.
-    pub(super) fn new(
-        directory: Directory,
-        network: Network,
-        nodes: u8,
-        port_offset: u16,
-        redis: Option<Redis>,
-        anna_isolation: bool,
-    ) -> Result<Self> {
+    pub(super) fn new(directory: Directory, state: State) -> Result<Self> {
         let path = directory.path();
         if fs::read_dir(path).map_err(Failure::of_file(path))?.next().is_some() {
             return Err(Failure(format!("{} is not empty; choose another --dir", path.display())));
         }
-        let (partitioned, store_offset, processes) = Default::default();
-        let state = State {
-            nodes,
-            network,
-            partitioned,
-            port_offset,
-            redis,
-            anna_isolation,
-            store_offset,
-            processes,
-        };
         let cluster = Self { directory, state };
         cluster_key::create(&cluster.key_file(), None).map_err(Failure)?;
         cluster.save()?;
+        cluster.write_peers()?;
+        if let Some(cloudburst) = &cluster.state.cloudburst {
+            cloudburst.installation.link_adapter(&Cloudburst::links(&cluster))?;
+        }
         Ok(cluster)
     }
 
@@ -172,10 +200,12 @@ impl Cluster {
 
     /// Removes the files of the cluster, and the directory if it has no other files.
     pub(super) fn remove(self) -> Result<()> {
-        for place in self.members().map(|member| self.place(member)).filter(|at| at.exists()) {
+        let links = self.state.cloudburst.as_ref().map(|_| Cloudburst::links(&self));
+        let places = self.members().map(|member| self.place(member)).chain(links);
+        for place in places.filter(|at| at.exists()) {
             fs::remove_dir_all(&place).map_err(Failure::of_file(&place))?;
         }
-        let files = [self.key_file(), self.directory.path.join(STATE_FILE)];
+        let files = [self.key_file(), self.peers_file(), self.directory.path.join(STATE_FILE)];
         for file in files.iter().filter(|file| file.exists()) {
             fs::remove_file(file).map_err(Failure::of_file(file))?;
         }
@@ -187,12 +217,66 @@ impl Cluster {
         self.directory.path.join(KEY_FILE)
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = Member> + use<> {
+    fn peers_file(&self) -> PathBuf {
+        self.directory.path.join(PEERS_FILE)
+    }
+
+    pub(super) fn has_peers_file(&self) -> bool {
+        self.peers_file().exists()
+    }
+
+    fn peers(&self) -> Vec<String> {
+        self.sidecars().map(|sidecar| self.address(sidecar)).collect()
+    }
+
+    /// Writes the configuration of the sidecars. Returns whether it has changed.
+    pub(super) fn write_peers(&self) -> Result<bool> {
+        let file = self.peers_file();
+        let text = format!("peer = {:?}\n", self.peers());
+        if fs::read_to_string(&file).is_ok_and(|old| old == text) {
+            return Ok(false);
+        }
+        fs::write(&file, text).map(|()| true).map_err(Failure::of_file(&file))
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Member> + use<> {
         (1..=self.state.nodes).map(Member::Node)
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = Member> + use<> {
-        self.nodes().chain([Member::Store])
+    /// The numbers of the nodes that are not drained.
+    pub(super) fn active_nodes(&self) -> impl Iterator<Item = u8> {
+        (1..=self.state.nodes).filter(|number| !self.state.drained.contains(number))
+    }
+
+    /// The numbers of the nodes whose sidecar runs.
+    pub(super) fn serving_nodes(&self) -> impl Iterator<Item = u8> {
+        self.active_nodes().filter(|&number| self.running(Member::Node(number)).is_some())
+    }
+
+    /// The sidecars that are each other's peers.
+    pub(super) fn sidecars(&self) -> impl Iterator<Item = Member> {
+        self.active_nodes().map(Member::Node).chain(self.scheduler_sidecar())
+    }
+
+    pub(super) fn executors(&self, node: u8) -> impl Iterator<Item = Member> + use<> {
+        let count = self.state.cloudburst.as_ref().map_or(0, |cloudburst| cloudburst.executors);
+        (0..count).map(move |thread| Member::Executor { node, thread })
+    }
+
+    pub(super) fn scheduler(&self) -> Option<Member> {
+        self.state.cloudburst.as_ref().map(|_| Member::Scheduler)
+    }
+
+    pub(super) fn scheduler_sidecar(&self) -> Option<Member> {
+        let cloudburst = self.state.cloudburst.as_ref()?;
+        cloudburst.installation.scheduler_needs_sidecar().then_some(Member::SchedulerSidecar)
+    }
+
+    /// All members, each before those that it depends on.
+    pub(super) fn members(&self) -> impl Iterator<Item = Member> {
+        let executors = (1..=self.state.nodes).flat_map(|node| self.executors(node));
+        let sidecars = self.nodes().chain(self.scheduler_sidecar());
+        executors.chain(self.scheduler()).chain(sidecars).chain([Member::Store])
     }
 
     /// The node with a number that the user has given.
@@ -207,8 +291,12 @@ impl Cluster {
         self.directory.path.join(member.name())
     }
 
-    pub(super) fn ipc_dir(&self, number: u8) -> PathBuf {
-        self.place(Member::Node(number)).join("ipc")
+    pub(super) fn ipc_dir(&self, sidecar: Member) -> PathBuf {
+        self.place(sidecar).join("ipc")
+    }
+
+    pub(super) fn ip(&self, member: Member) -> String {
+        self.state.network.ip(member).to_string()
     }
 
     /// The name by which the nodes call a node.
@@ -218,7 +306,12 @@ impl Cluster {
 
     /// The member's process, if it runs.
     pub(super) fn running(&self, member: Member) -> Option<Process> {
-        self.state.processes.get(&member.name()).copied().filter(Process::is_running)
+        self.latest_process(member).filter(Process::is_running)
+    }
+
+    /// The member's process, which may have ended.
+    pub(super) fn latest_process(&self, member: Member) -> Option<Process> {
+        self.state.processes.get(&member.name()).copied()
     }
 
     pub(super) fn remember(&mut self, member: Member, process: Process) -> Result<()> {
@@ -236,16 +329,34 @@ impl Cluster {
         if self.state.redis.is_some() { StoreKind::Redis } else { StoreKind::Anna }
     }
 
-    /// The command that starts a member. Nodes need a store that is ready.
+    /// The command that starts a member. Sidecars need a store that is ready.
     pub(super) fn command(&self, member: Member) -> Result<Command> {
-        let Member::Node(number) = member else { return self.store_command() };
+        match (member, &self.state.cloudburst) {
+            (Member::Store, _) => self.store_command(),
+            (Member::Scheduler | Member::Executor { .. }, Some(cloudburst)) => {
+                cloudburst.command(self, member)
+            }
+            _ => self.sidecar_command(member),
+        }
+    }
+
+    fn sidecar_command(&self, member: Member) -> Result<Command> {
         let mut command = self.state.network.program(member)?;
-        let ip = self.state.network.ip(member).to_string();
-        let peers: Vec<_> = self.nodes().map(|node| self.address(node)).collect();
         command
-            .args(["sidecar", "--ip", &ip, "--port-offset", &self.state.port_offset.to_string()])
-            .args(["--peer", &peers.join(","), "--admin", "127.0.0.1:0", "--ipc-dir"])
-            .arg(self.ipc_dir(number));
+            .args([
+                "sidecar",
+                "--ip",
+                &self.ip(member),
+                "--port-offset",
+                &self.state.port_offset.to_string(),
+            ])
+            .args(["--admin", "127.0.0.1:0", "--ipc-dir"])
+            .arg(self.ipc_dir(member));
+        if self.has_peers_file() {
+            command.arg("--config").arg(self.peers_file());
+        } else {
+            command.args(["--peer", &self.peers().join(",")]);
+        }
         if self.key_file().exists() {
             command.arg("--cluster-key").arg(self.key_file());
         }
@@ -256,12 +367,7 @@ impl Cluster {
         } else {
             let routing =
                 process::announced(&self.place(Member::Store), "routing").unwrap_or_default();
-            command.args([
-                "--storage",
-                "anna",
-                "--anna-routing",
-                routing.trim_start_matches("tcp://"),
-            ]);
+            command.args(["--storage", "anna", "--anna-routing", &routing.replace("tcp://", "")]);
             command.args(self.state.anna_isolation.then_some("--anna-isolation"));
         }
         Ok(command)
@@ -276,9 +382,15 @@ impl Cluster {
             return Ok(command);
         }
         let mut command = network.program(Member::Store)?;
-        let ip = network.ip(Member::Store).to_string();
-        let offset = self.state.store_offset.as_deref().unwrap_or("free");
+        let ip = self.ip(Member::Store);
+        // Cloudburst knows only Anna's usual ports.
+        let has_cloudburst = self.state.cloudburst.is_some();
+        let first_offset = if has_cloudburst { "0" } else { "free" };
+        let offset = self.state.store_offset.as_deref().unwrap_or(first_offset);
         command.args(["anna-server", "--ip", &ip, "--port-offset", offset, "--no-sync"]);
+        if has_cloudburst {
+            command.args(["--routing-threads", ROUTING_THREADS]);
+        }
         command.arg("--data-dir").arg(place.join("data"));
         Ok(command)
     }

@@ -5,24 +5,54 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::cloudburst::Cloudburst;
 use super::process;
 use super::state::{Cluster, Member};
+use crate::cli::dev;
 
 const HEADINGS: [&str; 8] =
     ["node", "state", "address", "ipc dir", "pid", "live peers", "own commits", "running"];
+const PROCESS_HEADINGS: [&str; 6] = ["cloudburst", "node", "state", "address", "pid", "logs"];
 
 #[derive(Default, Serialize)]
 pub(super) struct Status {
     /// Process id of the store. `None` if the store does not run.
     store_pid: Option<u32>,
     nodes: Vec<NodeStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cloudburst: Option<CloudburstStatus>,
+}
+
+#[derive(Serialize)]
+struct CloudburstStatus {
+    /// Address of the scheduler.
+    scheduler: String,
+    /// The Python expression with which a client connects.
+    connection: String,
+    python: PathBuf,
+    python_path: String,
+    processes: Vec<ProcessStatus>,
+}
+
+#[derive(Serialize)]
+struct ProcessStatus {
+    /// `scheduler`, `executor`, or `sidecar` for that of the scheduler.
+    role: &'static str,
+    node: Option<u8>,
+    thread: Option<u8>,
+    /// `up`, `dead` or `drained`.
+    state: &'static str,
+    address: String,
+    pid: Option<u32>,
+    /// The directory with the process's logs.
+    logs: PathBuf,
 }
 
 /// The numbers are `None` if the node does not answer.
 #[derive(Serialize)]
 struct NodeStatus {
     node: u8,
-    /// `up`, `dead`, `partitioned`, or `silent` for a process that does not answer.
+    /// `up`, `dead`, `drained`, `partitioned`, or `silent` for a process that does not answer.
     state: &'static str,
     address: String,
     ipc_dir: PathBuf,
@@ -43,6 +73,7 @@ pub(super) fn of(cluster: Option<&Cluster>) -> Status {
     Status {
         store_pid: cluster.running(Member::Store).map(|process| process.pid),
         nodes: (1..=cluster.state.nodes).map(|number| of_node(cluster, number)).collect(),
+        cloudburst: cluster.state.cloudburst.as_ref().map(|one| of_cloudburst(cluster, one)),
     }
 }
 
@@ -53,6 +84,7 @@ fn of_node(cluster: &Cluster, number: u8) -> NodeStatus {
     let answer = admin.as_deref().and_then(|admin| ask(cluster, node, admin));
     let count = |name: &str| answer.as_ref()?["node"][name].as_u64();
     let state = match (pid, &answer) {
+        (None, _) if cluster.state.drained.contains(&number) => "drained",
         (None, _) => "dead",
         _ if cluster.state.partitioned.contains(&number) => "partitioned",
         (_, None) => "silent",
@@ -62,7 +94,7 @@ fn of_node(cluster: &Cluster, number: u8) -> NodeStatus {
         node: number,
         state,
         address: cluster.address(node),
-        ipc_dir: cluster.ipc_dir(number),
+        ipc_dir: cluster.ipc_dir(node),
         admin,
         pid,
         live_peers: count("members_live"),
@@ -78,17 +110,75 @@ fn ask(cluster: &Cluster, node: Member, admin: &str) -> Option<Value> {
     serde_json::from_slice(&ended.stdout).ok()
 }
 
+fn of_cloudburst(cluster: &Cluster, cloudburst: &Cloudburst) -> CloudburstStatus {
+    let is_cloudburst = |member: &Member| !matches!(member, Member::Store | Member::Node(_));
+    let mut members: Vec<Member> = cluster.members().filter(is_cloudburst).collect();
+    members.sort_by_key(|member| matches!(member, Member::Executor { .. }));
+    let scheduler = cluster.ip(Member::Scheduler);
+    let python_path = cloudburst.python_path(cluster).unwrap_or_default();
+    CloudburstStatus {
+        connection: format!("CloudburstConnection(\"{scheduler}\", \"127.0.0.1\")"),
+        scheduler,
+        python: cloudburst.installation.python.clone(),
+        python_path: python_path.to_string_lossy().into_owned(),
+        processes: members.into_iter().map(|member| of_process(cluster, member)).collect(),
+    }
+}
+
+fn of_process(cluster: &Cluster, member: Member) -> ProcessStatus {
+    let (role, node, thread) = match member {
+        Member::Executor { node, thread } => ("executor", Some(node), Some(thread)),
+        Member::Scheduler => ("scheduler", None, None),
+        _ => ("sidecar", None, None),
+    };
+    let pid = cluster.running(member).map(|process| process.pid);
+    let state = match pid {
+        Some(_) => "up",
+        None if node.is_some_and(|node| cluster.state.drained.contains(&node)) => "drained",
+        None => "dead",
+    };
+    let address = cluster.ip(member);
+    ProcessStatus { role, node, thread, state, address, pid, logs: cluster.place(member) }
+}
+
+/// The node that clients without Cloudburst are pointed to.
+fn first_node(cluster: &Cluster) -> u8 {
+    cluster.serving_nodes().next().unwrap_or(1)
+}
+
+/// The shell commands that point clients to a cluster.
+pub(super) fn exports(cluster: &Cluster) -> String {
+    let Some(cloudburst) = &cluster.state.cloudburst else {
+        return dev::export_line(&cluster.ipc_dir(Member::Node(first_node(cluster)))) + "\n";
+    };
+    let status = of_cloudburst(cluster, cloudburst);
+    let python_path = dev::export("PYTHONPATH", &status.python_path);
+    format!("{python_path}\n{}\n", dev::export("CLOUDBURST_SCHEDULER", &status.scheduler))
+}
+
+/// What a user needs to connect a first client.
+pub(super) fn how_to_connect(cluster: &Cluster) -> String {
+    let exports = exports(cluster);
+    let Some(cloudburst) = &cluster.state.cloudburst else {
+        return format!("To use node {}:\n{exports}", first_node(cluster));
+    };
+    let status = of_cloudburst(cluster, cloudburst);
+    format!(
+        "To use the cluster, set these variables, which aft cluster env prints again:\n{exports}\n\
+         Then connect in {}:\nimport aft_cloudburst\nfrom cloudburst.client.client import CloudburstConnection\n\
+         connection = {}\n",
+        status.python.display(),
+        status.connection,
+    )
+}
+
 impl Status {
-    /// A table with a row for each node.
+    /// A table with a row for each node, and one with Cloudburst's processes.
     pub(super) fn render(&self) -> String {
-        let mut rows = vec![HEADINGS.map(str::to_owned)];
-        rows.extend(self.nodes.iter().map(NodeStatus::cells));
-        let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-        let mut text = String::new();
-        for row in &rows {
-            let cells = row.iter().enumerate().map(|(at, cell)| format!("{cell:0$}", width(at)));
-            text += cells.collect::<Vec<_>>().join("  ").trim_end();
+        let mut text = table(HEADINGS, self.nodes.iter().map(NodeStatus::cells));
+        if let Some(cloudburst) = &self.cloudburst {
             text.push('\n');
+            text += &table(PROCESS_HEADINGS, cloudburst.processes.iter().map(ProcessStatus::cells));
         }
         if self.store_pid.is_none() {
             text += "The store does not run. To start it, run aft cluster up\n";
@@ -97,15 +187,44 @@ impl Status {
     }
 }
 
+fn table<const N: usize>(headings: [&str; N], body: impl Iterator<Item = [String; N]>) -> String {
+    let mut rows = vec![headings.map(str::to_owned)];
+    rows.extend(body);
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
+    let mut text = String::new();
+    for row in &rows {
+        let cells = row.iter().enumerate().map(|(at, cell)| format!("{cell:0$}", width(at)));
+        text += cells.collect::<Vec<_>>().join("  ").trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+fn shown(number: Option<impl ToString>) -> String {
+    number.map_or("-".to_owned(), |number| number.to_string())
+}
+
+impl ProcessStatus {
+    fn cells(&self) -> [String; PROCESS_HEADINGS.len()] {
+        [
+            self.role.to_owned(),
+            shown(self.node),
+            self.state.to_owned(),
+            self.address.clone(),
+            shown(self.pid),
+            self.logs.display().to_string(),
+        ]
+    }
+}
+
 impl NodeStatus {
     fn cells(&self) -> [String; HEADINGS.len()] {
-        let shown = |number: Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
         [
             self.node.to_string(),
             self.state.to_owned(),
             self.address.clone(),
             self.ipc_dir.display().to_string(),
-            shown(self.pid.map(u64::from)),
+            shown(self.pid),
             shown(self.live_peers),
             shown(self.commits),
             shown(self.transactions),

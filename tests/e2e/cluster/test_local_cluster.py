@@ -7,62 +7,20 @@ import os
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import aft
 import pytest
 
-from daemon import BINARY, run, until
+from daemon import BINARY, until
+from local_cluster import LocalCluster, column
 from manifests import program
-from ports import free_offset
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 120
-
-
-class LocalCluster:
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.environment = {
-            **os.environ,
-            "AFT_CLUSTER_DIR": str(directory),
-            "AFT_CLUSTER_OFFSET": free_offset(),
-            # An option in the user's shell must not reach the nodes.
-            "AFT_CONFIG": "/nonexistent",
-        }
-
-    def run(self, *command: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            command, env=self.environment, capture_output=True, text=True, timeout=300, check=False
-        )
-
-    def nodes(self, *arguments: str) -> list[dict[str, Any]]:
-        """Run a command, and return the state of the nodes after it."""
-        ended = self.run(BINARY, "cluster", "--json", *arguments)
-        assert ended.returncode == 0, ended.stderr
-        return list(json.loads(ended.stdout)["nodes"])
-
-    def refusal(self, *arguments: str) -> str:
-        ended = self.run(BINARY, "cluster", *arguments)
-        assert (ended.returncode != 0, ended.stdout) == (True, "")
-        return ended.stderr
-
-    def succeeds(self, node: int, *command: str) -> bool:
-        return run(*command, AFT_IPC_DIR=str(self.directory / f"{node}/ipc")).returncode == 0
-
-    def processes(self) -> list[str]:
-        """The processes whose command line names the directory."""
-        found = []
-        for path in Path("/proc").glob("[0-9]*/cmdline"):
-            try:
-                command = path.read_bytes().replace(b"\0", b" ").decode(errors="replace")
-            except OSError:
-                continue
-            if f"{self.directory}/" in command:
-                found.append(command)
-        return found
 
 
 @pytest.fixture
@@ -70,10 +28,6 @@ def local(place: Path) -> Iterator[LocalCluster]:
     cluster = LocalCluster(place / "c")
     yield cluster
     cluster.run(BINARY, "cluster", "down")
-
-
-def column(nodes: list[dict[str, Any]], name: str) -> list[Any]:
-    return [node[name] for node in nodes]
 
 
 def test_a_cluster_is_run(local: LocalCluster) -> None:
@@ -132,6 +86,68 @@ def test_a_cluster_on_anna_counts_with_isolation(local):
             assert client.run(lambda txn: txn.increment("count")).value == node
 
 
+def test_the_advice_after_a_refused_addition_works(local):
+    advice = "aft cluster up --anna-isolation"
+    assert advice in local.run(BINARY, "cluster", "up", "1", "--store", "anna").stderr
+    with aft.Client(local.directory / "1/ipc", deadline=WAIT_S) as client:
+        client.put("count", b"5")
+        with pytest.raises(aft.Unsupported, match=advice) as refused:
+            client.run(lambda txn: txn.add("count", 1))
+    assert "another store" not in str(refused.value)
+    local.nodes(*advice.split()[2:])
+    with aft.Client(local.directory / "1/ipc", deadline=WAIT_S) as client:
+        client.run(lambda txn: txn.add("count", 1))
+        assert client.get("count") == b"6"
+
+
+def test_nodes_come_and_go_while_a_counter_stays_exact(local):
+    def count(node):
+        with aft.Client(local.directory / f"{node}/ipc", deadline=WAIT_S) as client:
+            return client.run(lambda txn: txn.increment("count")).value
+
+    def keep_counting():
+        return [count(1) for _ in iter(is_over.is_set, True)]
+
+    def await_peers(*counts):
+        until(lambda: column(local.nodes("status"), "live_peers") == list(counts), WAIT_S)
+
+    first = local.nodes("up", "1", "--anna-isolation")
+    is_over = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        counting = pool.submit(keep_counting)
+        try:
+            assert local.nodes("up", "2")[0]["pid"] == first[0]["pid"]
+            assert column(local.nodes("add"), "state") == ["up"] * 3
+            await_peers(2, 2, 2)
+            counts = [count(2), count(3)]
+            assert column(local.nodes("drain", "2"), "state") == ["up", "drained", "up"]
+            assert column(local.nodes("up"), "state") == ["up", "drained", "up"]
+            assert "aft cluster drain" in local.refusal("up", "1")
+            await_peers(1, None, 1)
+            assert column(local.nodes("up", "3"), "state") == ["up"] * 3
+            await_peers(2, 2, 2)
+            counts.append(count(2))
+        finally:
+            is_over.set()
+    counts += counting.result()
+    assert sorted(counts) == list(range(1, len(counts) + 1))
+
+
+def test_the_cluster_of_the_last_release_is_shown_and_ended(local):
+    local.nodes("up", "2", "--store", "anna")
+    state = json.loads((local.directory / "cluster.json").read_text())
+    released = "nodes network partitioned port_offset redis anna_isolation store_offset processes"
+    (local.directory / "cluster.json").write_text(
+        json.dumps({one: state[one] for one in released.split()})
+    )
+    (local.directory / "peers.toml").unlink()
+    assert column(local.nodes("restart", "2"), "state") == ["up", "up"]
+    assert "an older release" in local.refusal("add")
+    assert column(local.nodes("status"), "node") == [1, 2]
+    local.nodes("down")
+    assert (local.processes(), local.directory.exists()) == ([], False)
+
+
 def test_a_cluster_without_redis_warns_and_keeps_its_anna(local: LocalCluster) -> None:
     path, local.environment["PATH"] = local.environment["PATH"], "/nonexistent"
     assert "install Redis" in local.refusal("up", "1", "--store", "redis")
@@ -153,7 +169,9 @@ def test_what_is_wrong_is_said(local: LocalCluster) -> None:
     assert (
         f"export AFT_IPC_DIR={local.directory}/1/ipc" in local.run(BINARY, "cluster", "up", "1").stdout
     )
-    assert "cluster of 1 is up" in local.refusal("up", "2")
+    assert "no other node runs" in local.refusal("drain", "1")
+    assert "without --cloudburst" in local.refusal("kill", "scheduler")
+    assert "without Cloudburst" in local.refusal("up", "--cloudburst")
     assert "from 1 to 1" in local.refusal("kill", "2")
     reason = "up --namespaces" if os.geteuid() == 0 else "only root"
     assert reason in local.refusal("partition", "1")
@@ -189,7 +207,8 @@ def test_a_partition_cuts_a_node_off_until_it_is_healed(local: LocalCluster) -> 
     probe = ["unshare", "--net", "--mount", "ip", "link", "add", "probe", "type", "bridge"]
     if not shutil.which("ip") or not shutil.which("unshare") or local.run(*probe).returncode != 0:
         pytest.skip("network namespaces need root and iproute2")
-    local.nodes("up", "2", "--namespaces")
+    local.nodes("up", "1", "--namespaces")
+    local.nodes("add")
     until(lambda: column(local.nodes("status"), "live_peers") == [1, 1], WAIT_S)
     assert local.nodes("partition", "2")[1]["state"] == "partitioned"
     until(lambda: local.succeeds(1, "put", "k", "v"), WAIT_S)

@@ -386,7 +386,8 @@ impl Storage for AnnaStore {
             guards: match self.isolation {
                 Some(_) => GuardSupport::Keys,
                 None => GuardSupport::Nothing(
-                    "its store in Anna has no isolation levels; to add them, restart all sidecars with --anna-isolation",
+                    "its store in Anna has no isolation levels; to add them, stop all sidecars and start them with \
+                     --anna-isolation, or for a local cluster run aft cluster up --anna-isolation",
                 ),
             },
             write_delay_max: self.after_crash.then_some(self.options.write_delay_max),

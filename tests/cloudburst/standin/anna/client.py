@@ -4,6 +4,7 @@ import itertools
 import random
 
 import zmq
+from cloudburst import interface
 from cloudburst.shared.proto import cloudburst_pb2 as messages
 
 from anna.base_client import BaseAnnaClient
@@ -31,7 +32,7 @@ class AnnaTcpClient(BaseAnnaClient):
         self.response_puller = context.socket(zmq.PULL)
         self.key_address_puller = context.socket(zmq.PULL)
         for puller in (self.response_puller, self.key_address_puller):
-            puller.bind_to_random_port(f"tcp://{ip}")
+            puller.bind_to_random_port(f"tcp://{interface(ip)}")
 
     def get(self, key):
         found = self._request(_GET, messages.KeyTuple(key=key))

@@ -1,22 +1,43 @@
-"""The part of Cloudburst's client that waits for direct responses, and that speaks to Anna itself."""
+"""The part of Cloudburst's client that the tests and the tutorial use."""
 
+import importlib
 import pickle
 
 import zmq
 from anna.client import AnnaTcpClient
 
+from cloudburst import IS_ANNA_APART
 from cloudburst.shared.proto import cloudburst_pb2 as messages
 from cloudburst.shared.serializer import Serializer
-from cloudburst.shared.utils import DAG_CALL_PORT, FUNC_CALL_PORT
+from cloudburst.shared.utils import (
+    CONNECT_PORT,
+    DAG_CALL_PORT,
+    DAG_CREATE_PORT,
+    DAG_DELETE_PORT,
+    FUNC_CALL_PORT,
+    FUNC_CREATE_PORT,
+)
 
 FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
 serializer = Serializer()
 
 
+class _Future(str):
+    """The key of a call's result."""
+
+    def get(self):
+        while True:
+            found = self.kvs_client.get(str(self))[self]
+            if found is not None:
+                return serializer.load_lattice(found)
+
+
 class CloudburstConnection:
-    def __init__(self, func_addr, ip, tid=0):
+    def __init__(self, func_addr, ip, tid=0, local=False):
+        self._scheduler = func_addr
         context = zmq.Context.instance()
-        self.kvs_client = AnnaTcpClient(func_addr, ip)
+        anna = self._exchange(CONNECT_PORT, b"").decode() if IS_ANNA_APART else func_addr
+        self.kvs_client = AnnaTcpClient(anna, ip)
         self.func_call_sock = context.socket(zmq.REQ)
         self.func_call_sock.connect(f"tcp://{func_addr}:{FUNC_CALL_PORT}")
         self.dag_call_sock = context.socket(zmq.REQ)
@@ -25,8 +46,34 @@ class CloudburstConnection:
         self.response_sock.rcvtimeo = 1000
         self.response_address = f"tcp://{ip}:{self.response_sock.bind_to_random_port(f'tcp://{ip}')}"
 
+    def register(self, function, name):
+        value = messages.Value(body=importlib.import_module("cloudpickle").dumps(function))
+        request = messages.Function(name=name, body=value.SerializeToString())
+        self._ask(FUNC_CREATE_PORT, request.SerializeToString())
+
+    def register_dag(self, name, functions, connections):
+        dag = messages.Dag(
+            name=name,
+            functions=[{"name": function} for function in functions],
+            connections=[{"source": source, "sink": sink} for source, sink in connections],
+        )
+        return self._ask(DAG_CREATE_PORT, dag.SerializeToString())
+
+    def delete_dag(self, dname):
+        return self._ask(DAG_DELETE_PORT, dname.encode())
+
+    def _ask(self, port, request):
+        response = GenericResponse.FromString(self._exchange(port, request))
+        return response.success, response.error
+
+    def _exchange(self, port, request):
+        with zmq.Context.instance().socket(zmq.REQ) as socket:
+            socket.connect(f"tcp://{self._scheduler}:{port}")
+            socket.send(request)
+            return socket.recv()
+
     def call_dag(self, dname, arg_map, direct_response=False, output_key=None):
-        """Give the direct response, `None` if it is late, or else the key of the future."""
+        """Give the direct response, `None` if it is late, or else the future."""
         address = self.response_address if direct_response else ""
         call = messages.DagCall(name=dname, response_address=address, output_key=output_key)
         for name, arguments in arg_map.items():
@@ -34,10 +81,12 @@ class CloudburstConnection:
                 call.function_args[name].values.add(body=pickle.dumps(argument))
         self.dag_call_sock.send(call.SerializeToString())
         response = GenericResponse.FromString(self.dag_call_sock.recv())
+        if not direct_response:
+            future = _Future(response.response_id)
+            future.kvs_client = self.kvs_client
+            return future
         try:
-            return (
-                serializer.load(self.response_sock.recv()) if direct_response else response.response_id
-            )
+            return serializer.load(self.response_sock.recv())
         except zmq.Again:
             return None
 

@@ -1,19 +1,24 @@
+import importlib
 import json
 import os
 
 import zmq
 
+from cloudburst import interface
+
 #: Outside of local mode, Cloudburst gives an executor one single function at a time.
 TAKES_EXECUTORS = bool(os.environ.get("STANDIN_TAKES_EXECUTORS"))
 PIN_PORT, EXECUTE_PORT, QUEUE_PORT, TRIGGER_PORT, CONTINUATION_PORT = 4000, 4020, 4030, 4040, 5011
-STATUS_PORT = 5007
+UNPIN_PORT, STATUS_PORT = 4010, 5007
 #: Cloudburst listens on all addresses. Tests that run at once need one each.
-BIND_ADDR_TEMPLATE = f"tcp://{os.environ.get('STANDIN_SCHEDULER')}:%d"
+BIND_ADDR_TEMPLATE = f"tcp://{interface(os.environ.get('STANDIN_SCHEDULER'))}:%d"
 
 
 def load_conf(filename):
     with open(filename) as file:
-        return json.load(file)
+        text = file.read()
+    # The Python 3.6 of the tests has no PyYAML.
+    return json.loads(text) if text.startswith("{") else importlib.import_module("yaml").safe_load(text)
 
 
 def endpoint(location, port):
@@ -44,7 +49,8 @@ class Sockets:
 
     def listen(self, kind, address, handler):
         socket = self._context.socket(kind)
-        socket.bind(address)
+        ip, port = address[len("tcp://") :].split(":")
+        socket.bind(f"tcp://{interface(ip)}:{port}")
         self._poller.register(socket, zmq.POLLIN)
         self._handlers[socket] = handler
 

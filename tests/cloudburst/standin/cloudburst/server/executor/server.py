@@ -3,6 +3,7 @@
 import collections
 import itertools
 import logging
+import sys
 import time
 
 import zmq
@@ -128,6 +129,10 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         socket.send(b"")
         report()
 
+    def take_unpin(socket):
+        if socket.recv_string() in functions:
+            sys.exit(0)
+
     def execute(socket):
         pinned = set(functions)
         exec_function(socket, kvs, library, {}, functions)
@@ -155,6 +160,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
 
     for kind, port, handler in [
         (zmq.REP, utils.PIN_PORT, take_pin),
+        (zmq.PULL, utils.UNPIN_PORT, take_unpin),
         (
             zmq.PULL,
             utils.EXECUTE_PORT,

@@ -9,6 +9,7 @@ import zmq
 from anna.client import AnnaTcpClient
 from anna.lattices import LWWPairLattice
 
+from cloudburst import IS_ANNA_APART, IS_DYNAMIC
 from cloudburst.server import utils
 from cloudburst.server.scheduler import utils as sched_utils  # noqa: F401
 from cloudburst.server.scheduler.policy.default_policy import DefaultCloudburstSchedulerPolicy
@@ -82,7 +83,10 @@ def create_dag(dag_create_socket, kvs, dags, policy):
 
 
 def delete_dag(socket, dags, policy, call_frequency):
-    for function in dags.pop(socket.recv_string())[0].functions:
+    dag = dags.pop(socket.recv_string())[0]
+    if IS_DYNAMIC:
+        policy.discard_dag(dag)
+    for function in dag.functions:
         del call_frequency[function.name]
     socket.send(messages.GenericResponse(success=True).SerializeToString())
 
@@ -110,6 +114,10 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
             socket, dags, policy, {one.name: 0 for dag, _ in dags.values() for one in dag.functions}
         )
 
+    def name_anna(socket):
+        socket.recv()
+        socket.send_string(route_addr)
+
     def go_on(socket):
         continuation = Continuation()
         continuation.ParseFromString(socket.recv())
@@ -129,6 +137,8 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
     sockets.listen(
         zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", lambda one: create_dag(one, kvs, dags, policy)
     )
+    if IS_ANNA_APART:
+        sockets.listen(zmq.REP, f"tcp://{ip}:{ports.CONNECT_PORT}", name_anna)
     sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CALL_PORT}", call)
     sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_DELETE_PORT}", delete)
     sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)

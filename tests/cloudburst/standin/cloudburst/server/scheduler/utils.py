@@ -10,4 +10,4 @@ def get_pin_address(ip, tid):
 
 
 def get_unpin_address(ip, tid):
-    raise NotImplementedError("no executor of the stand-in drops a function")
+    return utils.endpoint(f"{ip}:{tid}", utils.UNPIN_PORT)

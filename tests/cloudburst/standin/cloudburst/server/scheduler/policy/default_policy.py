@@ -3,10 +3,13 @@
 import collections
 import itertools
 import os
+import random
 
 import zmq
 
+from cloudburst import IS_DYNAMIC
 from cloudburst.server import utils
+from cloudburst.server.scheduler.utils import get_unpin_address
 
 sys_random = None
 
@@ -15,7 +18,7 @@ class DefaultCloudburstSchedulerPolicy:
     def __init__(
         self, pin_accept_socket, pusher_cache, kvs_client, ip, policy, random_threshold=0.2, local=False
     ):
-        places = [place.split(":") for place in os.environ["STANDIN_EXECUTORS"].split()]
+        places = [place.split(":") for place in os.environ.get("STANDIN_EXECUTORS", "").split()]
         self.unpinned_cpu_executors = {(ip, int(thread)) for ip, thread in places}
         self.unpinned_gpu_executors = set()
         self.function_locations = collections.defaultdict(list)
@@ -27,7 +30,8 @@ class DefaultCloudburstSchedulerPolicy:
 
     def pick_executor(self, references, function_name=None):
         if function_name:
-            return self.function_locations[function_name][0]
+            replicas = self.function_locations[function_name]
+            return random.choice(replicas) if IS_DYNAMIC else replicas[0]
         if not self.unpinned_cpu_executors:
             return None
         executor = self._next_free()
@@ -52,6 +56,9 @@ class DefaultCloudburstSchedulerPolicy:
 
     def discard_dag(self, dag, pending=False):
         self.pending_dags.pop(dag.name, None)
+        for function in dag.functions if IS_DYNAMIC and not pending else ():
+            for executor in self.function_locations[function.name]:
+                self.pusher_cache.get(get_unpin_address(*executor)).send_string(function.name)
 
     def update_function_locations(self, new_locations):
         raise NotImplementedError("the schedulers of the stand-in send each other no reports")

@@ -1,0 +1,184 @@
+"""Finds all that keeps a Python from running Cloudburst through the adapter, for `aft cluster up`.
+
+The arguments are the release of `aft`, and the checkout if the user has named one. The last line of the
+output is the result as JSON. The program must work without the adapter and its libraries, and on 3.6.
+"""
+
+# ruff: noqa: UP006, UP035, UP045
+
+import json
+import re
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Dict, Iterator, List, NamedTuple, Optional, Set
+
+#: The libraries of the adapter and of all generated modules.
+LIBRARIES = {"google.protobuf", "zmq"}
+#: The packages whose name differs from that of their module.
+PACKAGES = {"google.protobuf": "protobuf", "yaml": "PyYAML", "zmq": "pyzmq"}
+#: The adapter supplies these modules itself.
+SUPPLIED = {"aft_pb2", "anna_ipc_client"}
+IMPORT = re.compile(r"^(?:from ([\w.]+) import |import ([\w.]+)(?: as \w+)?\s*$)", re.MULTILINE)
+
+
+class Project(NamedTuple):
+    """Cloudburst or Anna's client."""
+
+    title: str
+    package: str
+    #: The files that schedulers, executors and clients load, relative to the package.
+    sources: List[str]
+    #: The folder of the generated modules, and the checkout, relative to the package.
+    generated: str
+    checkout: str
+    #: The project's own command that generates them. It runs in the folder above the package.
+    generator: str
+
+
+CLOUDBURST = Project(
+    title="Cloudburst",
+    package="cloudburst",
+    sources=[
+        "server/*.py",
+        "server/executor/*.py",
+        "server/scheduler/**/*.py",
+        "shared/*.py",
+        "client/client.py",
+    ],
+    generated="shared/proto",
+    checkout="..",
+    generator="bash scripts/build.sh",
+)
+ANNA = Project(
+    title="Anna's client",
+    package="anna",
+    sources=["*.py"],
+    generated=".",
+    checkout="../../..",
+    generator="bash compile.sh",
+)
+
+
+def folder_of(package: str) -> Optional[Path]:
+    """Find a package. A mere directory of that name, such as a checkout, does not count."""
+    spec = find_spec(package)
+    return Path(spec.origin).parent if spec and spec.origin and spec.origin.endswith(".py") else None
+
+
+def imports_of(files: Iterator[Path]) -> Set[str]:
+    """Name the modules that files import when they are loaded."""
+    texts = (file.read_text(errors="replace") for file in files if file.stem not in SUPPLIED)
+    names = {first or second for text in texts for first, second in IMPORT.findall(text)}
+    return {name for name in names if name.rpartition(".")[2] not in SUPPLIED}
+
+
+def needs_of(project: Project, folder: Path) -> Set[str]:
+    """Name the modules that a project imports. Its code says that best, whatever its branch is."""
+    files = (file for pattern in project.sources for file in folder.glob(pattern))
+    return imports_of(file for file in files if not file.stem.endswith("_pb2"))
+
+
+def check_generated(project: Project, folder: Path, needs: Set[str]) -> Iterator[str]:
+    """Name what is wrong with the generated modules of a project, and with their sources."""
+    place = (folder / project.generated).resolve()
+    own = {name for name in needs if name.startswith(f"{project.package}.") and name.endswith("_pb2")}
+    files = sorted(f"{name.rpartition('.')[2]}.py" for name in own)
+    absent = [name for name in files if not (place / name).is_file()]
+    remedy = f"install protoc, and run `{project.generator}` in {folder.parent}"
+    if absent:
+        checkout = (folder / project.checkout).resolve()
+        if not list(checkout.glob("common/proto/*.proto")):
+            yield (
+                f"the submodule common of {project.title}, which has the .proto files: "
+                f"run `git submodule update --init` in {checkout}"
+            )
+        yield f"the generated modules of {project.title} ({', '.join(absent)} in {place}): {remedy}"
+    elif any(re.fullmatch(r"\w+_pb2", name) for name in imports_of(place.glob("*_pb2.py"))):
+        yield f"relative imports in the generated modules of {project.title}, in {place}: {remedy}"
+
+
+def check_libraries(needs: Set[str]) -> Iterator[str]:
+    """Name the libraries that cannot be imported."""
+    modules = LIBRARIES | {name.partition(".")[0] for name in needs}
+    absent = []
+    for name in sorted(modules - {"", "google", CLOUDBURST.package, ANNA.package}):
+        package = PACKAGES.get(name, name)
+        try:
+            import_module(name)
+        except Exception as error:
+            if isinstance(error, ModuleNotFoundError) and error.name in (name, name.partition(".")[0]):
+                absent.append(package)
+            else:
+                yield (
+                    f"a working {package}, whose import fails with {error!r}: "
+                    f"run `{sys.executable} -m pip install --upgrade {package}`"
+                )
+    if absent:
+        names = " ".join(absent)
+        yield f"libraries ({', '.join(absent)}): run `{sys.executable} -m pip install {names}`"
+
+
+def check_adapter(release: str) -> Iterator[str]:
+    """Name the adapter unless Python finds that of this release."""
+    folder = folder_of("aft_cloudburst")
+    remedy = (
+        f"run `{sys.executable} -m pip install ./python/aft_cloudburst` in the source of aft {release}"
+    )
+    if folder is None:
+        yield f"the adapter aft_cloudburst, which is neither beside aft nor in this Python: {remedy}"
+        return
+    setup = folder / "setup.py"
+    if not setup.is_file() or f'version="{release}"' not in setup.read_text():
+        yield f"the adapter of release {release}, since {folder} is of another one: {remedy}"
+
+
+def check_projects(checkout: Optional[str]) -> Iterator[str]:
+    """Name what Cloudburst and Anna's client lack, without importing them."""
+    folders = {project.package: folder_of(project.package) for project in (CLOUDBURST, ANNA)}
+    if checkout and not Path(checkout, "cloudburst/server").is_dir():
+        folders[CLOUDBURST.package] = None
+        yield f"Cloudburst, since {checkout} has no folder cloudburst/server: name its checkout's root"
+    elif folders[CLOUDBURST.package] is None:
+        yield "Cloudburst, which this Python cannot import: name its checkout, as in --cloudburst DIR"
+    if folders[ANNA.package] is None:
+        yield (
+            "Anna's Python client (the package anna), which is part of Anna's repository: "
+            "add the folder client/python of Anna's checkout to PYTHONPATH"
+        )
+    needs: Set[str] = set()
+    for project in (CLOUDBURST, ANNA):
+        folder = folders[project.package]
+        if folder is not None:
+            own = needs_of(project, folder)
+            needs |= own
+            yield from check_generated(project, folder, own)
+    yield from check_libraries(needs)
+
+
+def load_roles() -> str:
+    """Import both roles as the adapter does, and return the branch of Cloudburst."""
+    patches = import_module("aft_cloudburst._upstream.patches")
+    patches.supply_module(patches.IPC_CLIENT, AnnaIpcClient=None)
+    load = import_module("aft_cloudburst._upstream.variants").load
+    load("executor")
+    return str(load("scheduler").variant)
+
+
+def main() -> None:
+    """Print the result."""
+    # Cloudburst's processes have another working directory.
+    sys.path[:] = filter(None, sys.path)
+    release, checkout = [*sys.argv[1:], ""][:2]
+    missing = [*check_projects(checkout), *check_adapter(release)]
+    result: Dict[str, object] = {"python": sys.executable, "missing": missing, "variant": ""}
+    try:
+        result["variant"] = "" if missing else load_roles()
+    except Exception as error:
+        missing.append(f"a supported Cloudburst whose generated modules fit its protobuf: {error}")
+    print(f"\n{json.dumps(result)}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,145 @@
+//! Finds the Python, the checkout and the adapter for a cluster with Cloudburst, and names all that they lack.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Failure, Result};
+
+const PROGRAM: &str = include_str!("check.py");
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
+const ADAPTER: &str = "aft_cloudburst";
+
+/// A Python that can run Cloudburst through the adapter. All paths are absolute.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Installation {
+    pub(super) python: PathBuf,
+    /// `None` if the Python finds Cloudburst by itself.
+    pub(super) checkout: Option<PathBuf>,
+    /// The adapter's package. `None` if the Python finds it by itself.
+    adapter: Option<PathBuf>,
+    /// The user's `PYTHONPATH` at the start of the cluster.
+    inherited_path: Vec<PathBuf>,
+    /// Cloudburst's branch, as the adapter names it.
+    variant: String,
+}
+
+/// What `check.py` prints.
+#[derive(Deserialize)]
+struct Findings {
+    python: PathBuf,
+    variant: String,
+    /// Each missing part, with its remedy.
+    missing: Vec<String>,
+}
+
+impl Installation {
+    /// Fails with a list of all missing parts. Starts no daemon, and leaves no file.
+    pub(super) fn check(checkout: Option<&Path>, python: Option<&Path>) -> Result<Self> {
+        let here = Path::new(".");
+        let checkout = checkout.or(here.join("cloudburst/server").is_dir().then_some(here));
+        let inherited = std::env::var_os("PYTHONPATH").unwrap_or_default();
+        let inherited = std::env::split_paths(&inherited).filter_map(|at| absolute(&at).ok());
+        let mut installation = Self {
+            python: program(python.unwrap_or(Path::new("python3")))?,
+            checkout: checkout.map(absolute).transpose()?,
+            adapter: adapter_beside_this_program(),
+            inherited_path: inherited.collect(),
+            variant: String::new(),
+        };
+        let findings = installation.examine()?;
+        if !findings.missing.is_empty() {
+            return Err(Failure(format!(
+                "nothing was started, because Cloudburst needs these parts:\n  - {}\nThe Python is {}, and --python \
+                 chooses another one. docs/cloudburst.md#what-you-need describes each step.",
+                findings.missing.join("\n  - "),
+                findings.python.display(),
+            )));
+        }
+        installation.python = findings.python;
+        installation.variant = findings.variant;
+        Ok(installation)
+    }
+
+    fn examine(&self) -> Result<Findings> {
+        // The import of Cloudburst's scheduler creates a log in the working directory.
+        let scratch = tempfile::tempdir().map_err(Failure::of_file(&std::env::temp_dir()))?;
+        let links = scratch.path().join("python");
+        self.link_adapter(&links)?;
+        let python = self.python.display();
+        let remedy = "name a Python 3.6 or newer with --python";
+        let ended = Command::new(&self.python)
+            .args(["-c", PROGRAM, RELEASE])
+            .args(&self.checkout)
+            .env("PYTHONPATH", self.python_path(&links)?)
+            .current_dir(scratch.path())
+            .stdin(Stdio::null())
+            .output()
+            .map_err(|why| Failure(format!("cannot run {python}: {why}; {remedy}")))?;
+        let printed = String::from_utf8_lossy(&ended.stdout);
+        serde_json::from_str(printed.lines().last().unwrap_or_default()).map_err(|_| {
+            let said = String::from_utf8_lossy(&ended.stderr);
+            Failure(format!(
+                "{python} cannot check Cloudburst ({}); {remedy}\n{said}",
+                ended.status
+            ))
+        })
+    }
+
+    /// Only the scheduler of the branch `aft-support` reads and writes through a sidecar.
+    pub(super) fn scheduler_needs_sidecar(&self) -> bool {
+        self.variant == "aft-support"
+    }
+
+    /// Makes the adapter importable from the folder `links`. Its neighbours may be built for another Python.
+    pub(super) fn link_adapter(&self, links: &Path) -> Result<()> {
+        let Some(adapter) = &self.adapter else { return Ok(()) };
+        fs::create_dir_all(links)
+            .and_then(|()| std::os::unix::fs::symlink(adapter, links.join(ADAPTER)))
+            .map_err(Failure::of_file(links))
+    }
+
+    /// The `PYTHONPATH` for Cloudburst's processes and clients.
+    pub(super) fn python_path(&self, links: &Path) -> Result<OsString> {
+        let links = self.adapter.as_ref().map(|_| links);
+        let own: Vec<&Path> = self.checkout.as_deref().into_iter().chain(links).collect();
+        let inherited = self.inherited_path.iter().map(PathBuf::as_path);
+        let all = own.iter().copied().chain(inherited.filter(|at| !own.contains(at)));
+        std::env::join_paths(all).map_err(|_| {
+            let why = "PYTHONPATH cannot hold a path with a colon; move the checkout, or choose another --dir";
+            Failure(why.to_owned())
+        })
+    }
+}
+
+/// Whether a name or a path that the user has given stands for the Python of an installation.
+pub(super) fn is_same_program(given: &Path, installation: &Installation) -> bool {
+    program(given).is_ok_and(|given| installation.python.ends_with(given))
+}
+
+fn absolute(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(Failure::of_file(path))
+}
+
+/// A bare name is looked up in `PATH`. Links stay, because a virtual environment's Python is one.
+fn program(given: &Path) -> Result<PathBuf> {
+    if given.components().count() == 1 { Ok(given.to_owned()) } else { absolute(given) }
+}
+
+/// The adapter of this release that pip has installed with this program, or that is in the source of its build.
+fn adapter_beside_this_program() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    let prefix = program.parent()?.parent()?;
+    let target = prefix.ancestors().take(2).find(|folder| folder.ends_with("target"));
+    let in_source = target.and_then(Path::parent).map(|root| root.join("python"));
+    let libraries = fs::read_dir(prefix.join("lib")).into_iter().flatten().flatten();
+    let installed = libraries
+        .flat_map(|python| ["site-packages", "dist-packages"].map(|name| python.path().join(name)));
+    let version = format!("version=\"{RELEASE}\"");
+    in_source.into_iter().chain(installed).map(|folder| folder.join(ADAPTER)).find(|adapter| {
+        fs::read_to_string(adapter.join("setup.py")).is_ok_and(|setup| setup.contains(&version))
+    })
+}

@@ -1,0 +1,108 @@
+//! Starts and ends the members of a cluster, in the order in which they depend on each other.
+
+use super::process::{self, Process};
+use super::state::{Cluster, Member};
+use super::{Failure, NODES_MAX, Result};
+use crate::cli::output;
+
+/// Starts the dead processes of these nodes, and those that the nodes need. Returns when all of them serve.
+pub(super) fn start(cluster: &mut Cluster, numbers: &[u8]) -> Result<()> {
+    start_daemons(cluster, &[Member::Store])?;
+    cluster.remember_store_offset()?;
+    let nodes = numbers.iter().map(|&number| Member::Node(number));
+    let sidecars: Vec<_> = nodes.chain(cluster.scheduler_sidecar()).collect();
+    start_daemons(cluster, &sidecars)?;
+    let executors = numbers.iter().flat_map(|&number| cluster.executors(number));
+    let members: Vec<_> = cluster.scheduler().into_iter().chain(executors).collect();
+    spawn(cluster, &members)?;
+    let cloudburst = cluster.state.cloudburst.as_ref();
+    cloudburst.map_or(Ok(()), |cloudburst| cloudburst.await_ready(cluster, &members))
+}
+
+fn start_daemons(cluster: &mut Cluster, members: &[Member]) -> Result<()> {
+    spawn(cluster, members)?;
+    members.iter().try_for_each(|&member| {
+        process::await_ready(member, || cluster.running(member).is_some(), &cluster.place(member))
+    })
+}
+
+fn spawn(cluster: &mut Cluster, members: &[Member]) -> Result<()> {
+    for &member in members {
+        if cluster.running(member).is_none() {
+            // The children of a dead process may still hold its ports.
+            kill(cluster, [member])?;
+            let process = process::spawn(cluster.command(member)?, member, &cluster.place(member))?;
+            cluster.remember(member, process)?;
+        }
+    }
+    Ok(())
+}
+
+/// Kills members, together with the processes that they have started.
+pub(super) fn kill(cluster: &Cluster, members: impl IntoIterator<Item = Member>) -> Result<()> {
+    members.into_iter().try_for_each(|member| {
+        let latest = cluster.latest_process(member);
+        latest.map_or(Ok(()), |process| process.kill_group(&cluster.place(member)))
+    })
+}
+
+/// Makes the nodes from 1 to `count` members of the cluster, without starting them.
+pub(super) fn admit_up_to(cluster: &mut Cluster, count: u8) -> Result<()> {
+    if count > cluster.state.nodes {
+        require_room(cluster, count)?;
+    }
+    while cluster.state.nodes < count {
+        cluster.state.nodes += 1;
+        cluster.save()?;
+        cluster.state.network.add_node(cluster.state.nodes)?;
+    }
+    Ok(())
+}
+
+fn require_room(cluster: &Cluster, count: u8) -> Result<()> {
+    if i64::from(count) > NODES_MAX {
+        return Err(Failure(format!(
+            "a cluster has at most {NODES_MAX} nodes; aft cluster restart brings a drained one back"
+        )));
+    }
+    if !cluster.has_peers_file() {
+        let why = "an older release has started this cluster, so its nodes cannot learn of a new one; \
+                   run aft cluster down, which removes the data, and then aft cluster up";
+        return Err(Failure(why.to_owned()));
+    }
+    Ok(())
+}
+
+/// Records which nodes are drained, and tells the running sidecars who their peers are now.
+pub(super) fn publish_members(cluster: &Cluster) -> Result<()> {
+    cluster.save()?;
+    if cluster.has_peers_file() && cluster.write_peers()? {
+        cluster.sidecars().filter_map(|sidecar| cluster.running(sidecar)).for_each(Process::reload);
+    }
+    Ok(())
+}
+
+/// Ends a node in order: first the calls of its executors, then the executors, and then its sidecar.
+pub(super) fn stop_node(cluster: &Cluster, number: u8) -> Result<()> {
+    let runs = |member| cluster.running(member).is_some();
+    // The scheduler keeps placing calls on a draining executor if it has no other.
+    let has_successor =
+        cluster.serving_nodes().any(|other| other != number && cluster.executors(other).any(runs));
+    let can_drain = has_successor && runs(Member::Scheduler) && cluster.executors(number).any(runs);
+    if let Some(cloudburst) = cluster.state.cloudburst.as_ref().filter(|_| can_drain)
+        && let Err(why) = cloudburst.drain(cluster, number)
+    {
+        output::print_error(format_args!(
+            "{why}; node {number} stops anyway, and the scheduler retries its calls on other nodes"
+        ));
+    }
+    kill(cluster, cluster.executors(number))?;
+    cluster.running(Member::Node(number)).map_or(Ok(()), Process::stop)
+}
+
+/// Kills all processes, because their data is removed anyway.
+pub(super) fn down(cluster: Cluster) -> Result<()> {
+    kill(&cluster, cluster.members())?;
+    cluster.state.network.remove(cluster.state.nodes)?;
+    cluster.remove()
+}
