@@ -1,0 +1,263 @@
+"""The pods of the overlay cloudburst, run as processes with the stand-in for Cloudburst.
+
+Cloudburst's DaemonSets get the patches that the scripts have sent in `test_kubectl_cloudburst.py`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from aft._wire import anna_pb2
+from kubernetes_validate import validate  # type: ignore[import-untyped]
+
+from anna import Reader, Server
+from cloudburst_cluster import FILES, Installation, load
+from cluster import on_this_machine
+from containers import WAIT_S, Container
+from daemon import run, until
+from hydro import ANNA_CONFIG, CONTAINERS, after, calls_of, daemon_set, patched
+from manifests import (
+    CLUSTER,
+    ROOT,
+    TREE,
+    Object,
+    environment_of,
+    example_settings,
+    named,
+    pod_of,
+    rendered,
+)
+
+OVERLAY = TREE / "overlays/cloudburst"
+#: What the stand-in's image runs without the adapter.
+OWN_SERVER = "import signal\nopen('runs alone', 'w').close()\nsignal.pause()\n"
+
+
+class Nodes:
+    """A scheduler node with the store, a function node and a GPU node. A folder stands for each disk."""
+
+    def __init__(self, place: Path, cleanup: contextlib.ExitStack) -> None:
+        self.place, self._cleanup = place, cleanup
+        *ips, self.manager_ip = (ip for ip, _ in on_this_machine(4))
+        self.ips = dict(zip(CONTAINERS, ips, strict=True))
+        self.objects = rendered("overlays/cloudburst")
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._pods = 0
+        server = Server(ip=self.ips["scheduler"], offset="0", routing_threads=4)
+        cleanup.callback(server.kill)
+        cleanup.callback(self.stop_cloudburst)
+        self.store = cleanup.enter_context(Reader(server.routing))
+        assert run("keys", "new", str(place / "cluster.pem")).returncode == 0
+        self.environment = cloudburst_image(place)
+        fill_image(place / "image")
+
+    def start_daemon(self, kind: str, name: str, ip: str) -> Container:
+        pod = pod_of(named(self.objects, kind, name))
+        (container,) = pod["containers"]
+        secret = {"AFT_ANNA_ROUTING": self.ips["scheduler"], "AFT_ANNA_CACHE_REPORT": "200ms"}
+        given = environment_of(container, self.objects, secret, ip, self.manager_ip)
+        given["AFT_CLUSTER_KEY"] = str(self.place / "cluster.pem")
+        if "AFT_DNS" in given:
+            # This machine has no name with several addresses, so the sidecars rely on the manager.
+            given["AFT_DNS"] = ip
+            given["AFT_IPC_DIR"] = str(self._mounts(pod, container, ip, self.place)["/requests"])
+        started = Container(self.place, container["args"], given)
+        self._cleanup.callback(started.process.wait)
+        self._cleanup.callback(started.process.kill)
+        return started
+
+    def start_cloudburst(self, workload: Object) -> list[Path]:
+        """Start the pod of a DaemonSet, and return the working directory of each container."""
+        pod = pod_of(workload)
+        (role,) = pod["nodeSelector"].values()
+        self._pods += 1
+        ip, home = self.ips[role], self.place / f"pod{self._pods}"
+        for init in pod.get("initContainers", []):
+            paths = {"/usr/share": self.place / "image/usr/share", **self._mounts(pod, init, ip, home)}
+            subprocess.run([moved(word, paths) for word in init["command"]], check=True)
+        containers = [one for one in pod["containers"] if one["name"] in CONTAINERS[role]]
+        for container in containers:
+            mounts = self._mounts(pod, container, ip, home)
+            given = {one["name"]: moved(one.get("value", ""), mounts) for one in container["env"]}
+            given |= {"NODE": ip, "SCHEDULER": self.ips["scheduler"], "STANDIN_SCHEDULER": ip}
+            given["AFT_IPC_DIR"] = moved("/requests", mounts)
+            self._run_image(home / container["name"], given)
+        return [home / container["name"] for container in containers]
+
+    def stop_cloudburst(self) -> None:
+        while self._processes:
+            process = self._processes.pop()
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+    def run_dag(self, name: str, length: int, calls: int) -> Object:
+        command = [sys.executable, str(FILES / "programs/on_kubernetes.py"), self.ips["scheduler"]]
+        command += [name, str(length), str(calls)]
+        path = f"{self.environment['PYTHONPATH']}:{ROOT / 'python'}"
+        environment = {**self.environment, "PYTHONPATH": path}
+        return dict(json.loads(subprocess.check_output(command, env=environment, timeout=WAIT_S)))
+
+    def report(self, ip: str) -> list[str]:
+        found = self.store.lww(f"ANNA_METADATA|cache_ip|{ip}")
+        return list(anna_pb2.StringSet.FromString(found.value).keys) if found else []
+
+    def _mounts(self, pod: Object, container: Object, ip: str, home: Path) -> dict[str, Path]:
+        volumes = {volume["name"]: volume for volume in pod.get("volumes", [])}
+        folders = {}
+        for mount in container.get("volumeMounts", []):
+            on_host = volumes[mount["name"]].get("hostPath")
+            folder = Path(f"{self.place / ip}{on_host['path']}") if on_host else home / mount["name"]
+            folder.mkdir(parents=True, exist_ok=True)
+            folders[mount["mountPath"]] = folder
+        return folders
+
+    def _run_image(self, home: Path, given: dict[str, str]) -> None:
+        own = home / "cloudburst/server" / given["ROLE"] / "server.py"
+        own.parent.mkdir(parents=True)
+        own.write_text(OWN_SERVER)
+        command = ["bash", str(FILES / "image/start.sh")]
+        process = subprocess.Popen(
+            command, cwd=home, env=self.environment | given, start_new_session=True
+        )
+        self._processes.append(process)
+
+
+def moved(text: str, paths: dict[str, Path]) -> str:
+    """A path in a container as a path on this machine."""
+    inside = next((path for path in paths if f"{text}/".startswith(f"{path}/")), None)
+    return f"{paths[inside]}{text.removeprefix(inside)}" if inside else text
+
+
+def fill_image(root: Path) -> None:
+    """Copy what the Dockerfile's last stage takes from the repository."""
+    last_stage = (CLUSTER / "Dockerfile").read_text().rpartition("\nFROM ")[2]
+    for source, target in re.findall(r"^COPY ([^-]\S+) /(\S+)$", last_stage, re.MULTILINE):
+        (root / target).parent.mkdir(parents=True, exist_ok=True)
+        (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(ROOT / source, root / target)
+
+
+def cloudburst_image(place: Path) -> dict[str, str]:
+    """The variables of an image with the stand-in, a `python3.6`, and a PYTHONPATH of its own."""
+    (place / "bin").mkdir()
+    (place / "bin/python3.6").write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} "$@"\n')
+    (place / "bin/python3.6").chmod(0o755)
+    own = {"PATH": f"{place / 'bin'}:{os.environ['PATH']}", "PYTHONPATH": Installation().path}
+    return Installation().environment(place) | own
+
+
+@pytest.fixture
+def nodes(place: Path) -> Iterator[Nodes]:
+    with contextlib.ExitStack() as cleanup:
+        yield Nodes(place, cleanup)
+
+
+def test_dags_run_over_two_nodes_until_the_overlay_is_removed(nodes: Nodes) -> None:
+    ips = [nodes.ips["function"], nodes.ips["gpu"]]
+    nodes.start_daemon("Deployment", "aft-manager", nodes.manager_ip)
+    sidecars = [nodes.start_daemon("DaemonSet", "aft-sidecar", ip) for ip in ips]
+    for sidecar in sidecars:
+        sidecar.await_success("aft", "health")
+    workloads = [after("cloudburst-create", daemon_set(role)) for role in CONTAINERS]
+    homes = [home for workload in workloads for home in nodes.start_cloudburst(workload)]
+
+    # The DAG has as many functions as there are executors, and each of them adds 1 to the same key.
+    first = nodes.run_dag("first", length=4, calls=5)
+    assert first["calls"] == 20, "concurrent calls lose no update"
+    assert {step["ip"] for step in first["steps"]} == set(ips)
+    assert all(step["adapter"].startswith(f"{nodes.place}/pod") for step in first["steps"])
+    assert first["future"].startswith("aft-future-"), "only a future with a lifetime has such a key"
+    assert all((home / "built").exists() for home in homes), "other commands of the script still run"
+    until(lambda: all(nodes.report(ip) for ip in ips), WAIT_S)
+    # The first function reads the key from its sidecar. The others read the write of their own call.
+    until(lambda: "calls" in nodes.report(first["steps"][0]["ip"]), WAIT_S)
+
+    # The executors exit after delete_dag, and the script of the image starts them again.
+    until(lambda: not any(Path(f"/proc/{step['process']}").exists() for step in first["steps"]), WAIT_S)
+    second = nodes.run_dag("second", length=4, calls=1)
+    assert second["calls"] == 24
+    assert len({step["process"] for step in second["steps"]}) == 4
+
+    nodes.stop_cloudburst()
+    for sidecar in sidecars:
+        sidecar.process.terminate()
+        assert sidecar.process.wait(WAIT_S) == 0
+    restored = [after("cloudburst-delete", workload) for workload in workloads]
+    homes = [home for workload in restored for home in nodes.start_cloudburst(workload)]
+    until(lambda: all((home / "runs alone").exists() for home in homes), WAIT_S)
+    assert load(nodes.store.lww("calls").value) == 24
+    for ip in ips:
+        # Cloudburst's cache listens there.
+        socket.create_server((ip, 7150)).close()
+
+
+@pytest.mark.parametrize("role", CONTAINERS)
+def test_delete_undoes_the_patch_and_keeps_later_changes(role: str) -> None:
+    def with_new_image(workload: Object) -> Object:
+        container = {"name": CONTAINERS[role][0], "image": "cloudburst.example/cloudburst:2"}
+        return patched(
+            workload, json.dumps({"spec": {"template": {"spec": {"containers": [container]}}}})
+        )
+
+    original = daemon_set(role)
+    changed = after("cloudburst-create", original)
+    validate(changed, "1.29", strict=True)
+    assert "cache-container" not in {one["name"] for one in pod_of(changed)["containers"]}
+    restored = after("cloudburst-delete", with_new_image(changed))
+    assert not any(restored["metadata"].get("annotations", {}).values())
+    assert without_defaults(pod_of(restored)) == pod_of(with_new_image(original))
+
+
+def without_defaults(found: object) -> object:
+    """The API server has added these fields to what the scripts saved, and it drops empty lists."""
+    defaults = ("imagePullPolicy", "terminationMessagePath", "terminationMessagePolicy")
+    if isinstance(found, dict):
+        kept = {key: value for key, value in found.items() if value not in ("", [])}
+        return {key: without_defaults(value) for key, value in kept.items() if key not in defaults}
+    return [without_defaults(one) for one in found] if isinstance(found, list) else found
+
+
+def test_a_cache_gets_its_configuration_once(place: Path) -> None:
+    call = next(one for one in calls_of("cloudburst-delete") if "--container cache-container" in one)
+    script, config = re.fullmatch(r".* -- sh -c (.*) sh \S+ (threads:.*)", call, re.DOTALL).groups()
+    file = place / "conf/anna-config.yml"
+    subprocess.run(["sh", "-c", script, "sh", file, config], check=True)
+    assert file.read_text() == ANNA_CONFIG
+    file.write_text("the cache has added its address")
+    subprocess.run(["sh", "-c", script, "sh", file, config], check=True)
+    assert file.read_text() == "the cache has added its address"
+
+
+def test_a_wrong_option_of_the_adapter_ends_the_container(place: Path) -> None:
+    fill_image(place)
+    given = {"ROLE": "executor", "THREAD_ID": "0", "ADAPTER_OPTIONS": "--dead 9 --line"}
+    given["BASH_ENV"] = str(place / "usr/share/aft/adapter/bash-env.sh")
+    command, environment = ["bash", str(FILES / "image/start.sh")], cloudburst_image(place) | given
+    ended = subprocess.run(
+        command, cwd=place, env=environment, capture_output=True, text=True, timeout=WAIT_S, check=False
+    )
+    assert (ended.returncode, ended.stderr.count("unrecognized arguments: --line")) == (1, 1)
+
+
+def test_the_sidecars_have_the_nodes_and_addresses_of_the_executors() -> None:
+    template = named(rendered("overlays/cloudburst"), "DaemonSet", "aft-sidecar")["spec"]["template"]
+    pod = template["spec"]
+    assert (pod["hostNetwork"], pod["dnsPolicy"]) == (True, "ClusterFirstWithHostNet")
+    assert "role" not in template["metadata"]["labels"]
+    assert "nodeSelector" not in pod
+    required = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    selected = {"key": "role", "operator": "In", "values": ["function", "gpu"]}
+    assert required["nodeSelectorTerms"] == [{"matchExpressions": [selected]}]
+    lifetime = example_settings("cloudburst")["ADAPTER_FUTURE_LIFETIME"]
+    assert f"--future-lifetime {lifetime}" in (OVERLAY / "patches/scheduler-nodes.yaml").read_text()
