@@ -1,52 +1,112 @@
-"""The end of a call: its commit, and what the caller gets."""
+"""The commit of a call. The executor prepares it, and its committer carries it out.
 
-import logging
-import time
-from typing import Callable, Optional, Sequence
+No caller learns of a commit before the schedulers do.
+"""
 
-from .._protocol.branch_status import BranchStatus
-from .._protocol.call_context import CallContext
-from .._protocol.control import ABANDONED, GRANTED, PUT, PUT_IF_MISSING, Conflict, Intent
-from .._protocol.errors import (
-    Abandoned,
-    OutcomeUnknown,
-    Refused,
-    TemporaryError,
-    Yielded,
-    as_plain_errors,
-)
+from typing import Any, Callable, NamedTuple, Optional, Sequence, Set
+
+from .._protocol.call_context import CallContext, CallId, RetryState, Shape
+from .._protocol.control import ABANDONED, GRANTED, Conflict, Intent, pack
+from .._protocol.errors import Abandoned, OutcomeUnknown, Refused, Yielded
 from .._protocol.future_keys import may_be_plain
-from .._protocol.retry_policy import RetryPolicy
 from .._protocol.session_tokens import encode
 from .._protocol.try_summary import TrySummary
 from .._sidecar.requests import Sidecar
-from .._transaction.transaction import Transaction
-from .._upstream.variants import Cloudburst, error_tuple
+from .._transaction.prepared_commit import PreparedCommit
+from .._transaction.transaction import Transaction, forward_successor
+from .answers import Answer, Answers
+from .committer import Committer
 from .scheduler_link import Link
 
-#: The largest direct response that an announcement has, for the case that this executor dies.
+#: The largest direct response that an announcement has, for the case that this machine dies.
 _RESPONSE_BYTES_MAX = 1 << 10
-_log = logging.getLogger("aft_cloudburst")
 
 
-class Answers:
-    """Lets no caller learn of a commit before the schedulers do."""
+class Origin(NamedTuple):
+    """The call of a commit as it has reached the executor."""
 
-    def __init__(self, cloudburst: Cloudburst, sidecar: Sidecar, link: Link, deadline_s: float) -> None:
-        self._policy = RetryPolicy(deadline_s)
-        self._cloudburst = cloudburst
+    #: A ``DagSchedule``, or a ``FunctionCall`` with its note.
+    message: bytes
+    #: For a single function: the executor's port for such calls.
+    endpoint: str = ""
+
+
+class Commit(NamedTuple):
+    """All that the committer needs to end a call."""
+
+    prepared: PreparedCommit
+    #: The packed `Intent`, and the name of its announcement if the executor has made one already.
+    intent: bytes
+    name: bytes
+    try_name: str
+    #: Whether the schedulers must reply before the sidecar gets the commit.
+    needs_permission: bool
+    #: The fields of the `Answer`. A future has none, because the commit writes it.
+    answer: Sequence[Any]
+    #: The fields of the `Details`.
+    details: Sequence[Any]
+
+    def flat(self) -> Sequence[Any]:
+        """Give plain tuples, which pickle handles several times faster than named ones."""
+        return (tuple(self.prepared), *self[1:])
+
+    @staticmethod
+    def of(flat: Sequence[Any]) -> "Commit":
+        """Undo `flat`."""
+        return Commit(PreparedCommit(*flat[0]), *flat[1:])
+
+
+class Details(NamedTuple):
+    """What the committer needs only if a commit does not go smoothly."""
+
+    context: CallContext
+    summary: TrySummary
+    origin: Origin
+    #: The result of a call without an id that goes into a message. The store does not keep that.
+    unstored_result: Optional[bytes]
+
+    def flat(self) -> Sequence[Any]:
+        """See `Commit.flat`."""
+        ids, shape, retry, *others = self.context
+        context = tuple(ids), tuple(shape), tuple(retry), others
+        return context, tuple(self.summary), tuple(self.origin), self.unstored_result
+
+    @staticmethod
+    def of(commit: Commit) -> "Details":
+        """Undo `flat`."""
+        (ids, shape, retry, others), summary, origin, result = commit.details
+        context = CallContext(CallId(*ids), Shape(*shape), RetryState(*retry), *others)
+        return Details(context, TrySummary(*summary), Origin(*origin), result)
+
+
+class CommitFailed(Exception):
+    """A call has no answer yet. The details have the context that its next try needs."""
+
+    def __init__(self, cause: Exception, details: Details) -> None:
+        super().__init__(cause)
+        self.cause = cause
+        self.details = details
+
+
+class Commits:
+    """The executor's part. Each method returns before the store has the commit."""
+
+    def __init__(self, sidecar: Sidecar, answers: Answers, committer: Committer) -> None:
         self._sidecar = sidecar
-        self.link = link
+        self._answers = answers
+        self._committer = committer
 
-    def commit_future(self, transaction: Transaction, key: str, result: bytes, is_new: bool) -> None:
+    def end_with_future(
+        self, transaction: Transaction, key: str, result: bytes, is_new: bool, origin: Origin
+    ) -> None:
         """End a call with the value of its future. ``is_new``: no other call can have this key."""
         has_other_writes = transaction.has_written
         needs_commit = has_other_writes or transaction.context.ids.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
             transaction.merge_members()
-            self._put_alone(transaction.context, key, result)
+            self._answers.put_alone(transaction.context, key, result)
             transaction.end("commit")
-            self.tell_end(transaction.context)
+            self._answers.tell_end(transaction.context)
             return
         # The call may have read a key that its caller has chosen for the result.
         is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
@@ -54,166 +114,143 @@ class Answers:
             key = ""
         else:
             transaction.put(key, result)
-        name = self._announce(transaction, transaction.prepare(), is_guarded)
-        token = b""
-        ended_try = ""
-        try:
-            # The caller finds a future in the store, maybe before this executor knows the outcome.
-            self._wait_for_permission(transaction, name)
-            transaction.merge_members()
-            # Only a caller who repeats the call can ask for the result under another key.
-            stored = result if transaction.context.ids.fingerprint else b""
-            token = transaction.commit(stored, key, has_other_writes, is_guarded)
-            ended_try = transaction.context.ids.try_name
-        finally:
-            self.link.tell_outcome(name, token, ended_try)
+        # Only a caller who repeats the call can ask for the result under another key.
+        stored = result if transaction.context.ids.fingerprint else b""
+        prepared = transaction.prepare(stored, key, has_other_writes, is_guarded)
+        self._hand_over(transaction, prepared, is_guarded, origin)
 
-    def _announce(
-        self, transaction: Transaction, commit_id: str, takes_turns: bool, response: Optional[str] = None
-    ) -> bytes:
-        context = transaction.context
-        written = list(transaction.summary().written) if takes_turns else []
-        conflict_keys = transaction.conflict_keys()
-        return self.link.announce(
-            Intent(
-                context.ids.try_name,
-                commit_id,
-                written,
-                context.retry.ticket,
-                response,
-                conflict_keys,
-            )
-        )
-
-    def _wait_for_permission(self, transaction: Transaction, name: bytes) -> None:
-        """Return when no other try of the call can take effect beside this commit."""
-        context = transaction.context
-        decisions = self.link.wait_until_noted(name)
-        if ABANDONED in decisions:
-            raise Abandoned
-        conflict = Conflict.among(decisions)
-        if conflict is not None:
-            raise Yielded(_key_of(conflict, transaction.summary()))
-        is_id_known = GRANTED in decisions or context.ids.transaction_id
-        if context.ids.scheduler and not is_id_known:
-            transaction.forward_successor()
-
-    def _put_alone(self, context: CallContext, key: str, result: bytes) -> None:
-        """Write the future of a call without writes. A new try could give it a second value."""
-        try:
-            self.link.tell_commit(self._sidecar.put_future(key, result))
-        except TemporaryError as error:
-            self._put_elsewhere(context, key, result, error)
-
-    def _put_elsewhere(
-        self, context: CallContext, key: str, value: bytes, error: Exception, kind: bytes = PUT
-    ) -> None:
-        if isinstance(error, Refused) or not self.link.put_elsewhere(
-            context.ids.scheduler, key, value, kind
-        ):
-            _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
-
-    def commit_for_message(
-        self, transaction: Transaction, result: bytes, send: Callable[[], None]
+    def end_with_message(
+        self, transaction: Transaction, result: bytes, answer: Answer, origin: Origin
     ) -> None:
         """End a call whose result goes into a message."""
-        is_stored = bool(transaction.context.ids.transaction_id)
-        is_announced = not is_stored and len(result) <= _RESPONSE_BYTES_MAX
-        needs_commit_permission = transaction.context.needs_commit_permission
-        is_guarded = transaction.has_written and self._sidecar.has_isolation()
-        commit_id = transaction.prepare()
-        name = b""
-        token = b""
-        ended_try = ""
-
-        def announce() -> None:
-            nonlocal name
-            response = encode(result) if is_announced else None
-            name = self._announce(
-                transaction, commit_id, is_guarded and needs_commit_permission, response
-            )
-
-        try:
-            if needs_commit_permission:
-                announce()
-                self._wait_for_permission(transaction, name)
+        if not (transaction.has_written or transaction.context.ids.transaction_id):
             transaction.merge_members()
-            # A commit that needs no permission is announced while the sidecar works, which saves a trip.
-            meanwhile = None if needs_commit_permission else announce
-            token = transaction.commit(result, "", transaction.has_written, is_guarded, meanwhile)
-            if not needs_commit_permission and ABANDONED in self.link.wait_until_noted(name):
-                raise Abandoned
-            # The answer may overtake the token, since the announcement makes new calls wait for that.
-            send()
-            ended_try = transaction.context.ids.try_name
-        except OutcomeUnknown:
-            if not is_stored:
-                transaction.context = transaction.context.with_retry(unsent_result=encode(result))
-            raise
-        finally:
-            if name:
-                self.link.tell_outcome(name, token, ended_try)
+            # The reads were atomic when they were made, so the caller need not wait.
+            self._answers.send(answer)
+            transaction.end("commit")
+            return
+        is_guarded = transaction.has_written and self._sidecar.has_isolation()
+        prepared = transaction.prepare(result, "", transaction.has_written, is_guarded)
+        takes_turns = is_guarded and transaction.context.needs_commit_permission
+        # The store keeps only the result of a call with an id.
+        unstored = None if transaction.context.ids.transaction_id else result
+        self._hand_over(transaction, prepared, takes_turns, origin, answer, unstored)
 
-    def put(self, context: CallContext, key: str, value: bytes, replaces: bool = True) -> None:
-        """Write the value of a future on its own. Without a sidecar, another executor does that."""
+    def _hand_over(
+        self,
+        transaction: Transaction,
+        prepared: PreparedCommit,
+        takes_turns: bool,
+        origin: Origin,
+        answer: Sequence[Any] = (),
+        unstored: Optional[bytes] = None,
+    ) -> None:
+        context = transaction.context
+        summary = transaction.summary()
+        intent = Intent(
+            context.ids.try_name,
+            prepared.id,
+            list(summary.written),
+            context.retry.ticket,
+            encode(unstored) if unstored and len(unstored) <= _RESPONSE_BYTES_MAX else None,
+            transaction.conflict_keys(),
+            takes_turns,
+        )
+        # The caller finds a future in the store, maybe before the committer knows the outcome.
+        needs_permission = not answer or context.needs_commit_permission
+        details = Details(context, summary, origin, unstored).flat()
+        commit = Commit(
+            prepared, pack(intent), b"", intent.try_name, needs_permission, tuple(answer), details
+        )
+        if summary.buffered_members:
+            name = self._merge_members(transaction, commit)
+            # The committer repeats the announcement, so that the scheduler knows who will answer.
+            commit = commit._replace(
+                intent=pack(intent._replace(takes_turns=False)),
+                name=name,
+                needs_permission=False,
+                details=Details(context, transaction.summary(), origin, unstored).flat(),
+            )
+        self._committer.commit(commit.flat(), summary.written)
+
+    def _merge_members(self, transaction: Transaction, commit: Commit) -> bytes:
+        """Get the permission here, because members reach the store between it and the commit."""
+        link = self._answers.link
+        name = link.announce(commit.intent)
         try:
-            after = self.link.ask_for_session()
-            self.link.tell_commit(self._sidecar.put(key, value, after, replaces).token)
-        except (TemporaryError, Refused) as error:
-            self._put_elsewhere(context, key, value, error, PUT if replaces else PUT_IF_MISSING)
-
-    def error(self, context: CallContext, text: str, code: Optional[int] = None) -> Optional[bytes]:
-        """Keep the call from running again, and give its error tuple. ``None`` if that is too late."""
-        name = self.link.announce(Intent(context.ids.try_name))
-        self.link.tell_outcome(name, b"")
-        if ABANDONED in self.link.wait_until_noted(name):
-            return None
-        # A scheduler that this executor cannot reach may give the call to another one.
-        if self.link.is_silent(context.ids.scheduler):
-            context = context.with_retry(is_in_doubt=True)
-        return error_tuple(self._cloudburst, context, text, code)
-
-    def next_try(self, failed: CallContext, summary: TrySummary, label: str, why: str) -> CallContext:
-        """See `RetryPolicy.next_try`."""
-        return self._policy.next_try(failed, summary, label, why, time.time())
-
-    def tell_end(self, context: CallContext) -> None:
-        """Let the scheduler forget a call that has its answer, and start those that wait for it."""
-        self.link.tell_end(context.ids.try_name)
-
-    def suspend(self, transaction: Transaction, missing: Sequence[str]) -> None:
-        """Before a wait for references: withhold nothing that their producers may need."""
-        transaction.merge_members()
-        self.link.tell_suspended(transaction.context.ids.try_name, missing)
-
-    def resume(self, context: CallContext) -> None:
-        """After that wait: let the calls that need this one's future know that it runs."""
-        self.link.tell_suspended(context.ids.try_name, ())
-
-    def tell_siblings(self, context: CallContext, status: BranchStatus) -> None:
-        """After a function: leave its status for a parallel one that may wait for it."""
-        if context.shape.has_branches:
-            self.link.tell_branch_status(context.ids.try_name, status)
-
-    def run_watched(self, context: CallContext, work: Callable[..., None], *arguments: object) -> None:
-        """After a death, let the schedulers know whether this try runs at the next one."""
-        if context.retry.deaths:
-            self.link.tell_running(context.ids.try_name)
-        is_dying = False
-        try:
-            # The user's code also runs while its values are encoded.
-            with as_plain_errors():
-                work(*arguments)
-        except KeyboardInterrupt:
-            is_dying = True
+            _wait_for_permission(commit, name, self._sidecar, link)
+            transaction.merge_members()
+        except BaseException:
+            link.tell_outcome(name, b"")
             raise
-        finally:
-            if context.retry.deaths and not is_dying:
-                self.link.tell_running("")
+        return name
 
-    def tell_replay(self, token: bytes) -> None:
-        """Let later calls read the commit of an earlier try."""
-        self.link.tell_commit(token)
+
+def carry_out(
+    commit: Commit,
+    sidecar: Sidecar,
+    link: Link,
+    send: Callable[[Answer], None],
+    on_started: Callable[[], None],
+) -> None:
+    """In the committer: commit and answer a call. Raises ``CommitFailed``."""
+    name = commit.name
+    decisions: Set[bytes] = set()
+    is_sent = False
+    token = b""
+    ended_try = ""
+
+    def meanwhile() -> None:
+        nonlocal name
+        # A commit that needs no permission is announced while the sidecar works, which saves a trip.
+        if not commit.needs_permission:
+            name = link.announce(commit.intent, name)
+            decisions.update(link.wait_until_noted(name))
+        on_started()
+
+    try:
+        if commit.needs_permission:
+            name = link.announce(commit.intent)
+            _wait_for_permission(commit, name, sidecar, link)
+        is_sent = True
+        token = commit.prepared.send(sidecar, meanwhile)
+        if ABANDONED in decisions:
+            raise Abandoned
+        # The answer may overtake the token, since new calls on these keys wait for that.
+        if commit.answer:
+            send(Answer(*commit.answer))
+        ended_try = commit.try_name
+    except Exception as error:
+        if isinstance(error, Refused) or not is_sent:
+            commit.prepared.abort(sidecar)
+        is_in_doubt = is_sent and isinstance(error, OutcomeUnknown)
+        raise CommitFailed(error, _in_doubt(commit) if is_in_doubt else Details.of(commit)) from None
+    finally:
+        if name:
+            link.tell_outcome(name, token, ended_try)
+
+
+def _wait_for_permission(commit: Commit, name: bytes, sidecar: Sidecar, link: Link) -> None:
+    """Return when no other try of the call can take effect beside this commit."""
+    decisions = link.wait_until_noted(name)
+    if ABANDONED in decisions:
+        raise Abandoned
+    conflict = Conflict.among(decisions)
+    if conflict is not None:
+        raise Yielded(_key_of(conflict, Details.of(commit).summary))
+    if GRANTED not in decisions:
+        ids = Details.of(commit).context.ids
+        if ids.scheduler and not ids.transaction_id:
+            forward_successor(sidecar, ids, commit.prepared.id)
+
+
+def _in_doubt(commit: Commit) -> Details:
+    """Plan a try that cannot take effect beside this commit, and that can answer for it."""
+    details = Details.of(commit)
+    context = details.context.with_ids(transaction_id=commit.prepared.id).with_retry(is_in_doubt=True)
+    if details.unstored_result is not None:
+        context = context.with_retry(unsent_result=encode(details.unstored_result))
+    return details._replace(context=context)
 
 
 def _key_of(conflict: Conflict, summary: TrySummary) -> str:

@@ -5,43 +5,27 @@ import time
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._protocol.branch_status import BranchStatus
-from .._protocol.call_context import (
-    BEGIN,
-    COMMITTED,
-    FAILED,
-    RETRY,
-    RUNNING,
-    SKIPPED,
-    CallContext,
-    Handover,
-)
+from .._protocol.call_context import BEGIN, RETRY, RUNNING, SKIPPED, CallContext, Handover
 from .._protocol.control import Pushers
-from .._protocol.errors import (
-    AlreadyCommitted,
-    Expired,
-    Hidden,
-    MissingReferences,
-    Refused,
-    TemporaryError,
-)
+from .._protocol.errors import Hidden, MissingReferences, Refused
 from .._protocol.session_tokens import decode, encode
-from .._protocol.try_summary import EXPIRED_IN_QUEUE
 from .._sidecar.read_cache import Copies
 from .._sidecar.requests import Sidecar
 from .._transaction.joins import joined
 from .._transaction.transaction import Transaction
 from .._upstream.batch_size import BatchSize
 from .._upstream.variants import Cloudburst
-from .commit import Answers
+from .answers import Answers
+from .commit import Commits
+from .committer import Committer
 from .conditions import Choice, is_invalid
-from .functions import FUNCTION_ERRORS, Functions, describe, log_failure
+from .earlier_commits import CommitsInProgress
+from .functions import FUNCTION_ERRORS, Functions
 from .recalls import Recalls
 from .reference_waits import Wait, Waiting
 from .scheduler_link import Link
-from .sink import Invocation, Sink
+from .sink import Invocation, Sink, failure_of
 
-#: Each function passes the text of an error on, so the text has a limit.
-_ERROR_CHARACTERS_MAX = 10_000
 _NO_CONTEXT = CallContext(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
 _log = logging.getLogger("aft_cloudburst")
 
@@ -58,7 +42,13 @@ class _Part:
     """The work of one function for one call."""
 
     def __init__(
-        self, sidecar: Sidecar, copies: Copies, link: Link, invocation: Invocation, triggers: List[Any]
+        self,
+        sidecar: Sidecar,
+        copies: Copies,
+        link: Link,
+        committer: Committer,
+        invocation: Invocation,
+        triggers: List[Any],
     ) -> None:
         self.invocation = invocation
         self.name: str = invocation.schedule.target_function
@@ -73,6 +63,11 @@ class _Part:
         before = joined([Handover.of(trigger) for trigger in triggers])
         if before.tokens and time.time() > before.summary.handed_over_at + sidecar.idle_s:
             before = before._replace(summary=before.summary._replace(has_queued_long=True))
+        shape = invocation.context.shape
+        self.is_first: bool = triggers[0].source == BEGIN and self.name not in shape.later_sources
+        # Branches prefer the versions from the start of their try, so each must know what is missing.
+        if self.is_first and shape.has_branches:
+            before = before._replace(after=[*before.after, *committer.markers()])
         self.before = before
         self.followers = _followers(invocation)
         self.transaction = Transaction(
@@ -83,6 +78,7 @@ class _Part:
             is_last=not self.followers,
             function=self.name,
             link=link,
+            earlier=CommitsInProgress(committer, link, before.after),
         )
         self.transaction.placed_at = invocation.schedule.start_time
         #: Why the function does not run, or has failed.
@@ -121,18 +117,7 @@ class _Part:
         """End the attempt after an error."""
         self.transaction.end("abort")
         self.invocation = self.invocation._replace(context=self.transaction.context)
-        # Behind a shorter queue, the call may well end within its lifetime.
-        if isinstance(error, Expired) and self.before.summary.has_queued_long:
-            error = TemporaryError(f"after a long wait for an executor, {error}", EXPIRED_IN_QUEUE)
-        text = f"{self.name}: {describe(error)}"[:_ERROR_CHARACTERS_MAX]
-        if isinstance(error, AlreadyCommitted):
-            result = None if error.result is None else encode(error.result)
-            self.failure = Handover(COMMITTED, [encode(error.token)], text=result)
-        elif isinstance(error, TemporaryError):
-            self.failure = Handover(RETRY, text=text, summary=self.transaction.summary(error))
-        else:
-            log_failure(self.invocation.label, self.name, error)
-            self.failure = Handover(FAILED, text=text, summary=self.transaction.summary())
+        self.failure = failure_of(self.invocation, self.transaction.summary(), error)
 
 
 class DagCalls:
@@ -144,7 +129,7 @@ class DagCalls:
         sidecar: Sidecar,
         copies: Copies,
         functions: Functions,
-        sink: Sink,
+        committer: Committer,
         answers: Answers,
         waiting: Waiting,
         recalls: Recalls,
@@ -153,7 +138,9 @@ class DagCalls:
         self._cloudburst = cloudburst
         self._sidecar, self._copies = sidecar, copies
         self._functions = functions
-        self._sink = sink
+        self._committer = committer
+        self._commits = Commits(sidecar, answers, committer)
+        self._sink = Sink(cloudburst, sidecar, answers)
         self._answers = answers
         self._waiting = waiting
         #: Cloudburst's own sockets block at 1,000 unsent messages. An executor could then wait
@@ -183,8 +170,7 @@ class DagCalls:
             self.batches.follow(schedules)
         contexts = [_context_of(schedule) for schedule in schedules]
         invocations = [
-            Invocation(schedule, context, self._pushers, schedulers)
-            for schedule, context in zip(schedules, contexts)
+            Invocation(schedule, context, schedulers) for schedule, context in zip(schedules, contexts)
         ]
         work = _Work(function, library, runtimes)
         if any(context.shape.conditional for context in contexts):
@@ -208,7 +194,7 @@ class DagCalls:
 
         Cloudburst would write an error into the future, although another branch may still commit.
         """
-        invocation = Invocation(schedule, _context_of(schedule), self._pushers, schedulers)
+        invocation = Invocation(schedule, _context_of(schedule), schedulers)
         # A conditional function comes here for each trigger, and may be pinned again between two.
         choice = self._choices.setdefault(_name_of(invocation), Choice(invocation))
         if choice.is_made:
@@ -275,7 +261,7 @@ class DagCalls:
         try:
             if part.failure is None:
                 result = Handover.of(part.triggers[-1]).text or ""
-                self._sink.commit(invocation, part.transaction, decode(result))
+                self._sink.commit(self._commits, invocation, part.transaction, decode(result))
         except Exception as error:
             part.fail(error)
         if part.failure is not None:
@@ -308,9 +294,11 @@ class DagCalls:
 
     def _enter(self, invocation: Invocation, triggers: List[Any]) -> _Part:
         """Join the branches before a function. The first source may have to begin the transaction."""
-        part = _Part(self._sidecar, self._copies, self._answers.link, invocation, triggers)
+        part = _Part(
+            self._sidecar, self._copies, self._answers.link, self._committer, invocation, triggers
+        )
         context = invocation.context
-        is_first = part.triggers[0].source == BEGIN and part.name not in context.shape.later_sources
+        is_first = part.is_first
         shared = Handover()
         try:
             if is_first and context.refusal:
@@ -363,7 +351,7 @@ class DagCalls:
         if not part.followers:
             if isinstance(result, set):
                 self._sink.join_stored_set(invocation, part.transaction, result)
-            self._sink.commit(invocation, part.transaction, dump(result))
+            self._sink.commit(self._commits, invocation, part.transaction, dump(result))
             runtimes.setdefault(schedule.dag.name, []).append(time.time() - schedule.start_time)
             return
         is_sink = part.name in invocation.context.shape.earlier_sinks
@@ -393,7 +381,6 @@ class DagCalls:
             else:
                 self._sink.conclude(invocation, failure)
         except Exception:
-            # An example is a response address that ZeroMQ refuses.
             _log.exception("%s cannot send its answer", invocation.label)
 
     def _send(
@@ -406,7 +393,7 @@ class DagCalls:
             endpoint = self._cloudburst.utils.get_dag_trigger_address(
                 invocation.schedule.locations[target]
             )
-            invocation.pushers.get(endpoint).send(trigger.SerializeToString())
+            self._pushers.get(endpoint).send(trigger.SerializeToString())
 
 
 def _begin(transaction: Transaction) -> Handover:

@@ -30,7 +30,11 @@ class _Code(NamedTuple):
 class RegisteredCode:
     """Gives each single call the code of its function's last registration."""
 
-    def __init__(self, retrieve: Callable[[str, Any, Any], Any], store: Store) -> None:
+    def __init__(
+        self, retrieve: Callable[[str, Any, Any], Any], store: Store, is_committed: bool
+    ) -> None:
+        #: Whether a registration is a commit, and not a direct write to Anna.
+        self._is_committed = is_committed
         self._retrieve = retrieve
         self._store = store
         self._loaded: Dict[str, _Code] = {}
@@ -53,8 +57,8 @@ class RegisteredCode:
         versions = []
 
         def get(key: str, **_: Any) -> Dict[str, Any]:
-            # On aft-support, a registration is a commit, which gossip may not have brought yet.
-            entry = self._store.sidecar.get([key], is_fresh=True)[0]
+            # Gossip may not have brought a commit yet. But a fresh read waits for all commits in flight.
+            entry = self._store.sidecar.get([key], is_fresh=self._is_committed)[0]
             versions.append((entry.timestamp_ns, hashlib.sha256(entry.value).digest()))
             # Known code is not decoded again, so a registered class keeps its instance.
             is_known = known is not None and known.version == versions[-1]

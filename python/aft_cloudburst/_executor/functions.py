@@ -2,7 +2,7 @@
 
 import logging
 import uuid
-from typing import Any, Iterable, List, Optional, Sequence, Set
+from typing import Any, Callable, Iterable, List, Optional, Sequence, Set
 
 from .._protocol.errors import MissingReferences, Refused
 from .._transaction.transaction import Transaction
@@ -23,10 +23,13 @@ _log = logging.getLogger("aft_cloudburst")
 class Functions:
     """The functions of users on one executor."""
 
-    def __init__(self, cloudburst: Cloudburst, store: Store) -> None:
+    def __init__(self, cloudburst: Cloudburst, store: Store, before_code: Callable[[], None]) -> None:
+        #: Called before any code of users, which may crash the process. That includes unpickling.
+        self._before_code = before_code
         self._cloudburst = cloudburst
         self._store = store
-        self._code = RegisteredCode(naming_causes(cloudburst.executor_utils.retrieve_function), store)
+        retrieve = naming_causes(cloudburst.executor_utils.retrieve_function)
+        self._code = RegisteredCode(retrieve, store, is_committed=cloudburst.variant == AFT_SUPPORT)
         self.references = References(store, cloudburst.serializer)
         #: The arguments that aft-support demands after those of master.
         self._tags = [store.start()] if cloudburst.variant == AFT_SUPPORT else []
@@ -35,6 +38,7 @@ class Functions:
 
     def find(self, name: str, registration: str, library: Any) -> Any:
         """Give the function of a single call, or ``None``. Does not wait for a sidecar."""
+        self._before_code()
         self._tag(library)
         return self._code.find(name, registration, library)
 
@@ -44,7 +48,8 @@ class Functions:
         return self.find(name, uuid.uuid4().hex, library)
 
     def load(self, arguments: Iterable[Any]) -> List[Any]:
-        """Decode arguments."""
+        """Decode the arguments of a run."""
+        self._before_code()
         return [self._cloudburst.serializer.load(argument) for argument in arguments]
 
     def run(

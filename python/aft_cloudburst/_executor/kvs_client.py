@@ -25,6 +25,7 @@ from .._protocol.backoff import retry
 from .._protocol.errors import MissingReferences, Refused, TemporaryError, as_plain_errors
 from .._protocol.future_keys import is_generated
 from .._protocol.lattices import HIDDEN_SET, is_set
+from .._protocol.try_summary import digest_of
 from .._sidecar.requests import Sidecar, has_value
 from .._transaction.sets.members import merge_lattice
 from .._transaction.transaction import Transaction
@@ -81,8 +82,8 @@ class Store:
         self._outside = outside
         #: Called with the session token of each put that a function makes outside of its transaction.
         self.on_commit: Callable[[bytes], None] = lambda _: None
-        #: Gives the session tokens that such a put must follow.
-        self.session: Callable[[], Sequence[str]] = tuple
+        #: Gives the session tokens that such a put must follow, for the digest of its key.
+        self.session: Callable[[Sequence[int]], Sequence[str]] = lambda _: ()
         #: Whether a polled key is the future of a call that can end.
         self.is_coming: Callable[[str], bool] = lambda _: False
         #: Called from time to time while a function waits for another one.
@@ -297,6 +298,7 @@ class Store:
         if not outside:
             return transaction.get(keys, known)
         found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
+        transaction.follow_commits(outside)
         versions = [known.get(key, 0) for key in outside]
         is_fresh = run.polling.is_eager(outside)
         entries = retry(
@@ -345,7 +347,9 @@ class Store:
             retry(lambda: merge_lattice(self.sidecar, key, lattice), self.deadline_s)
             return b""
         value = lattice.reveal()
-        token: bytes = retry(lambda: self.sidecar.put(key, value, self.session()), self.deadline_s).token
+        digests = [digest_of(key)]
+        response = retry(lambda: self.sidecar.put(key, value, self.session(digests)), self.deadline_s)
+        token: bytes = response.token
         self.on_commit(token)
         return token
 

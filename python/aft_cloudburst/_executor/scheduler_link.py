@@ -5,7 +5,7 @@ import os
 import threading
 import time
 import uuid
-from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
+from typing import Any, Dict, Iterable, List, Sequence, Set
 
 import zmq
 
@@ -33,6 +33,8 @@ class _Sockets:
         self._for_retries: Dict[str, Any] = {}
         self._name = uuid.uuid4().hex
         self._count = 0
+        #: The decisions of each scheduler on the open questions. Any thread may receive them.
+        self._decided: Dict[bytes, Dict[str, bytes]] = {}
         # A function may start threads that share its library.
         self.lock = threading.RLock()
 
@@ -52,29 +54,44 @@ class _Sockets:
                 self._for_retries[scheduler] = control.connect(self._context, scheduler, sndhwm=0)
             control.send(self._for_retries[scheduler], *frames)
 
-    def begin(self, kind: bytes, *more: bytes) -> bytes:
+    def begin(self, kind: bytes, *more: bytes, name: bytes = b"") -> bytes:
         """Send a question to all schedulers, and return its name for `decisions`."""
         with self.lock:
             if self.silent:
                 self.silent = {
                     ip for ip in self.silent if not list(control.receive(self.by_scheduler[ip]))
                 }
-            name = self.next_name()
+            name = name or self.next_name()
+            self._decided[name] = {}
             self.tell(kind, name, *more)
             return name
 
     def decisions(self, name: bytes) -> Set[bytes]:
-        until = time.monotonic() + _ANSWER_S
-        decisions: Set[bytes] = set()
         with self.lock:
+            until = time.monotonic() + _ANSWER_S
             for ip in self.by_scheduler.keys() - self.silent:
-                decision = _decision(self.by_scheduler[ip], name, until)
-                if decision is None:
+                if not self._await_decision(ip, name, until):
                     self.silent.add(ip)
                     _log.warning(_SILENT, ip, control.PORT)
-                else:
-                    decisions.add(decision)
-        return decisions
+            return set(self._decided.pop(name).values())
+
+    def forget(self, name: bytes) -> None:
+        with self.lock:
+            self._decided.pop(name, None)
+
+    def _await_decision(self, ip: str, name: bytes, until: float) -> bool:
+        """Receive until a scheduler has answered a question. Gives ``False`` after ``until``."""
+        socket = self.by_scheduler[ip]
+        while ip not in self._decided[name]:
+            # A poll would cost more than the receipt.
+            socket.setsockopt(zmq.RCVTIMEO, max(0, round((until - time.monotonic()) * 1000)))
+            try:
+                frames = socket.recv_multipart()
+            except zmq.Again:
+                return False
+            if frames[1] in self._decided:
+                self._decided[frames[1]][ip] = frames[2]
+        return True
 
     def ask(self, kind: bytes, *more: bytes) -> Set[bytes]:
         with self.lock:
@@ -85,7 +102,7 @@ class Link(BranchLink):
     """How the calls of an executor reach the schedulers. The forked child of a function may use it."""
 
     def __init__(self, schedulers: Sequence[str], location: str) -> None:
-        self._schedulers = schedulers
+        self.schedulers = schedulers
         self._location = location.encode()
         self._by_pid = {os.getpid(): _Sockets(schedulers, zmq.Context.instance())}
 
@@ -94,7 +111,7 @@ class Link(BranchLink):
         pid = os.getpid()
         if pid not in self._by_pid:
             # The threads of the parent's context do not exist in a child.
-            self._by_pid.setdefault(pid, _Sockets(self._schedulers, zmq.Context()))
+            self._by_pid.setdefault(pid, _Sockets(self.schedulers, zmq.Context()))
         return self._by_pid[pid]
 
     def tell_commit(self, token: bytes) -> None:
@@ -102,9 +119,9 @@ class Link(BranchLink):
         if token:
             self._sockets.ask(control.COMMITTED, token)
 
-    def announce(self, intent: control.Intent) -> bytes:
-        """Say that a commit begins, and return its name. `tell_outcome` must follow."""
-        return self._sockets.begin(control.COMMITTING, control.pack(intent))
+    def announce(self, intent: bytes, name: bytes = b"") -> bytes:
+        """Send a packed `Intent`, and return its name. `tell_outcome` must follow."""
+        return self._sockets.begin(control.COMMITTING, intent, name=name)
 
     def wait_until_noted(self, name: bytes) -> Set[bytes]:
         """Return the decisions of all schedulers that answer an announcement."""
@@ -112,15 +129,17 @@ class Link(BranchLink):
 
     def tell_outcome(self, name: bytes, token: bytes, ended_try: str = "") -> None:
         """Send the session token of an announced commit, or an empty one after a failure."""
-        self._sockets.tell(control.COMMITTED, name, token, ended_try.encode())
+        sockets = self._sockets
+        sockets.tell(control.COMMITTED, name, token, ended_try.encode())
+        sockets.forget(name)
 
     def is_silent(self, scheduler: str) -> bool:
         """Whether a scheduler has missed its last answer."""
         return scheduler in self._sockets.silent
 
-    def ask_for_session(self) -> List[str]:
-        """Give the session tokens of all calls that have answered."""
-        decisions = self._sockets.ask(control.WANTS_SESSION)
+    def ask_for_session(self, digests: Iterable[int]) -> List[str]:
+        """Give the session tokens of all calls that have answered, and have written these keys."""
+        decisions = self._sockets.ask(control.WANTS_SESSION, control.pack(list(digests)))
         # Without an answer, only the store's log has these commits.
         return united(b" ".join(decisions).decode().split()) if decisions else [UNTOLD]
 
@@ -192,16 +211,3 @@ class Link(BranchLink):
             return socket is not None and control.send(
                 socket, kind, sockets.next_name(), key.encode(), value
             )
-
-
-def _decision(socket: Any, name: bytes, until: float) -> Optional[bytes]:
-    """Wait for the answer to the question with this name. Gives ``None`` after ``until``."""
-    while True:
-        # A poll would cost more than the receipt.
-        socket.setsockopt(zmq.RCVTIMEO, max(0, round((until - time.monotonic()) * 1000)))
-        try:
-            frames: List[bytes] = socket.recv_multipart()
-        except zmq.Again:
-            return None
-        if frames[1] == name:
-            return frames[2]

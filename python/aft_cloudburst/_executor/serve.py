@@ -2,14 +2,16 @@
 
 import signal
 from argparse import Namespace
-from typing import Any
+from typing import Any, Sequence
 
 from .._sidecar.read_cache import Copies
 from .._upstream import patches
 from .._upstream.compat import repair_empty_receives, sparing_empty_inboxes
 from .._upstream.patches import by
 from .._upstream.variants import Cloudburst
-from .commit import Answers
+from .answers import Answers
+from .committer import Committer
+from .committer_process import CommitterProcess
 from .dag_calls import DagCalls
 from .functions import Functions
 from .heartbeat import Watcher
@@ -20,7 +22,6 @@ from .recalls import Recalls
 from .reference_waits import Waiting
 from .scheduler_link import Link
 from .single_calls import SingleCalls
-from .sink import Sink
 
 #: How long an executor may take to end after the deletion of its DAG.
 _EXIT_S = 3
@@ -33,6 +34,13 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     thread = int(conf["executor"]["thread_id"])
     location = f"{conf['ip']}:{thread}"
     sidecar = store.sidecar
+
+    def serve_commits(lifeline: Any, channels: Sequence[Any]) -> None:
+        own_link = Link(schedulers, location)
+        CommitterProcess(cloudburst, sidecar, own_link, store.deadline_s, lifeline).serve(channels)
+
+    # This forks, so it comes before all threads and sockets.
+    committer = Committer(sidecar, serve_commits)
     link = Link(schedulers, location)
     recalls = Recalls()
     watcher = Watcher(sidecar.another(), store, schedulers, location, recalls)
@@ -47,13 +55,14 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     store.on_wait = link.tell_blocked
     store.session = link.ask_for_session
     store.is_coming = link.is_polled_future_coming
-    functions = Functions(cloudburst, store)
-    answers = Answers(cloudburst, sidecar, link, store.deadline_s)
+    functions = Functions(cloudburst, store, committer.wait_until_started)
+    answers = Answers(cloudburst, sidecar, link, store.deadline_s, committer.answer)
     waiting = Waiting(sidecar.another(), Link(schedulers, location), store.deadline_s)
     copies = Copies(sidecar, options.ipc_dir)
-    singles = SingleCalls(cloudburst, store, copies, functions, answers, waiting, recalls, conf["ip"])
-    sink = Sink(cloudburst, store, answers)
-    dags = DagCalls(cloudburst, sidecar, copies, functions, sink, answers, waiting, recalls)
+    singles = SingleCalls(
+        cloudburst, sidecar, copies, functions, committer, answers, waiting, recalls, conf["ip"]
+    )
+    dags = DagCalls(cloudburst, sidecar, copies, functions, committer, answers, waiting, recalls)
     patches.apply(
         patches.EXECUTOR,
         {
@@ -75,6 +84,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     try:
         cloudburst.server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)
     except SystemExit as end:
+        committer.close()
         # ZeroMQ waits for ever with a message to a missing peer. Meanwhile, the calls of this executor
         # would keep their keys. The status 1 must stay, since it keeps the start script from a restart.
         if not end.code:

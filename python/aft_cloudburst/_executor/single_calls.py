@@ -18,16 +18,75 @@ from .._protocol.errors import (
 )
 from .._protocol.future_keys import is_generated
 from .._protocol.retry_policy import label_of
+from .._protocol.try_summary import TrySummary
 from .._sidecar.read_cache import Copies
+from .._sidecar.requests import Sidecar
 from .._transaction.transaction import Transaction
 from .._upstream.variants import Cloudburst
-from .commit import Answers
+from .answers import Answer, Answers
+from .commit import Commits, Origin
+from .committer import Committer
+from .earlier_commits import CommitsInProgress
 from .functions import FUNCTION_ERRORS, Functions, describe, log_failure
-from .kvs_client import Store
 from .recalls import Recalls
 from .reference_waits import Wait, Waiting
 
 _log = logging.getLogger("aft_cloudburst")
+
+
+class SingleEnds:
+    """Ends the tries that have not committed, in the executor or in its committer."""
+
+    def __init__(self, cloudburst: Cloudburst, answers: Answers) -> None:
+        self._messages = cloudburst.messages
+        self._answers = answers
+
+    def conclude(
+        self, origin: Origin, context: CallContext, summary: TrySummary, error: BaseException
+    ) -> None:
+        """Do what the error of a function or of its commit calls for."""
+        call = self._messages.FunctionCall.FromString(origin.message)
+        label = _label(call, context)
+        failed = context.with_orphaned(summary.merged_members)
+        if isinstance(error, Recalled):
+            self._answers.link.tell_returned(context)
+        elif isinstance(error, AlreadyCommitted):
+            _log.warning("%s finds that an earlier one has taken effect", label)
+            self._answers.tell_replay(error.token)
+            self._answers.tell_end(context)
+        elif isinstance(error, Abandoned):
+            _log.warning("%s gives no answer: %s", label, error)
+        elif isinstance(error, TemporaryError):
+            self._retry(call, origin, failed, summary._replace(causes=error.causes), str(error))
+        else:
+            log_failure(label, call.name, error)
+            self.fail(call, failed, describe(error))
+
+    def fail(self, call: Any, context: CallContext, text: str, code: Optional[int] = None) -> None:
+        """Answer a call with an error."""
+        _log.error("%s has failed, and the caller gets an error: %s", _label(call, context), text)
+        error = self._answers.error(context, text, code)
+        if error is not None:
+            # A try in doubt may have written its result.
+            self._answers.put(context, call.response_key, error, replaces=not context.retry.is_in_doubt)
+            self._answers.tell_end(context)
+
+    def _retry(
+        self, call: Any, origin: Origin, failed: CallContext, summary: TrySummary, why: str
+    ) -> None:
+        """Hand the call back to its scheduler, or to its executor if the scheduler lacks the adapter."""
+        label = _label(call, failed)
+        try:
+            context = self._answers.next_try(failed, summary, label, why)
+        except Refused as last:
+            self.fail(call, failed, str(last))
+            return
+        if context.ids.scheduler:
+            self._answers.link.ask_for_retry(RETRY_FUNCTION, context, origin.message)
+            return
+        time.sleep(context.retry.pause_s)
+        message = origin.message + Note(context).encode()
+        self._answers.send(Answer(failed.ids.try_name, call.response_key, origin.endpoint, message))
 
 
 class SingleCalls:
@@ -36,9 +95,10 @@ class SingleCalls:
     def __init__(
         self,
         cloudburst: Cloudburst,
-        store: Store,
+        sidecar: Sidecar,
         copies: Copies,
         functions: Functions,
+        committer: Committer,
         answers: Answers,
         waiting: Waiting,
         recalls: Recalls,
@@ -46,71 +106,69 @@ class SingleCalls:
     ) -> None:
         self._recalls = recalls
         self._cloudburst = cloudburst
-        self._store, self._copies = store, copies
+        self._sidecar, self._copies = sidecar, copies
         self._functions = functions
+        self._committer = committer
+        self._commits = Commits(sidecar, answers, committer)
+        self._ends = SingleEnds(cloudburst, answers)
         self._answers = answers
         self._waiting = waiting
         self._ip = ip
+        #: The port on which these calls arrive, once the first one has.
+        self._endpoint = ""
         #: The calls that wait for references, by their names.
         self._waits: Dict[str, Wait] = {}
 
     def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, _pinned: Any) -> None:
         """Replace Cloudburst's ``exec_function``."""
-        message = socket.recv()
-        call = self._cloudburst.messages.FunctionCall.FromString(message)
-        context, after = Note.of(message)
-        waited = self._waits.pop(_name_of(call, context), None)
-        next_try: Optional[CallContext] = context
-        while next_try is not None:
-            next_try = self._run(socket, call, Note(next_try, after), waited, library)
-
-    def _run(
-        self, socket: Any, call: Any, note: Note, waited: Optional[Wait], library: Any
-    ) -> Optional[CallContext]:
-        """Run one try. Returns the next one if it must run here."""
+        if not self._endpoint:
+            port = socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2]
+            self._endpoint = f"tcp://{self._ip}:{port}"
+        origin = Origin(socket.recv(), self._endpoint)
+        context, after = Note.of(origin.message)
         link = self._answers.link
-        before = Handover(after=note.after)
-        transaction = Transaction(self._store.sidecar, note.context, before, self._copies, link=link)
+        transaction = Transaction(
+            self._sidecar,
+            context,
+            Handover(after=after),
+            self._copies,
+            link=link,
+            earlier=CommitsInProgress(self._committer, link, after),
+        )
         try:
-            if waited is None:
-                self._recalls.check_first(note.context.ids.try_name)
-            else:
-                self._answers.resume(note.context)
-                transaction.catch_up()
-            try:
-                self._answers.run_watched(transaction.context, self._try, call, transaction, library)
-            except MissingReferences as missing:
-                transaction.end("abort")
-                self._answers.suspend(transaction, missing.keys)
-                self._wait(socket, call, Note(transaction.context, note.after), missing, waited)
-        except Recalled:
-            link.tell_returned(note.context)
-        except AlreadyCommitted as replay:
-            _log.warning("%s finds that an earlier one has taken effect", _label(call, note.context))
-            self._answers.tell_replay(replay.token)
-            transaction.end("abort")
-            self._answers.tell_end(note.context)
-        except Abandoned as error:
-            _log.warning("%s gives no answer: %s", _label(call, note.context), error)
-            transaction.end("abort")
-        except TemporaryError as error:
-            transaction.end("abort")
-            return self._retry(call, transaction, error)
+            self._run(origin, transaction, library)
         except FUNCTION_ERRORS as error:
             transaction.end("abort")
-            log_failure(_label(call, note.context), call.name, error)
-            failed = transaction.context.with_orphaned(transaction.summary().merged_members)
-            self._fail(call, failed, describe(error))
-        return None
+            self._ends.conclude(origin, context, transaction.summary(), error)
 
-    def _try(self, call: Any, transaction: Transaction, library: Any) -> None:
+    def _run(self, origin: Origin, transaction: Transaction, library: Any) -> None:
+        call = self._cloudburst.messages.FunctionCall.FromString(origin.message)
+        context = transaction.context
+        name = _name_of(call, context)
+        waited = self._waits.pop(name, None)
+        if waited is None:
+            self._recalls.check_first(context.ids.try_name)
+        else:
+            self._answers.resume(context)
+            transaction.catch_up()
+        try:
+            self._answers.run_watched(context, self._try, call, origin, transaction, library)
+        except MissingReferences as missing:
+            transaction.end("abort")
+            self._answers.suspend(transaction, missing.keys)
+            # The call comes to this executor again when its references have values.
+            wait = Wait(missing.keys, origin.endpoint, [origin.message])
+            self._waiting.add(wait, waited)
+            self._waits[name] = wait
+
+    def _try(self, call: Any, origin: Origin, transaction: Transaction, library: Any) -> None:
         messages = self._cloudburst.messages
         if call.consistency != messages.NORMAL:
             raise Refused("transactions replace causal consistency; use the consistency NORMAL")
         function = self._functions.find(call.name, transaction.context.ids.registration, library)
         if function is None:
             why = f"no function has the name {call.name}"
-            self._fail(call, transaction.context, why, messages.FUNC_NOT_FOUND)
+            self._ends.fail(call, transaction.context, why, messages.FUNC_NOT_FOUND)
             return
         if transaction.context.ids.transaction_id:
             transaction.open()
@@ -118,41 +176,7 @@ class SingleCalls:
         result = self._functions.run(call.name, function, transaction, arguments, library)
         key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
         transaction.check_members()
-        self._answers.commit_future(transaction, key, dumped, is_generated(key))
-
-    def _wait(
-        self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]
-    ) -> None:
-        """Suspend a call. It comes to ``socket`` again when its references have values."""
-        port = socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2]
-        wait = Wait(missing.keys, f"tcp://{self._ip}:{port}", [call.SerializeToString() + note.encode()])
-        self._waiting.add(wait, waited)
-        self._waits[_name_of(call, note.context)] = wait
-
-    def _retry(
-        self, call: Any, transaction: Transaction, error: TemporaryError
-    ) -> Optional[CallContext]:
-        """Hand the call back to the scheduler. Returns the next try if it must run here."""
-        summary = transaction.summary(error)
-        failed = transaction.context.with_orphaned(summary.merged_members)
-        try:
-            context = self._answers.next_try(failed, summary, _label(call, failed), str(error))
-        except Refused as last:
-            self._fail(call, failed, str(last))
-            return None
-        if context.ids.scheduler:
-            self._answers.link.ask_for_retry(RETRY_FUNCTION, context, call.SerializeToString())
-            return None
-        time.sleep(context.retry.pause_s)
-        return context
-
-    def _fail(self, call: Any, context: CallContext, text: str, code: Optional[int] = None) -> None:
-        _log.error("%s has failed, and the caller gets an error: %s", _label(call, context), text)
-        error = self._answers.error(context, text, code)
-        if error is not None:
-            # A try in doubt may have written its result.
-            self._answers.put(context, call.response_key, error, replaces=not context.retry.is_in_doubt)
-            self._answers.tell_end(context)
+        self._commits.end_with_future(transaction, key, dumped, is_generated(key), origin)
 
 
 def _name_of(call: Any, context: CallContext) -> str:

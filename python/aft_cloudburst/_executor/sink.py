@@ -3,24 +3,28 @@
 Each failure travels to the last sink. So one executor decides, after the whole try has ended.
 """
 
+import copy
 import logging
 from typing import Any, NamedTuple, Sequence, Set
 
 from .._protocol import wire
-from .._protocol.call_context import COMMITTED, RETRY, SKIPPED, CallContext, Handover
+from .._protocol.call_context import COMMITTED, FAILED, RETRY, SKIPPED, CallContext, Handover
 from .._protocol.control import RETRY_DAG
-from .._protocol.errors import Abandoned, Refused, TemporaryError
+from .._protocol.errors import Abandoned, AlreadyCommitted, Expired, Refused, TemporaryError
 from .._protocol.retry_policy import GaveUp, label_of
-from .._protocol.session_tokens import decode
-from .._protocol.try_summary import CONFLICT, RECALLED, TrySummary
-from .._sidecar.requests import ID_REUSED, has_value
+from .._protocol.session_tokens import decode, encode
+from .._protocol.try_summary import CONFLICT, EXPIRED_IN_QUEUE, RECALLED, TrySummary
+from .._sidecar.requests import ID_REUSED, Sidecar, has_value
 from .._transaction.sets.members import members_in
 from .._transaction.transaction import Transaction, large_result
 from .._upstream.anna_failover import FILL_LIST
 from .._upstream.variants import Cloudburst
-from .commit import Answers
-from .kvs_client import Store
+from .answers import Answer, Answers
+from .commit import Commits, Details, Origin
+from .functions import describe, log_failure
 
+#: Each function passes the text of an error on, so the text has a limit.
+_ERROR_CHARACTERS_MAX = 10_000
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -29,7 +33,6 @@ class Invocation(NamedTuple):
 
     schedule: Any
     context: CallContext
-    pushers: Any
     schedulers: Sequence[str]
 
     @property
@@ -65,18 +68,38 @@ class Invocation(NamedTuple):
             return self.context.retry.is_in_doubt or bool(self.context.refusal)
         return self.context.retry.is_in_doubt and not self.has_chosen_key
 
-    def respond(self, result: bytes) -> None:
-        """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
+    def answer(self, endpoint: str, message: bytes) -> Answer:
+        """Make the message that ends this try."""
+        return Answer(self.context.ids.try_name, self.call_id, endpoint, message)
+
+    def response(self, result: bytes) -> Answer:
+        """Make a direct response. It names the call in a field that Cloudburst's own client skips."""
         note = wire.Note(text=self.call_id).SerializeToString()
-        self.pushers.get(self.schedule.response_address).send(result + note)
+        return self.answer(self.schedule.response_address, result + note)
+
+
+def failure_of(invocation: Invocation, summary: TrySummary, error: BaseException) -> Handover:
+    """Say what the error of a function or of its commit means for the try."""
+    name = invocation.schedule.target_function
+    # Behind a shorter queue, the call may well end within its lifetime.
+    if isinstance(error, Expired) and summary.has_queued_long:
+        error = TemporaryError(f"after a long wait for an executor, {error}", EXPIRED_IN_QUEUE)
+    text = f"{name}: {describe(error)}"[:_ERROR_CHARACTERS_MAX]
+    if isinstance(error, AlreadyCommitted):
+        result = None if error.result is None else encode(error.result)
+        return Handover(COMMITTED, [encode(error.token)], text=result)
+    if isinstance(error, TemporaryError):
+        return Handover(RETRY, text=text, summary=summary._replace(causes=error.causes))
+    log_failure(invocation.label, name, error)
+    return Handover(FAILED, text=text, summary=summary)
 
 
 class Sink:
-    """The last sinks of DAGs on one executor."""
+    """The last sinks of DAGs on one executor, or in its committer."""
 
-    def __init__(self, cloudburst: Cloudburst, store: Store, answers: Answers) -> None:
+    def __init__(self, cloudburst: Cloudburst, sidecar: Sidecar, answers: Answers) -> None:
         self._cloudburst = cloudburst
-        self._store = store
+        self._sidecar = sidecar
         self._answers = answers
 
     def join_stored_set(
@@ -84,15 +107,16 @@ class Sink:
     ) -> None:
         """Add a result to the set under the output key, if there is one. A put would hide that set."""
         key = invocation.output_key
-        if invocation.has_chosen_key and (
-            key in transaction.sets.buffered or self._has_set(key, transaction.after)
-        ):
+        if not invocation.has_chosen_key:
+            return
+        transaction.follow_commits([key])
+        if key in transaction.sets.buffered or self._has_set(key, transaction.after):
             transaction.has_result_in_set = True
             if result:
                 transaction.sets.put(key, self._cloudburst.serializer.dump_lattice(result).reveal())
 
     def _has_set(self, key: str, after: Sequence[str] = ()) -> bool:
-        sidecar = self._store.sidecar
+        sidecar = self._sidecar
         (entry,) = sidecar.get([key], after)
         if has_value(entry):
             return bool(members_in(entry))
@@ -106,28 +130,30 @@ class Sink:
         except (TemporaryError, Refused):
             return False
 
-    def commit(self, invocation: Invocation, transaction: Transaction, result: bytes) -> None:
-        """Commit the call, and answer it."""
+    def commit(
+        self, commits: Commits, invocation: Invocation, transaction: Transaction, result: bytes
+    ) -> None:
+        """Let the committer commit the call, and answer it."""
+        transaction.check_members()
+        origin = Origin(invocation.schedule.SerializeToString())
         try:
-            self._commit(invocation, transaction, result)
+            if invocation.has_future:
+                key = invocation.output_key
+                commits.end_with_future(transaction, key, result, key == invocation.call_id, origin)
+            else:
+                commits.end_with_message(transaction, result, self._answer(invocation, result), origin)
         except Abandoned as error:
             _log.warning("%s gives no answer: %s", invocation.label, error)
             transaction.end("abort")
 
-    def _commit(self, invocation: Invocation, transaction: Transaction, result: bytes) -> None:
-        transaction.check_members()
-        if invocation.has_future:
-            key = invocation.output_key
-            is_new = key == invocation.call_id
-            self._answers.commit_future(transaction, key, result, is_new)
-        elif transaction.has_written or invocation.context.ids.transaction_id:
-            self._answers.commit_for_message(transaction, result, lambda: self._send(invocation, result))
+    def conclude_commit(self, details: Details, schedulers: Sequence[str], error: Exception) -> None:
+        """In the committer: end a try whose commit has failed."""
+        schedule = self._cloudburst.messages.DagSchedule.FromString(details.origin.message)
+        invocation = Invocation(schedule, details.context, schedulers)
+        if isinstance(error, Abandoned):
+            _log.warning("%s gives no answer: %s", invocation.label, error)
         else:
-            transaction.merge_members()
-            # The reads were atomic when they were made, so the caller need not wait.
-            self._send(invocation, result)
-            transaction.end("commit")
-            self._answers.tell_end(invocation.context)
+            self.conclude(invocation, failure_of(invocation, details.summary, error))
 
     def conclude(self, invocation: Invocation, handover: Handover) -> None:
         """End a try that has not committed."""
@@ -137,7 +163,6 @@ class Sink:
         try:
             if handover.state == COMMITTED:
                 self._replay(invocation, handover)
-                self._answers.tell_end(invocation.context)
             elif handover.state == RETRY and list(handover.summary.causes) == [RECALLED]:
                 self._answers.link.tell_returned(invocation.context)
             elif handover.state == RETRY:
@@ -155,29 +180,22 @@ class Sink:
         except Refused as error:
             self._fail(invocation, str(error))
 
-    def _send(self, invocation: Invocation, result: bytes) -> None:
-        """Send a result to the continuation, or to a caller that waits for a message."""
-        try:
-            if invocation.schedule.continuation.name:
-                self._continue(invocation, result)
-            else:
-                invocation.respond(result)
-        except Exception:
-            # An example is a response address that ZeroMQ refuses.
-            _log.exception("%s cannot send its answer", invocation.label)
-
-    def _continue(self, invocation: Invocation, result: bytes) -> None:
-        continuation = invocation.schedule.continuation
+    def _answer(self, invocation: Invocation, result: bytes) -> Answer:
+        """Make the message for the continuation, or for a caller that waits for a direct response."""
+        if not invocation.schedule.continuation.name:
+            return invocation.response(result)
+        # A retry needs the schedule as it is.
+        continuation = copy.deepcopy(invocation.schedule.continuation)
         continuation.id, continuation.result = invocation.call_id, result
         if invocation.context.ids.fingerprint and not continuation.call.client_id:
             # A replay sends the continuation again, and that DAG must take effect once, too.
             continuation.call.client_id = invocation.context.ids.name
         scheduler = self._cloudburst.executor_utils.get_continuation_address(invocation.schedulers)
-        invocation.pushers.get(scheduler).send(continuation.SerializeToString())
+        return invocation.answer(scheduler, continuation.SerializeToString())
 
     def _replay(self, invocation: Invocation, handover: Handover) -> None:
         """Answer with the result of the try that has committed."""
-        sidecar, context = self._store.sidecar, invocation.context
+        sidecar, context = self._sidecar, invocation.context
         for token in handover.after:
             self._answers.tell_replay(decode(token))
         # Without a caller's id, the commit has written this very future. With one, a value under the
@@ -186,6 +204,7 @@ class Sink:
             not context.ids.fingerprint
             or sidecar.get([invocation.output_key], handover.after)[0].HasField("value")
         ):
+            self._answers.tell_end(context)
             return
         result = (
             large_result(sidecar, context, handover.after)
@@ -199,8 +218,9 @@ class Sink:
             raise Refused(f"the call has taken effect before, and its result {fate}")
         if invocation.has_future:
             self._answers.put(context, invocation.output_key, result)
+            self._answers.tell_end(context)
         else:
-            self._send(invocation, result)
+            self._answers.send(self._answer(invocation, result))
 
     def _retry(self, invocation: Invocation, why: str, summary: TrySummary) -> None:
         failed = invocation.context
@@ -232,10 +252,11 @@ class Sink:
         result = self._answers.error(invocation.context, why)
         if result is None:
             return
+        if invocation.schedule.response_address:
+            self._answers.send(invocation.response(result))
+            return
         try:
-            if invocation.schedule.response_address:
-                invocation.respond(result)
-            elif not self._would_hide_set(invocation):
+            if not self._would_hide_set(invocation):
                 may_have_result = invocation.may_have_result or ID_REUSED in why
                 self._answers.put(
                     invocation.context, invocation.output_key, result, replaces=not may_have_result

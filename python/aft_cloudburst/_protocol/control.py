@@ -16,7 +16,7 @@ PUT_OBJECT = "_aft.put_object"
 #: The response to a put has this text, and then the timestamp of the commit or an error.
 STORED_AT = "aft:"
 
-#: To a scheduler, with a name and an `Intent`: a caller may get an answer soon, so new calls wait.
+#: To a scheduler, with a name and an `Intent`: a caller may get an answer soon, from the sender.
 COMMITTING = b"committing"
 #: To a scheduler, with a name and a session token, which is empty after a failure. The name of a try
 #: may follow, in place of its `ENDED`.
@@ -42,7 +42,8 @@ BRANCH_STATUS = b"news"
 MERGING = b"merging"
 #: To a scheduler, with a name and that of a try. The decision has all `BranchStatus` of that try.
 WANTS_BRANCH_STATUS = b"wants news"
-#: To a scheduler, with a name. The decision has the session tokens of all calls that have answered.
+#: To a scheduler, with a name and digests. The decision has the session tokens of all calls that have
+#: answered and have written these keys.
 WANTS_SESSION = b"wants session"
 #: To a scheduler, with the name of a try and the references that it waits for. None: it goes on.
 SUSPENDED = b"aside"
@@ -77,13 +78,15 @@ class Intent(NamedTuple):
     try_name: str
     #: The transaction id of the commit. Empty if the caller gets an error.
     commit_id: str = ""
-    #: At update-atomic: the digests of the written keys, and the call's ticket if it has one.
+    #: The digests of the written keys, and the call's ticket if it has one.
     written: Sequence[int] = ()
     ticket: float = 0.0
     #: A direct response that the store will not have.
     response: Optional[str] = None
     #: If the sink merges sets before the commit: the digests on which that commit must not conflict.
     conflict_keys: Sequence[int] = ()
+    #: Whether the scheduler refuses the commit if another call must go first, as at update-atomic.
+    takes_turns: bool = True
 
 
 class Conflict(NamedTuple):

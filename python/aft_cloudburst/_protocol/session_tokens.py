@@ -1,9 +1,10 @@
 """The commits that a new call must read, as session tokens."""
 
 import binascii
+import functools
 import time
 from collections import OrderedDict
-from typing import Callable, Dict, Iterable, List, Tuple
+from typing import Callable, Dict, FrozenSet, Iterable, List, Tuple
 
 from . import wire
 
@@ -14,6 +15,10 @@ _KEPT_S = 10.0
 _TOKENS_MAX = 256
 #: In a list of tokens, this stands for commits that may be visible, and whose tokens are still missing.
 UNTOLD = "untold"
+#: In such a list, this begins a marker: the digests of the keys of one commit without a token.
+_MARKER = "writes:"
+#: A try with branches starts only when the commits in progress have ended, or are this old.
+HELD_S = 0.02
 
 
 def encode(data: bytes) -> str:
@@ -24,6 +29,23 @@ def encode(data: bytes) -> str:
 def decode(text: str) -> bytes:
     """Undo `encode`."""
     return binascii.a2b_base64(text)
+
+
+def marker_of(digests: Iterable[int]) -> str:
+    """Make the marker of a commit that writes the keys with these digests."""
+    return _MARKER + ",".join(map(str, digests))
+
+
+@functools.lru_cache(maxsize=64)
+def digests_in(token: str) -> FrozenSet[int]:
+    """Undo `marker_of`. Any other token has no digests."""
+    is_marker = token.startswith(_MARKER)
+    return frozenset(map(int, token[len(_MARKER) :].split(",") if is_marker else ()))
+
+
+def for_sidecar(tokens: Iterable[str]) -> List[bytes]:
+    """Decode the real session tokens of a list."""
+    return [decode(token) for token in tokens if token != UNTOLD and not token.startswith(_MARKER)]
 
 
 def united(tokens: Iterable[str]) -> List[str]:

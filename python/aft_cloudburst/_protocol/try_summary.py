@@ -102,6 +102,12 @@ def overlaps(branches: Sequence[TrySummary]) -> Dict[str, bool]:
     return found
 
 
+def may_overlap(one: FrozenSet[int], other: FrozenSet[int]) -> bool:
+    """Whether two sets of digests may have a key in common."""
+    has_unknown_keys = UNKNOWN_KEYS in one or UNKNOWN_KEYS in other
+    return bool(one and other) if has_unknown_keys else not one.isdisjoint(other)
+
+
 def digest_of(key: str) -> int:
     """Shorten a key. If two keys have one digest, their calls only take turns without need."""
     return zlib.crc32(key.encode())

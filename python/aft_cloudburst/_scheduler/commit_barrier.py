@@ -1,20 +1,32 @@
 """Makes each try read the writes of all calls that have answered.
 
 A sink announces its commit before its caller can learn of it, and sends the session token afterwards.
-A try that is placed in between waits for that token, or else reads the store's log.
+A try that starts in between gets a marker with the commit's keys. Only if it uses one of them does it
+ask for the token, so a slow commit holds up no call on other keys.
 """
 
-import itertools
-from collections import OrderedDict, deque
-from typing import Callable, Deque, Dict, List, Tuple
+from collections import OrderedDict
+from typing import Any, Callable, Dict, FrozenSet, List, NamedTuple, Sequence
 
-from .._protocol.session_tokens import UNTOLD, Session
-from .tries import Try
+from .._protocol.session_tokens import UNTOLD, Session, marker_of
+from .._protocol.try_summary import may_overlap
 
-#: How long tries wait at least for the token of a commit.
-HELD_S = 0.02
 #: The executor of a commit may be dead. After this time, all sidecars know the commit anyway.
 _UNTOLD_S = 25.0
+
+
+class _Commit(NamedTuple):
+    written: FrozenSet[int]
+    marker: str
+    announced_at: float
+
+
+class Held(NamedTuple):
+    """Something that waits for commits until they have their tokens, or are ``patience_s`` old."""
+
+    subject: Any
+    names: Sequence[bytes]
+    patience_s: float
 
 
 class CommitBarrier:
@@ -23,56 +35,59 @@ class CommitBarrier:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._session = Session(clock)
-        #: Orders commits and tries.
-        self._numbers = itertools.count()
-        #: The number and the end of the wait for each commit that is under way, oldest first.
-        self._committing: Dict[bytes, Tuple[int, float]] = OrderedDict()
-        #: The commits that no try waits for any more, each with the time when it is forgotten.
-        self._untold: Dict[bytes, float] = OrderedDict()
-        #: The tries that wait for the commits with lower numbers.
-        self._held: Deque[Tuple[int, Try]] = deque()
+        #: The commits without an outcome, oldest first.
+        self._commits: Dict[bytes, _Commit] = OrderedDict()
+        self._held: List[Held] = []
 
     @property
     def is_open(self) -> bool:
-        """Whether a try can start at once."""
-        return not (self._committing or self._held)
+        """Whether nothing waits, and nothing would have to."""
+        return not (self._commits or self._held)
 
-    def announce(self, name: bytes) -> None:
-        """Take note that a commit begins."""
-        self._committing[name] = next(self._numbers), self._clock() + HELD_S
+    def announce(self, name: bytes, written: Sequence[int]) -> None:
+        """Take note that a commit of the keys with these digests begins."""
+        self._commits.setdefault(name, _Commit(frozenset(written), marker_of(written), self._clock()))
 
     def note_outcome(self, name: bytes, token: bytes) -> bool:
         """Take the token of a commit, which is empty after a failure. Returns if it was announced."""
         self._session.add(token)
-        return bool(self._committing.pop(name, None) or self._untold.pop(name, None))
+        return self._commits.pop(name, None) is not None
 
-    def hold(self, placed: Try) -> None:
-        """Let a try wait until `take_due` returns it."""
-        self._held.append((next(self._numbers), placed))
+    def writers_of(self, digests: Sequence[int]) -> List[bytes]:
+        """Name the commits without an outcome that write one of these keys."""
+        wanted = frozenset(digests)
+        return [name for name, commit in self._commits.items() if may_overlap(commit.written, wanted)]
 
-    def take_due(self) -> List[Try]:
-        """Take the tries whose earlier commits have their tokens, or have taken too long."""
-        now = self._clock()
-        oldest = float("inf")
-        while self._committing:
-            name, (number, until) = next(iter(self._committing.items()))
-            if now < until:
-                oldest = number
-                break
-            del self._committing[name]
-            self._untold[name] = now + _UNTOLD_S
-        due = []
-        while self._held and self._held[0][0] < oldest:
-            due.append(self._held.popleft()[1])
+    def hold(self, held: Held) -> None:
+        """Let something wait until `take_due` returns it."""
+        self._held.append(held)
+
+    def must_wait(self, held: Held) -> bool:
+        """Whether one of the awaited commits has no outcome, and is still young."""
+        since = self._clock() - held.patience_s
+        commits = filter(None, map(self._commits.get, held.names))
+        return any(commit.announced_at > since for commit in commits)
+
+    def take_due(self) -> List[Held]:
+        """Take all that has waited long enough."""
+        held, self._held = self._held, []
+        due: List[Held] = []
+        for one in held:
+            (self._held if self.must_wait(one) else due).append(one)
         return due
 
-    def tokens(self) -> List[str]:
-        """Give the session tokens for a try that has passed the barrier."""
-        while self._untold and next(iter(self._untold.values())) <= self._clock():
-            del self._untold[next(iter(self._untold))]
-        tokens = self._session.tokens()
-        return [*tokens, UNTOLD] if self._untold else tokens
+    def expire(self) -> None:
+        """Forget the commits whose outcome will not come."""
+        since = self._clock() - _UNTOLD_S
+        while self._commits and next(iter(self._commits.values())).announced_at <= since:
+            del self._commits[next(iter(self._commits))]
 
-    def tokens_without_wait(self) -> List[str]:
-        """Give the session tokens for a single write. The answer of a commit may overtake its token."""
-        return [*self.tokens(), UNTOLD] if self._committing else self.tokens()
+    def tokens_for_start(self) -> List[str]:
+        """Give the session tokens for a new try, and the markers of the commits without an outcome."""
+        markers = [commit.marker for commit in self._commits.values() if commit.written]
+        return self._session.tokens() + markers
+
+    def tokens_after(self, names: Sequence[bytes]) -> List[str]:
+        """Give the session tokens for a request that must follow these commits."""
+        is_untold = any(name in self._commits for name in names)
+        return [*self._session.tokens(), UNTOLD] if is_untold else self._session.tokens()

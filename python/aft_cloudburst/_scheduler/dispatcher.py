@@ -7,19 +7,19 @@ import os
 import select
 import threading
 import time
-from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Set
+from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Sequence, Set
 
 import zmq
 
 from .._protocol import control
 from .._protocol.call_context import CallContext
+from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import digest_of
 from .claims import ClaimSender
-from .commit_barrier import HELD_S
 from .probes import HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS, Probes
 from .put_relay import Relay
 from .roster import Roster
-from .rules import Rules
+from .rules import Question, Rules
 
 #: How often the thread looks at the clock while a value waits for an executor.
 _TICK_S = 0.005
@@ -115,10 +115,10 @@ class Dispatcher:
                 self._rules.recent_writes.note([digest_of(key)])
         return timestamp
 
-    def session(self) -> List[str]:
-        """Give the session tokens of all calls that have answered."""
+    def session(self, digests: Sequence[int]) -> List[str]:
+        """Give the session tokens of all calls that have answered, and have written these keys."""
         with self._lock:
-            return self._rules.barrier.tokens_without_wait()
+            return self._session(digests)
 
     def busy_executors(self) -> Set[str]:
         """Name the executors that a running call needs."""
@@ -163,19 +163,24 @@ class Dispatcher:
         with self.rules() as rules:
             if time.monotonic() >= self._check_at:
                 self._check_at = time.monotonic() + _CHECK_S
-                rules.check(
-                    lambda socket: control.is_connected(self._socket, socket), self._probes.is_reachable
-                )
+                rules.check(self._may_be_connected, self._probes.is_reachable)
                 self._probes.keep_only(rules.membership.unreported.locations())
                 self._claims.repeat()
             if self._relay.has_jobs():
                 self._relay.send_due()
             rules.start_due()
+            while rules.sessions:
+                question, tokens = rules.sessions.pop()
+                control.send(self._socket, question.socket, control.NOTED, question.name, _frame(tokens))
             while rules.recalls:
                 location, recall = rules.recalls.pop()
                 socket = rules.membership.socket_of(location)
                 if socket is not None:
                     control.send(self._socket, socket, control.RECALL, control.pack(recall))
+
+    def _may_be_connected(self, socket: bytes) -> bool:
+        # The last messages of a process must be handled before its death is.
+        return control.is_connected(self._socket, socket) or control.has_message(self._socket)
 
     def _make_handlers(self) -> Dict[bytes, _Handler]:
         rules = self._rules
@@ -189,8 +194,8 @@ class Dispatcher:
             ),
             control.CLAIMS: self._on_claims,
             control.COMMITTED: self._on_outcome,
-            control.COMMITTING: lambda _, name, intent: rules.decide(
-                name, control.Intent(*unpack(intent))
+            control.COMMITTING: lambda sender, name, intent: rules.decide(
+                name, control.Intent(*unpack(intent)), sender
             ),
             control.DRAIN: self._on_drain,
             control.ENDED: lambda _, name: rules.end_try(name.decode()),
@@ -208,7 +213,7 @@ class Dispatcher:
             control.RUNS: self._on_run,
             control.STORED: lambda _, *frames: relay.answered(control.STORED, *frames),
             control.SUSPENDED: lambda _, name, keys: rules.suspend(name.decode(), unpack(keys)),
-            control.TAKEN: lambda sender, name: relay.taken(name, sender, self._session_frame()),
+            control.TAKEN: lambda sender, name: relay.taken(name, sender, self._session_frame),
             control.WANTS_BRANCH_STATUS: lambda _, __, name: rules.tries.branch_status(
                 name.decode()
             ).encode(),
@@ -216,11 +221,17 @@ class Dispatcher:
             control.WANTS_FUTURES: lambda _, __, query: control.pack(
                 rules.admission.futures.coming(*unpack(query))
             ),
-            control.WANTS_SESSION: lambda *_: self._session_frame(),
+            control.WANTS_SESSION: lambda sender, name, digests: rules.ask_for_session(
+                Question(sender, name), unpack(digests)
+            ),
         }
 
-    def _session_frame(self) -> bytes:
-        return " ".join(self._rules.barrier.tokens_without_wait()).encode()
+    def _session(self, digests: Sequence[int]) -> List[str]:
+        barrier = self._rules.barrier
+        return barrier.tokens_after(barrier.writers_of(digests))
+
+    def _session_frame(self, key: str) -> bytes:
+        return _frame(self._session([digest_of(key)]))
 
     def _executors_frame(self) -> bytes:
         states = self._roster.states(
@@ -264,3 +275,7 @@ class Dispatcher:
         unknown = self._rules.hand_back(asked)
         if unknown is not None:
             self._adopt(kind, unknown, call)
+
+
+def _frame(tokens: Sequence[str]) -> bytes:
+    return " ".join(tokens).encode()

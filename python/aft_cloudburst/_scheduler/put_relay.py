@@ -8,7 +8,7 @@ import logging
 import threading
 import time
 import uuid
-from typing import Any, Dict, Optional
+from typing import Any, Callable, Dict, Optional
 
 from .._protocol import control
 from .._protocol.backoff import OUTCOME_S
@@ -84,11 +84,12 @@ class Relay:
                 job.taker = None
                 self._offer(name, job)
 
-    def taken(self, name: bytes, sender: bytes, session: bytes) -> None:
+    def taken(self, name: bytes, sender: bytes, session_of: Callable[[str], bytes]) -> None:
         """Send a value and the session tokens to the first executor that has answered an offer."""
         job = self._jobs.get(name)
         if job is None or job.taker is not None:
             return
+        session = session_of(job.key)
         if control.send(self._socket, sender, job.kind, name, job.key.encode(), job.value, session):
             job.taker = sender
             job.taken_until = time.monotonic() + OUTCOME_S

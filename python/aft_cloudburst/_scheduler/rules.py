@@ -8,16 +8,20 @@ from .._protocol import control
 from .._protocol.call_context import CallContext
 from .._protocol.errors import Refused
 from .._protocol.retry_policy import RetryPolicy
-from .._protocol.try_summary import TrySummary
+from .._protocol.session_tokens import HELD_S
+from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary
 from .admission.admission import Admission, Limits
 from .admission.call import Call, Clock
-from .commit_barrier import CommitBarrier
+from .commit_barrier import CommitBarrier, Held
 from .membership import Membership
 from .recent_writes import RecentWrites
 from .tries import Message, Tries, Try
 
 #: A try counts as ended after this time if its sink does not know this scheduler.
 _UNTOLD_END_S = 10.0
+#: A function that asks for the token of a commit waits until the commit is this old. It then reads the
+#: store's log instead, which makes it wait for all commits in flight on its sidecar.
+_AWAITED_S = 0.25
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -27,6 +31,13 @@ class Failure(NamedTuple):
     call: Any
     context: CallContext
     why: str
+
+
+class Question(NamedTuple):
+    """An executor's request for session tokens."""
+
+    socket: bytes
+    name: bytes
 
 
 class Rules:
@@ -51,9 +62,12 @@ class Rules:
         self._held: List[Tuple[Try, Sequence[Message]]] = []
         #: The tries whose sink does not know this scheduler, each with the time of its assumed end.
         self._unreported: Deque[Tuple[float, Try]] = deque()
-        #: What to send: to Cloudburst's ports, and to the heartbeats of executors.
+        #: The tries whose last executor has died, and whose committer may still end them.
+        self._with_committer: Dict[str, Try] = {}
+        #: What to send: to Cloudburst's ports, to the heartbeats of executors, and to their links.
         self.outbox: List[Message] = []
         self.recalls: List[Tuple[str, control.Recall]] = []
+        self.sessions: List[Tuple[Question, Sequence[str]]] = []
         self.failures: Deque[Failure] = deque()
 
     def place(self, placed: Try, schedules: Sequence[Message]) -> None:
@@ -74,10 +88,13 @@ class Rules:
         self.tries.running[placed.name] = placed
         self.admission.place(placed.call, placed.name, executors, tells_end)
         self.outbox += schedules
-        if self.barrier.is_open:
-            self._start(placed)
-        else:
-            self.barrier.hold(placed)
+        # Branches agree most easily if no commit has to be added to the versions from their start.
+        if placed.context.shape.has_branches:
+            held = Held(placed, self.barrier.writers_of([UNKNOWN_KEYS]), HELD_S)
+            if self.barrier.must_wait(held):
+                self.barrier.hold(held)
+                return
+        self._start(placed)
 
     def retry_unplaced(self, call: Any) -> None:
         """Count it as a failed try that a call has found no executors."""
@@ -92,18 +109,24 @@ class Rules:
         )
 
     def start_due(self) -> None:
-        """Start the tries that have waited for commits."""
-        for placed in self.barrier.take_due():
-            if not placed.is_abandoned:
-                self._start(placed)
+        """Start the tries and answer the questions that have waited for commits."""
+        for subject, names, _ in self.barrier.take_due():
+            if isinstance(subject, Question):
+                self.sessions.append((subject, self.barrier.tokens_after(names)))
+            elif not subject.is_abandoned:
+                self._start(subject)
 
-    def decide(self, name: bytes, intent: control.Intent) -> bytes:
-        """Answer a sink that is about to end its call."""
-        self.barrier.announce(name)
+    def ask_for_session(self, question: Question, digests: Sequence[int]) -> None:
+        """Let `start_due` answer with the tokens of the commits that write these keys."""
+        self.barrier.hold(Held(question, self.barrier.writers_of(digests), _AWAITED_S))
+
+    def decide(self, name: bytes, intent: control.Intent, socket: Optional[bytes] = None) -> bytes:
+        """Answer a sink that is about to end its call. ``socket`` is that of the announcement."""
+        self.barrier.announce(name, intent.written)
         if self.tries.is_abandoned(intent.try_name):
             return control.ABANDONED
         placed = self.tries.running.get(intent.try_name)
-        if intent.written:
+        if intent.takes_turns and intent.written:
             # Only the scheduler of a try knows its start.
             started_at = placed.started_at if placed else float("inf")
             conflict = self.admission.reservations.conflict_of(intent.written, intent.ticket)
@@ -114,6 +137,7 @@ class Rules:
             return b""
         placed.commit_id = intent.commit_id
         placed.response = intent.response
+        placed.committer = socket
         return control.GRANTED
 
     def note_outcome(self, name: bytes, token: bytes, ended_try: str) -> bool:
@@ -174,6 +198,7 @@ class Rules:
             _log.warning("the executor %s is dead", location)
         if died:
             self._rescue_calls(died)
+        self._follow_committers(is_connected)
         self._place_held()
         while self._unreported and self._unreported[0][0] <= self._clock():
             placed = self._unreported.popleft()[1]
@@ -181,6 +206,7 @@ class Rules:
             if self.membership.socket_of(placed.sink_location) is None:
                 self.end_try(placed.name)
         self.admission.expire()
+        self.barrier.expire()
 
     def _place_held(self) -> None:
         held, self._held = self._held, []
@@ -189,7 +215,8 @@ class Rules:
 
     def _start(self, placed: Try) -> None:
         placed.started_at = self._clock()
-        self.outbox.append((placed.endpoint, placed.call.start_message(placed, self.barrier.tokens())))
+        after = self.barrier.tokens_for_start()
+        self.outbox.append((placed.endpoint, placed.call.start_message(placed, after)))
 
     def _recall(self, calls: Sequence[Call], reserved: Sequence[int]) -> None:
         by_executor: Dict[str, List[str]] = {}
@@ -212,12 +239,23 @@ class Rules:
             # A living sink decides about a running try itself. One that does not know this scheduler
             # may have answered the caller long ago.
             is_sink_known = self.membership.socket_of(placed.sink_location) is not None
-            if (placed.sink_location in died and is_sink_known) or not placed.is_started:
-                self.tries.abandon(placed)
+            if placed.sink_location in died and placed.committer is not None:
+                self._with_committer[placed.name] = placed
+            elif (placed.sink_location in died and is_sink_known) or not placed.is_started:
+                self._take_over(placed)
+
+    def _follow_committers(self, is_connected: Callable[[bytes], bool]) -> None:
+        """Take over a try only when its committer has gone, too. Otherwise both would answer."""
+        for name, placed in list(self._with_committer.items()):
+            if name not in self.tries.running:
+                del self._with_committer[name]
+            elif not (placed.committer and is_connected(placed.committer)):
+                del self._with_committer[name]
                 self._take_over(placed)
 
     def _take_over(self, abandoned: Try) -> None:
         """Run the call of a dead executor again if that is safe, or else answer it."""
+        self.tries.abandon(abandoned)
         why = "an executor of the call has died"
         context = abandoned.context_of_successor()
         if context is None:

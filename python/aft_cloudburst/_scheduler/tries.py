@@ -44,6 +44,8 @@ class Try:
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
+        #: The socket of the process that has made the announcement, and that will answer the caller.
+        self.committer: Optional[bytes] = None
         self.status = BranchStatus()
 
     @property

@@ -1,7 +1,7 @@
 """The requests to the sidecar, and the meaning of their failures."""
 
 import time
-from typing import Any, Callable, List, Sequence
+from typing import Any, Callable, List, Sequence, Tuple
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
@@ -14,7 +14,7 @@ from .._protocol.errors import (
     TemporaryError,
 )
 from .._protocol.future_keys import add_change
-from .._protocol.session_tokens import UNTOLD, decode
+from .._protocol.session_tokens import UNTOLD, for_sidecar
 from .connection import PUT, TRANSACT, CallStream, Connection, Meanwhile
 from .zeromq import ZeromqStream
 
@@ -74,8 +74,12 @@ class Sidecar:
 
     def ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
+        return self.ask_serialized(request.SerializeToString(), timeout_s, meanwhile)
+
+    def ask_serialized(self, request: bytes, timeout_s: float, meanwhile: Meanwhile) -> Any:
+        """See `ask`."""
         try:
-            answer = self._connection.ask(TRANSACT, request.SerializeToString(), timeout_s, meanwhile)
+            answer = self._connection.ask(TRANSACT, request, timeout_s, meanwhile)
             self.response_bytes = len(answer)
             response = wire.TransactResponse.FromString(answer)
             if response.HasField("error"):
@@ -83,8 +87,8 @@ class Sidecar:
         except SidecarAway:
             self.on_away()
             raise
-        if request.wants_id:
-            self._next_id, self._next_id_until = response.next_id, time.monotonic() + _ID_KEPT_S
+        if response.next_id:
+            self.keep_id(response.next_id, time.monotonic() + _ID_KEPT_S)
         return response
 
     def has_isolation(self) -> bool:
@@ -102,9 +106,20 @@ class Sidecar:
     def take_id(self) -> str:
         """Give a new transaction id whose commit needs no look at the store. Empty if there is none."""
         if time.monotonic() >= self._next_id_until:
+            self._next_id_until = 0.0
             self.ask(wire.TransactRequest(wants_id=True))
-        self._next_id_until = 0.0
-        return self._next_id
+        next_id, until = self.give_id()
+        return next_id if until else ""
+
+    def give_id(self) -> Tuple[str, float]:
+        """Give away the id that the sidecar has last handed out, with the end of its validity."""
+        until, self._next_id_until = self._next_id_until, 0.0
+        return self._next_id, until
+
+    def keep_id(self, next_id: str, until: float) -> None:
+        """Keep an id for `take_id`, unless a younger one is there."""
+        if until > self._next_id_until:
+            self._next_id, self._next_id_until = next_id, until
 
     def get(
         self,
@@ -148,7 +163,7 @@ class Sidecar:
 
 def request_after(after: Sequence[str]) -> Any:
     """Make a request whose reads see the commits of these session tokens."""
-    request = wire.TransactRequest(after=[decode(token) for token in after if token != UNTOLD])
+    request = wire.TransactRequest(after=for_sidecar(after))
     if UNTOLD in after:
         request.fresh = True
     return request

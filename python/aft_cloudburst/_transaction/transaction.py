@@ -12,19 +12,10 @@ from typing import Any, Dict, List, Optional, Sequence
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
 from .._protocol.call_context import RUNNING, CallContext, CallId, Handover
-from .._protocol.errors import (
-    Abandoned,
-    AlreadyCommitted,
-    OtherLattice,
-    OutcomeUnknown,
-    Refused,
-    SidecarAway,
-    TemporaryError,
-)
+from .._protocol.errors import Abandoned, AlreadyCommitted, OtherLattice, Refused, TemporaryError
 from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, Session, decode
-from .._protocol.try_summary import OTHER_ID, UNKNOWN_KEYS, TrySummary, digest_of
-from .._sidecar.connection import Meanwhile
+from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of
 from .._sidecar.read_cache import KEYS_MAX, Copies, versions_after
 from .._sidecar.requests import (
     COMMITS_BEGIN,
@@ -36,6 +27,7 @@ from .._sidecar.requests import (
     request_after,
     token_in,
 )
+from .prepared_commit import FORWARD, PreparedCommit, check_replay
 from .read_write_set import ReadWriteSet
 from .recent_reads import RecentReads
 from .repeatable_reads import PlainValues
@@ -56,11 +48,23 @@ _RESULT_TTL_MS = 4 * 3600 * 1000
 _WAITING_BYTES_MAX, _WAITING_KEYS_MAX = 1 << 20, 64
 #: A sidecar before 0.6.0 would ignore tokens. It refuses a request that also names this attempt.
 _NO_ATTEMPT = "tokens"
-#: The start of a stored result that only names another transaction id. No value of Cloudburst starts so.
-_FORWARD = b"\0aft forward "
 #: The name of a step has at most 200 bytes, and a character at most 4.
 _NAME_CHARACTERS_MAX = 45
+
+
+class EarlierCommits:
+    """The commits that a function must read, and whose tokens it lacks. This class stands for none."""
+
+    def wait_for(self, keys: Sequence[str]) -> List[str]:
+        """Wait for those that write one of these keys, and give the session tokens that they need."""
+        return []
+
+    def before_fork(self) -> None:
+        """Wait for those that a child could not wait for."""
+
+
 _NO_LINK = BranchLink()
+_NO_COMMITS = EarlierCommits()
 
 
 class Transaction:
@@ -75,17 +79,19 @@ class Transaction:
         is_last: bool = True,
         function: str = "",
         link: BranchLink = _NO_LINK,
+        earlier: EarlierCommits = _NO_COMMITS,
     ) -> None:
         self._link = link
+        self._earlier = earlier
         self._function = function
         #: When the scheduler placed the try, in seconds on its wall clock. Only a DAG knows that.
         self.placed_at = float("inf")
         self._sidecar, self._before, self._is_last = sidecar, before, is_last
-        self._copies = copies if context.may_use_copies and UNTOLD not in before.after else None
+        self._copies = copies if context.may_use_copies else None
         self.context = context
         #: The session tokens of the commits that the call must read.
         self.after = before.after
-        #: The commits that this function has made outside of the transaction.
+        #: The commits that this function has waited for, or has made outside of the transaction.
         self._outside: Optional[Session] = None
         self._tokens, self._versions = before.tokens, before.versions
         self.has_written = before.has_written
@@ -125,14 +131,13 @@ class Transaction:
                 self._sets = kind(scope, self._lock)
             return self._sets
 
-    def summary(self, error: Optional[BaseException] = None) -> TrySummary:
-        """Say what the try has done so far, and why it has failed."""
+    def summary(self) -> TrySummary:
+        """Say what the try has done so far."""
         summary = self._summary._replace(
             written=self._keys_used.written,
             read=self._keys_used.read,
             names=self._keys_used.names,
             plain_values=dict(self._plain.serialized) if self._plain else {},
-            causes=error.causes if isinstance(error, TemporaryError) else self._summary.causes,
         )
         return self._sets.added_to(summary) if self._sets else summary
 
@@ -183,6 +188,24 @@ class Transaction:
             self._outside.add(token)
             self.after = [*self._before.after, *self._outside.tokens()]
 
+    def follow_commits(self, keys: Sequence[str]) -> None:
+        """Before a get or a put: let the sidecar learn the earlier commits that write these keys."""
+        with self._lock:
+            tokens = self._earlier.wait_for(keys)
+            if not tokens:
+                return
+            for token in set(tokens) - {UNTOLD, *self.after}:
+                self.must_read(decode(token))
+            if UNTOLD in tokens:
+                self.catch_up()
+            # An attempt that has begun takes late tokens only in this way, and then reads the newest
+            # versions. Otherwise a branch would go on with those from the start of its try.
+            if self._attempt or self._tokens or UNTOLD in tokens:
+                self.open()
+                request = request_after(tokens)
+                request.attempt = self._attempt
+                self._ask(request)
+
     def open(self) -> None:
         """Begin the attempt, and so join the branches. Raises ``AlreadyCommitted`` for a replay."""
         with self._lock:
@@ -212,6 +235,7 @@ class Transaction:
     def get(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
         """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
         with self._lock:
+            self.follow_commits(keys)
             found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
             if self.context.needs_commit_permission:
                 self._keys_used.note_reads([key for key in keys if key not in found])
@@ -236,6 +260,8 @@ class Transaction:
     def put(self, key: str, value: bytes) -> None:
         """Write a key."""
         with self._lock:
+            # The commit must get a later timestamp than the earlier ones of this key.
+            self.follow_commits([key])
             # From now on, gets of the key must give this value.
             if self._sets and key in self._sets.buffered:
                 self._sets.merge()
@@ -292,8 +318,10 @@ class Transaction:
             self._plain = self._inherited_values()
             return not self._tokens
 
-    def prepare(self) -> str:
-        """Send all that cannot travel with the commit, and return the id of the commit."""
+    def prepare(
+        self, result: bytes, future_key: str, has_other_writes: bool, is_guarded: bool
+    ) -> PreparedCommit:
+        """Send all that cannot travel with the commit, and make it. Only an id stores ``result``."""
         with self._lock:
             if any(key.startswith(_RESERVED) for key in self._waiting):
                 self.flush()
@@ -304,24 +332,20 @@ class Transaction:
             self._commit_id = (
                 self.context.ids.transaction_id or new_id or self._attempt.partition(".")[0]
             )
-            return self._commit_id
-
-    def forward_successor(self) -> None:
-        """Make a successor of this try use the id of its commit, which the scheduler may not know."""
-        forward = Transaction(
-            self._sidecar, CallContext(CallId(transaction_id=self.context.ids.successor_id)), Handover()
-        )
-        try:
-            forward.prepare()
-            forward.commit(
-                _FORWARD + self._commit_id.encode(), "", has_other_writes=False, is_guarded=False
-            )
-        except AlreadyCommitted:
-            raise Abandoned from None
+            request = self._commit_request(result)
+            if is_guarded:
+                request.isolation = wire.ISOLATION_UPDATE_ATOMIC
+            if not self._attempt:
+                request.once.id = self._commit_id
+                request.once.is_generated = request.wants_id = True
+            if has_other_writes:
+                request.steps.add().put.changes.add(key=_ANSWER_KEY, value=future_key.encode())
+            return PreparedCommit(self._commit_id, self._attempt, request.SerializeToString())
 
     def before_fork(self) -> None:
         """Let a child of the function use the attempt. Neither process sees the other's memory."""
         with self._lock:
+            self._earlier.before_fork()
             self.open()
             self.flush()
             self.sets.before_fork()
@@ -355,37 +379,6 @@ class Transaction:
                 self._seal()
             self._is_over = True
             return self._handover()
-
-    def commit(
-        self,
-        result: bytes,
-        future_key: str,
-        has_other_writes: bool,
-        is_guarded: bool,
-        meanwhile: Meanwhile = None,
-    ) -> bytes:
-        """Commit after `prepare`, and return the session token. Only an id stores ``result``."""
-        with self._lock:
-            request = self._commit_request(result)
-            if is_guarded:
-                request.isolation = wire.ISOLATION_UPDATE_ATOMIC
-            self._is_over = True
-            if not self._attempt:
-                request.once.id = self._commit_id
-                request.once.is_generated = request.wants_id = True
-            if has_other_writes:
-                request.steps.add().put.changes.add(key=_ANSWER_KEY, value=future_key.encode())
-            try:
-                token: bytes = self._ask(request, OUTCOME_S, meanwhile).token
-            except (OutcomeUnknown, SidecarAway) as error:
-                self.context = self.context.with_ids(transaction_id=self._commit_id).with_retry(
-                    is_in_doubt=True
-                )
-                raise OutcomeUnknown(str(error)) from None
-            except Refused:
-                self._is_over = False
-                raise
-            return token
 
     def end(self, how: str) -> None:
         """End the attempt without effect, by ``commit`` or ``abort``, if the sidecar answers."""
@@ -497,17 +490,12 @@ class Transaction:
             )
         return request
 
-    def _ask(self, request: Any, timeout_s: float = ANSWER_S, meanwhile: Meanwhile = None) -> Any:
-        response = self._sidecar.ask(request, timeout_s, meanwhile)
+    def _ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
+        response = self._sidecar.ask(request, timeout_s)
         if self.context.shape.has_branches and not self._summary.began_at:
             self._summary = self._summary._replace(began_at=time.time())
-        if response.replayed:
-            if response.result.value.startswith(_FORWARD):
-                other_id = response.result.value[len(_FORWARD) :].decode()
-                raise TemporaryError("an earlier try may commit under another id", OTHER_ID, other_id)
-            has_result = response.result.format == wire.RESULT_FORMAT_BYTES
-            raise AlreadyCommitted(response.token, response.result.value if has_result else None)
-        if not (self._attempt or request.HasField("commit")):
+        check_replay(response)
+        if not self._attempt:
             self._attempt = response.attempt
         return response
 
@@ -522,6 +510,16 @@ class Transaction:
         result = large_result(self._sidecar, self.context, self.after)
         if result is not None:
             raise AlreadyCommitted(b"", result)
+
+
+def forward_successor(sidecar: Sidecar, ids: CallId, commit_id: str) -> None:
+    """Make a successor of a try use the id of its commit, which the scheduler may not know."""
+    forward = Transaction(sidecar, CallContext(CallId(transaction_id=ids.successor_id)), Handover())
+    record = FORWARD + commit_id.encode()
+    try:
+        forward.prepare(record, "", has_other_writes=False, is_guarded=False).send(sidecar)
+    except AlreadyCommitted:
+        raise Abandoned from None
 
 
 def large_result(sidecar: Sidecar, context: CallContext, after: Sequence[str]) -> Optional[bytes]:

@@ -5,13 +5,19 @@ import re
 import sys
 from importlib import import_module
 from pathlib import Path
-from typing import Any, NamedTuple, Optional
+from typing import Any, Dict, NamedTuple, Optional
 
 from .._protocol.call_context import CallContext
 from .._protocol.errors import UnknownCloudburst
 from . import patches
 from .compat import repair_serializer
 
+#: How the main loop of Cloudburst's executor configures the log.
+EXECUTOR_LOG: Dict[str, Any] = {
+    "filename": "log_executor.txt",
+    "level": logging.INFO,
+    "format": "%(asctime)s %(message)s",
+}
 _log = logging.getLogger("aft_cloudburst")
 
 

@@ -102,3 +102,13 @@ def _take_step(library, read, verb, words):
         raise GeneratorExit
     elif verb == "exit":
         sys.exit(3)
+    elif verb == "depart on signal":
+        signal.signal(signal.SIGUSR1, _depart)
+
+
+def _depart(_number, frame):
+    """Leave the main loop between two calls, as Cloudburst does when its node is removed."""
+    if frame.f_code.co_name == "poll":
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+        sys.stderr.write("the executor departs\n")
+        sys.exit(1)

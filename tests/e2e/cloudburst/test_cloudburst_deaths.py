@@ -3,7 +3,6 @@
 import os
 import signal
 import time
-from pathlib import Path
 
 import pytest
 
@@ -38,11 +37,6 @@ def cloudburst(request):
 in_all_setups = pytest.mark.parametrize(
     "cloudburst", ["master", "isolation", "zeromq", "checkout"], indirect=True
 )
-
-
-def is_asleep(process):
-    states = [path.read_text() for path in Path(f"/proc/{process}/task").glob("*/status")]
-    return all("State:\tS" in state for state in states)
 
 
 def process_of(cloudburst, dag, letter):
@@ -162,17 +156,13 @@ def test_an_executor_that_only_seemed_dead_commits_nothing(cloudburst, prefix, t
 @in_all_setups
 def test_a_commit_whose_executor_dies_is_not_repeated(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("a")
-    # This call connects the executor to the caller, so that a response does not wait for a handshake.
-    process = cloudburst.run_directly(dag.call({}))["process"]
+    process = process_of(cloudburst, dag, "a")
     cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
     wait_at_gate(tmp_path)
-    # The executor commits, and then waits for the scheduler before it responds.
+    # The call commits, and its response then waits for the scheduler.
     cloudburst.scheduler().send_signal(signal.SIGSTOP)
     (tmp_path / "open").touch()
     cloudburst.stored(prefix)
-    # The announcement, which carries the response, is sent while the sidecar commits. It has left when
-    # neither the executor nor the threads of its sockets have work.
-    until(lambda: is_asleep(process) and is_asleep(process), PATIENCE_S)
     cloudburst.kill_executor(process)
     cloudburst.scheduler().send_signal(signal.SIGCONT)
     assert cloudburst.response()["process"] == process

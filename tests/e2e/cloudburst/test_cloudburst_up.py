@@ -146,8 +146,8 @@ def test_a_drain_waits_for_a_call_and_ends_its_children(cluster):
             assert drain.poll() is None
             (cluster.place / "open").touch()
     assert (drain.returncode, output.read_text(), arrived.read_text().count("\n")) == (0, "done\n", 1)
-    assert len(cluster.processes()) == 5, (
-        "the store, the scheduler, a sidecar, an executor and its parent"
+    assert len(cluster.processes()) == 6, (
+        "the store, the scheduler, a sidecar, an executor, its parent and its committer"
     )
 
 
@@ -182,9 +182,11 @@ def test_a_crashed_executor_comes_back_and_ends_with_its_parent(cluster):
                 found |= {pid} if Path(f"/proc/{pid}/cwd").readlink() == place else set()
         return found
 
-    (first,) = children()
-    os.kill(first, signal.SIGKILL)
-    until(lambda: children() - {first}, PATIENCE_S)
+    # The executor's committer works in the same place, but is no child of the parent.
+    before = children()
+    (first,) = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
+    os.kill(int(first), signal.SIGKILL)
+    until(lambda: children() - before, PATIENCE_S)
     os.kill(parent, signal.SIGKILL)
     until(lambda: not children(), PATIENCE_S)
     assert (cluster.executors("status"), cluster.executors("up")) == (["dead"], ["up"])

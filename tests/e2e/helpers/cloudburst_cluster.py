@@ -13,6 +13,7 @@ import os
 import pickle
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -232,10 +233,19 @@ class Cloudburst:
         yield
         self._spawn(log.parent, process.args)
 
-    def kill_executor(self, pid: int) -> None:
+    def kill_executor(self, pid: int, how: signal.Signals = signal.SIGKILL) -> None:
         """Kill an executor for good."""
         [log] = (log for log, process in self._processes.items() if process.pid == pid)
-        self._processes.pop(log).kill()
+        self._processes.pop(log).send_signal(how)
+
+    def committer_of(self, pid: int) -> int:
+        """The process id of an executor's committer, which shares its working directory."""
+        home = Path(f"/proc/{pid}/cwd").readlink()
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if int(process.name) != pid and (process / "cwd").readlink() == home:
+                    return int(process.name)
+        raise AssertionError("the executor has no committer")
 
     def scheduler(self, number: int = 0) -> subprocess.Popen[bytes]:
         """The process of a scheduler."""
@@ -346,6 +356,10 @@ class Cloudburst:
         """Wait for the next direct response."""
         until(lambda: self._checked(self._responses.poll(100)), PATIENCE_S)
         return load(self._responses.recv())
+
+    def has_response(self) -> bool:
+        """Whether a direct response has arrived."""
+        return bool(self._responses.poll(0))
 
     def _ask(self, port: int, request: Any, scheduler: int = 0) -> Any:
         with self.store.context.socket(zmq.REQ) as socket:
