@@ -89,7 +89,7 @@ class Machines(contextlib.ExitStack):
                 raise RuntimeError(f"{name} has exited with status {process.returncode}:\n{printed}")
 
     def processor_s(self) -> dict[str, float]:
-        """The processor time of each process so far, with that of its children."""
+        """The processor time of each process so far, with that of its process group."""
         return {name: _processor_s(one.pid) for name, one in self._processes.items()}
 
     def _namespace(self) -> int:
@@ -118,11 +118,13 @@ def _ip(enter: tuple[str, ...], *commands: str) -> None:
     subprocess.run([*enter, "ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
-def _processor_s(pid: int) -> float:
+def _processor_s(leader: int) -> float:
+    """Add up a process group. An executor's committer belongs to it, although it is no child."""
     total = 0.0
-    for thread in Path(f"/proc/{pid}/task").glob("*"):
-        # A thread may exit meanwhile.
+    for process in Path("/proc").glob("[0-9]*"):
+        # A process or a thread may exit meanwhile.
         with contextlib.suppress(OSError):
-            total += int((thread / "schedstat").read_text().split()[0]) / 1e9
-            total += sum(_processor_s(int(child)) for child in (thread / "children").read_text().split())
+            if os.getpgid(int(process.name)) == leader:
+                times = (path.read_text().split()[0] for path in process.glob("task/*/schedstat"))
+                total += sum(map(int, times)) / 1e9
     return total
