@@ -179,6 +179,7 @@ impl Config {
             collects: self.garbage.collect_garbage,
             buffer_bytes_max: self.limits.buffer_bytes_max,
             message_bytes_max: self.limits.message_bytes_max,
+            callers_runtime: None,
         }
     }
 

@@ -36,7 +36,7 @@ use aft_ops::systemd;
 use aft_ops::traces;
 use aft_storage::clock::wall_ns;
 use aft_storage::{LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError};
-use aft_store_open::{self as stores, StorageKind, StoreError};
+use aft_store_open::{self as stores, StorageKind, StoreConfig, StoreError};
 use aft_tools::transfer::handout;
 use aft_transport::{OutboxLimits, Sockets, TooFewDescriptors, TransportError, check_descriptors};
 use aft_unix_zeromq::{DirectoryError, Frontend, RequestLimits, SocketDirectory, ZEROMQ_SOCKETS};
@@ -399,7 +399,9 @@ pub(super) async fn open_store(
 ) -> Result<Arc<dyn Storage>, StoreError> {
     let mut config = loaded.config.clone();
     if !config.serving.ephemeral {
-        return stores::open(&config.store_config(), background).await;
+        let callers_runtime = Some(tokio::runtime::Handle::current());
+        let config = StoreConfig { callers_runtime, ..config.store_config() };
+        return stores::open(&config, background).await;
     }
     if !loaded.is_given("postgres-connections") {
         config.store.postgres.connections = EPHEMERAL_CONNECTIONS_MAX;
@@ -407,10 +409,10 @@ pub(super) async fn open_store(
     stores::open_ephemeral(&config.store_config(), background).await
 }
 
-/// A runtime without threads for the clients of Redis and PostgreSQL, which have little work to do. The worker's thread runs the tasks
+/// A runtime without threads for the clients of Anna, Redis and PostgreSQL, which have little work to do. The worker's thread runs the tasks
 /// of this runtime, so a value arrives without a switch of threads. Other stores use the common runtime.
 fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runtime>, SidecarError> {
-    if !matches!(storage, StorageKind::Redis | StorageKind::Postgres) {
+    if !matches!(storage, StorageKind::Anna | StorageKind::Redis | StorageKind::Postgres) {
         return Ok(None);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -162,7 +162,11 @@ mod with_client {
             message_bytes_max: config.message_bytes_max.max(defaults.message_bytes_max),
             ..defaults
         };
-        let client = Client::open_as(settings, &config.node).map_err(not_opened)?;
+        let client = match &config.callers_runtime {
+            Some(runtime) => Client::open_in(settings, &config.node, runtime),
+            None => Client::open_as(settings, &config.node),
+        };
+        let client = client.map_err(not_opened)?;
         // Updates for a crashed predecessor may have blocked Anna. It then answers only after something has taken them.
         if !anna.cache_report.is_zero() {
             client.take_updates();

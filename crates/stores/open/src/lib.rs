@@ -105,6 +105,8 @@ pub struct StoreConfig<'a> {
     pub buffer_bytes_max: usize,
     /// The largest request of a client, in bytes.
     pub message_bytes_max: usize,
+    /// The runtime of the thread that makes most calls, if it keeps running. Anna's client then needs no thread of its own.
+    pub callers_runtime: Option<Handle>,
 }
 
 /// A kind of store.

@@ -63,7 +63,7 @@ pub enum ClientError {
     /// The store's value for the key cannot be decoded.
     #[error(transparent)]
     Damaged(Damage),
-    /// The client's thread has ended.
+    /// The client's loop has ended.
     #[error("the Anna client has ended: open a new one")]
     Closed,
 }

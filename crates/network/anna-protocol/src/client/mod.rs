@@ -116,6 +116,19 @@ impl Client {
         Ok(Self(Arc::new(sockets::start(config, Some(name))?)))
     }
 
+    /// Like [`open_as`](Self::open_as), but the client is a task of `runtime` and has no thread. If the runtime runs on the
+    /// caller's thread, each operation saves two switches between threads.
+    ///
+    /// Operations make progress only while the runtime runs, also those of other threads. They fail once it has shut down.
+    #[cfg(feature = "client")]
+    pub fn open_in(
+        config: ClientConfig,
+        name: &str,
+        runtime: &tokio::runtime::Handle,
+    ) -> Result<Self, OpenError> {
+        Ok(Self(Arc::new(sockets::start_in(config, name, runtime)?)))
+    }
+
     /// Like [`open_as`](Self::open_as), for short commands. All commands of a machine share one list of reply ports.
     #[cfg(feature = "client")]
     pub fn open_for_command(config: ClientConfig) -> Result<Self, OpenError> {

@@ -1,6 +1,10 @@
-//! Runs the client over ZeroMQ: a thread that owns the sockets, and the handle that other threads use.
+//! Runs the client over ZeroMQ: a loop that owns the sockets, and the handle that any thread may use.
+//!
+//! The loop has a thread of its own, or it is a task on the thread that makes most calls. There, a round trip wakes only libzmq's
+//! thread, but the loop has to wait while that thread does other work.
 
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -10,6 +14,7 @@ use crossbeam::queue::SegQueue;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
+use tokio::runtime;
 use tokio::sync::oneshot;
 
 use super::core::{Core, Counters, Effect, Event, OpId, Operation, QuorumSetting, ReplyTo};
@@ -20,8 +25,10 @@ use super::resolver::{self, Resolver};
 use super::{ClientConfig, ClientError};
 use aft_transport::{DeliveryTag, Inbox, OutboxLimits, Sockets, TransportError, Wake};
 
-/// Largest number of messages that the thread takes from one socket before it looks at the other ones.
+/// Largest number of messages that the loop takes from one socket before it looks at the other ones.
 const MESSAGES_PER_ROUND: usize = 64;
+/// The same before a timeout. The store owes far fewer answers; the limit only keeps a flood from stopping the timers.
+const MESSAGES_BEFORE_TIMEOUT: usize = 65_536;
 /// Longest pause before the client tries to connect again to a server that was down.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
 /// How long the new client waits for the look-up of host names before it sends its first requests. A request to an
@@ -68,7 +75,7 @@ struct Waiter {
     permit: Permit,
 }
 
-/// State that the handle and the thread share.
+/// State that the handle and the loop share.
 struct Shared {
     commands: SegQueue<Command>,
     wake: Arc<Wake>,
@@ -101,7 +108,7 @@ impl Drop for Permit {
     }
 }
 
-/// Sends operations to the client's thread. The thread ends when the handle is dropped.
+/// Sends operations to the client's loop. The loop ends when the handle is dropped.
 pub(super) struct Handle {
     shared: Arc<Shared>,
     requests_max: usize,
@@ -120,7 +127,7 @@ impl Driver for Handle {
         let mut guard = CancelOnDrop { shared: &self.shared, op, is_over: false };
         self.shared.send(Command::Start { op, key: key.into(), operation, waiter });
         if self.shared.has_ended.load(Ordering::SeqCst) {
-            // The thread no longer takes commands. Dropping the queued commands wakes their callers, which would
+            // The loop no longer takes commands. Dropping the queued commands wakes their callers, which would
             // otherwise wait forever.
             while self.shared.commands.pop().is_some() {}
         }
@@ -207,8 +214,27 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-/// Binds the sockets and starts the thread.
+/// Binds the sockets, and runs the loop on a new thread.
 pub(super) fn start(config: ClientConfig, name: Option<&str>) -> Result<Handle, OpenError> {
+    let (handle, body) = open(config, name)?;
+    std::thread::Builder::new().name("anna-client".to_owned()).spawn(move || body.run())?;
+    Ok(handle)
+}
+
+/// Binds the sockets, and runs the loop as a task of `runtime`.
+pub(super) fn start_in(
+    config: ClientConfig,
+    name: &str,
+    runtime: &runtime::Handle,
+) -> Result<Handle, OpenError> {
+    let (handle, mut body) = open(config, Some(name))?;
+    let _entered = runtime.enter();
+    body.sockets.enter_runtime()?;
+    runtime.spawn(body.run_as_task());
+    Ok(handle)
+}
+
+fn open(config: ClientConfig, name: Option<&str>) -> Result<(Handle, Loop), OpenError> {
     if config.routing.is_empty() {
         return Err(OpenError::NoRouting);
     }
@@ -247,13 +273,13 @@ pub(super) fn start(config: ClientConfig, name: Option<&str>) -> Result<Handle, 
         effects: Vec::new(),
         answers: Vec::new(),
     };
-    std::thread::Builder::new().name("anna-client".to_owned()).spawn(move || body.run())?;
-    Ok(Handle {
+    let handle = Handle {
         shared,
         requests_max: config.requests_max,
         bytes_max: config.bytes_max,
         message_bytes_max: config.message_bytes_max.saturating_sub(1024),
-    })
+    };
+    Ok((handle, body))
 }
 
 fn outbox_limits(config: &ClientConfig) -> OutboxLimits {
@@ -284,7 +310,7 @@ impl Clock {
     }
 }
 
-/// The loop of the thread. It passes commands, messages and the time to the [`Core`], and carries out the effects.
+/// Passes commands, messages and the time to the [`Core`], and carries out the effects.
 struct Loop {
     core: Core,
     resolver: Resolver,
@@ -302,35 +328,45 @@ impl Loop {
     fn run(mut self) {
         self.resolver.wait_for_first(FIRST_NAMES_WITHIN);
         let mut readable = Vec::new();
-        loop {
-            let Some(mut busy) = self.serve_commands() else {
-                return;
-            };
-            if !busy {
-                self.shared.wake.may_sleep();
-                match self.serve_commands() {
-                    Some(more) => busy = more,
-                    None => return,
-                }
-            }
-            self.finish_round();
-            let timeout = if busy { Some(Duration::ZERO) } else { self.sleep_for() };
+        while let ControlFlow::Continue(timeout) = self.serve_before_sleep() {
             self.sockets.wait(timeout, &mut readable);
-            self.shared.wake.is_awake();
-            self.sockets.tick(self.clock.now());
-            self.updates.tick(&mut self.sockets, self.clock.now());
-            for socket in &readable {
-                self.serve_socket(*socket);
-            }
-            self.finish_round();
+            self.serve_after_sleep(&readable);
         }
     }
 
-    /// Handles all queued commands. Returns whether there were any, or `None` if the client is closed.
-    fn serve_commands(&mut self) -> Option<bool> {
-        let mut any = false;
+    async fn run_as_task(mut self) {
+        self.resolver.wait_for_first(FIRST_NAMES_WITHIN);
+        let mut readable = Vec::new();
+        while let ControlFlow::Continue(timeout) = self.serve_before_sleep() {
+            self.sockets.wait_in_runtime(timeout, &mut readable).await;
+            self.serve_after_sleep(&readable);
+        }
+    }
+
+    /// Ends the round. Continues with the longest time that the loop may sleep, and breaks if the client is closed.
+    fn serve_before_sleep(&mut self) -> ControlFlow<(), Option<Duration>> {
+        self.serve_commands()?;
+        self.shared.wake.may_sleep();
+        // A command that came just before has not woken the loop.
+        self.serve_commands()?;
+        self.finish_round();
+        ControlFlow::Continue(self.sleep_for())
+    }
+
+    fn serve_after_sleep(&mut self, readable: &[usize]) {
+        self.shared.wake.is_awake();
+        let now = self.clock.now();
+        self.sockets.tick(now);
+        self.updates.tick(&mut self.sockets, now);
+        self.note_departures(now);
+        for socket in readable {
+            self.serve_socket(*socket, MESSAGES_PER_ROUND, now);
+        }
+    }
+
+    /// Handles all queued commands. Breaks if the client is closed.
+    fn serve_commands(&mut self) -> ControlFlow<()> {
         while let Some(command) = self.shared.commands.pop() {
-            any = true;
             let event = match command {
                 Command::Start { op, key, operation, waiter } => {
                     self.waiters.insert(op, waiter);
@@ -349,15 +385,15 @@ impl Loop {
                     self.updates.want();
                     continue;
                 }
-                Command::Close => return None,
+                Command::Close => return ControlFlow::Break(()),
             };
             self.core.handle(self.clock.now(), event, &mut self.effects);
         }
-        Some(any)
+        ControlFlow::Continue(())
     }
 
-    fn serve_socket(&mut self, number: usize) {
-        for _ in 0..MESSAGES_PER_ROUND {
+    fn serve_socket(&mut self, number: usize, messages_max: usize, now: Duration) {
+        for _ in 0..messages_max {
             let Some(message) = self.sockets.inbox(number).and_then(Inbox::receive) else {
                 return;
             };
@@ -367,7 +403,7 @@ impl Loop {
                 // An update comes up to ten seconds after its write, so no read can rely on it.
                 _ => continue,
             };
-            self.core.handle(self.clock.now(), event, &mut self.effects);
+            self.core.handle(now, event, &mut self.effects);
         }
     }
 
@@ -375,6 +411,11 @@ impl Loop {
     fn finish_round(&mut self) {
         let now = self.clock.now();
         self.note_departures(now);
+        // If other work has held this loop up, answers that came in time are still waiting. Their replicas are not silent.
+        if self.core.next_deadline().is_some_and(|due| due <= now) {
+            self.serve_socket(KEYS, MESSAGES_BEFORE_TIMEOUT, now);
+            self.serve_socket(ADDRESSES, MESSAGES_BEFORE_TIMEOUT, now);
+        }
         self.core.handle(now, Event::Tick, &mut self.effects);
         self.core.flush(now, &mut self.effects);
         let mut effects = std::mem::take(&mut self.effects);
@@ -437,3 +478,6 @@ impl Drop for Loop {
         while self.shared.commands.pop().is_some() {}
     }
 }
+
+#[cfg(all(test, feature = "server"))]
+mod tests;
