@@ -25,6 +25,8 @@ pub(super) const FOREIGN_KEYS_MAX: usize = 4_096;
 /// How long a foreign value stays in the report after its last read. Each call asks the sidecar about its references, even if the
 /// executor has their values, so a value that is in use stays.
 pub(super) const FOREIGN_LISTED_FOR: Duration = Duration::from_secs(60);
+/// A timestamp from this one on counts nanoseconds, as those of releases before 0.8.0 do.
+const NANOSECONDS_FROM: u64 = 100_000_000_000_000_000;
 
 /// What this incarnation has reported, and what it adds to the next report.
 #[derive(Default)]
@@ -33,8 +35,8 @@ pub(super) struct CacheReport {
     foreign: BTreeMap<Key, Option<u64>>,
     /// The keys of the last report, if Anna has confirmed it.
     confirmed: Option<Vec<Key>>,
-    /// The time of the last report that was sent, in nanoseconds since the Unix epoch.
-    sent_ns: Option<u64>,
+    /// The timestamp of the last report that was sent.
+    sent: Option<u64>,
 }
 
 impl CacheReport {
@@ -80,24 +82,36 @@ impl AnnaStore {
         if self.cache_report.lock().confirmed.as_ref() == Some(&keys) {
             return Ok(());
         }
-        self.write_cache_report(keys, wall_ns).await
+        let sent = self.cache_report.lock().sent;
+        let last = match sent {
+            Some(sent) => sent,
+            None => self.timestamp_of_stored_report().await?,
+        };
+        self.write_cache_report(keys, timestamp_after(last, wall_ns)).await
     }
 
     /// Replaces the report by an empty one, so that Anna sends no more updates to this machine.
     pub(super) async fn withdraw_cache_report(&self) -> Result<(), StorageError> {
-        let Some(sent_ns) = self.cache_report.lock().sent_ns else { return Ok(()) };
-        self.write_cache_report(Vec::new(), sent_ns + 1).await
+        let Some(sent) = self.cache_report.lock().sent else { return Ok(()) };
+        self.write_cache_report(Vec::new(), sent.saturating_add(1)).await
     }
 
-    async fn write_cache_report(&self, keys: Vec<Key>, wall_ns: u64) -> Result<(), StorageError> {
+    async fn timestamp_of_stored_report(&self) -> Result<u64, StorageError> {
+        match self.kv.get(&name(&self.options.host)).await? {
+            Some(Lattice::Lww { timestamp, .. }) => Ok(timestamp),
+            _ => Ok(0),
+        }
+    }
+
+    async fn write_cache_report(&self, keys: Vec<Key>, timestamp: u64) -> Result<(), StorageError> {
         self.kv.take_updates();
         {
             let mut report = self.cache_report.lock();
-            report.sent_ns = report.sent_ns.max(Some(wall_ns));
+            report.sent = report.sent.max(Some(timestamp));
             // A write that fails may still replace the last report.
             report.confirmed = None;
         }
-        self.kv.put(&name(&self.options.host), encode(&keys, wall_ns)).await?;
+        self.kv.put(&name(&self.options.host), encode(&keys, timestamp)).await?;
         self.cache_report.lock().confirmed = Some(keys);
         Ok(())
     }
@@ -106,6 +120,15 @@ impl AnnaStore {
 /// The name under which Cloudburst's scheduler looks up the keys that are cached on a machine.
 pub(super) fn name(host: &str) -> String {
     format!("{}|cache_ip|{host}", plain::ANNAS_OWN)
+}
+
+/// The timestamp of a report that replaces the one with the timestamp `last`.
+///
+/// Cloudburst's own cache writes ten times its milliseconds. With the same unit, it can replace our report when it runs on this
+/// machine again; otherwise Anna would never send it an update.
+fn timestamp_after(last: u64, wall_ns: u64) -> u64 {
+    let now = if last < NANOSECONDS_FROM { wall_ns / 1_000_000 * 10 } else { wall_ns };
+    now.max(last.saturating_add(1))
 }
 
 fn encode(keys: &[Key], timestamp: u64) -> Lattice {

@@ -105,3 +105,22 @@ async fn a_report_is_written_only_if_anna_may_have_another_one() {
     *machine.kv.unconfirmed.lock() = None;
     assert_eq!(machine.report(&["a"], 4).await, ["a"]);
 }
+
+#[tokio::test]
+async fn cloudbursts_cache_can_replace_a_report_and_a_sidecar_replaces_any() {
+    const SECOND: u64 = 1_800_000_000;
+    let of_cache = |second: u64| second * 1000 * 10;
+    let name = cache_report::name("127.0.0.1");
+    for stored in [of_cache(SECOND - 1), of_cache(SECOND + 60), (SECOND - 1) * SECOND_NS] {
+        let machine = Machine::new().await;
+        let value = StringSet { keys: vec!["old".into()] }.encode_to_vec().into();
+        machine.kv.map.lock().insert(name.clone(), Lattice::Lww { timestamp: stored, value });
+        assert_eq!(machine.report(&["a"], SECOND).await, ["a"]);
+        assert_eq!(machine.report(&["b"], SECOND).await, ["b"]);
+        machine.store.close().await;
+        assert_eq!(machine.listed(), [RESERVED]);
+        let last = read(&machine.kv.map.lock(), &name);
+        let Some(Lattice::Lww { timestamp, .. }) = last else { panic!("no report") };
+        assert_eq!(timestamp < of_cache(SECOND + 1), stored < of_cache(SECOND));
+    }
+}
