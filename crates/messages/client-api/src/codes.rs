@@ -1,6 +1,6 @@
 //! The codes of errors: one for each thing that a caller can do next.
 //!
-//! Every way to reach a sidecar uses these codes. `docs/errors.md` is generated from [`ErrorCode::ALL`].
+//! Every way to reach a sidecar uses these codes. Their table in `docs/errors.md` is generated from [`ErrorCode::ALL`].
 
 use std::fmt;
 use std::time::Duration;
@@ -175,28 +175,7 @@ mod tests {
 
     use super::*;
 
-    const INTRODUCTION: &str = "# Errors
-
-<!-- Generated from the code. After a change: AFT_WRITE_GENERATED=1 cargo test -p aft-api errors -->
-
-Every way into a sidecar names its errors by the codes on this page.
-
-- **gRPC:** the status has a `google.rpc.ErrorInfo`. Its `reason` is the code, and its `domain` is `aft`. If a retry may
-  help, the status also has a `google.rpc.RetryInfo`.
-- **HTTP:** the response is a problem (RFC 9457). Its member `code` has the code.
-- **Rust:** `Error::code`.
-- **Python:** [an exception](../python/README.md#errors) for each code.
-
-*Retry* says whether the transaction had no effect, and may succeed if it runs again from its beginning.
-A `CONFLICT` with the reason `parallel_writes`, `needs_row` or `duplicate_step` is the exception: the functions of one transaction conflict with each
-other, so the same program would fail again. Such an error has its own advice, and suggests no retry.
-
-`PRECONDITION_FAILED` with the reason `message_lost` answers an [acknowledgement in a transaction](messages.md#effects-that-happen-once) whose
-message was taken over, handled or cancelled. Nothing took effect: go on with the next message.
-`INVALID` with the reason `message_acknowledged` says that the consumer's own loop has acknowledged the message before. The message does not come again,
-so correct the program: see [pools and batches](messages.md#pools-and-batches).
-
-| code | gRPC | HTTP | retry | what has happened | what to do |
+    const HEAD: &str = "| code | gRPC | HTTP | retry | what has happened | what to do |
 | --- | --- | --- | --- | --- | --- |
 ";
     /// The names of the gRPC statuses, by their numbers.
@@ -240,16 +219,20 @@ so correct the program: see [pools and batches](messages.md#pools-and-batches).
 
     #[test]
     fn the_page_of_errors_is_current() {
-        let mut page = INTRODUCTION.to_owned();
+        let mut table = HEAD.to_owned();
         for code in ErrorCode::ALL {
             let grpc = GRPC[usize::try_from(code.grpc_status()).unwrap()];
             let retry = if code.is_retryable() { "yes" } else { "no" };
             let (meaning, advice) = (sentence(code.meaning()), sentence(code.advice()));
             let http = code.http_status();
-            writeln!(page, "| `{code}` | `{grpc}` | {http} | {retry} | {meaning} | {advice} |")
+            writeln!(table, "| `{code}` | `{grpc}` | {http} | {retry} | {meaning} | {advice} |")
                 .unwrap();
         }
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/errors.md");
+        let written = fs::read_to_string(&path).unwrap();
+        let (before, old_table) = written.split_once(HEAD).unwrap();
+        let (_, after) = old_table.split_once("\n\n").unwrap();
+        let page = format!("{before}{table}\n{after}");
         if std::env::var_os("AFT_WRITE_GENERATED").is_some() {
             fs::write(&path, &page).unwrap();
         }
