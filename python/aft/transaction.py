@@ -270,7 +270,7 @@ class Transaction(Generic[V]):
         ttl: float | None = None,
         keep_ttl: bool = False,
     ) -> None:
-        """Add to the newest value of a number at the commit. Additions never conflict with each other.
+        """Add to the newest value of a number at the commit, so concurrent additions rarely conflict.
 
         If the sum would be below ``at_least`` or above ``at_most``, the commit raises ``OutOfRange``,
         and nothing takes effect. The call itself reserves nothing.

@@ -79,7 +79,7 @@ export class Transaction {
   }
 
   /**
-   * Adds to a number at the commit, and to its newest value. So additions never conflict with each other. A read of the key
+   * Adds to the newest value of a number at the commit, so concurrent additions rarely conflict. A read of the key
    * sees the sum, and can conflict as `increment` does. The transaction becomes update-atomic.
    */
   async add(key: string, amount: Amount = 1, options: AddOptions = {}): Promise<void> {

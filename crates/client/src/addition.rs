@@ -30,7 +30,7 @@ impl AddOptions {
 }
 
 impl Transaction {
-    /// Adds to a number at the commit, and to its newest value. So additions never conflict with each other. A read of the key
+    /// Adds to the newest value of a number at the commit, so concurrent additions rarely conflict. A read of the key
     /// sees the sum, and can conflict as [`increment`](Self::increment) does. The transaction becomes at least update-atomic.
     pub async fn add(&self, key: &str, amount: i128) -> Result<(), Error> {
         self.add_with(key, amount, &AddOptions::default()).await
