@@ -26,13 +26,21 @@ def supervise() -> None:
             _die_with(supervisor)
             _reseed()
             return
-        status = os.waitpid(child, 0)[1]
+        status = _wait_for(child)
         if os.WIFEXITED(status) and os.WEXITSTATUS(status) == _FINAL:
             sys.exit(_FINAL)
         sys.stderr.write(f"the executor {_describe(status)}, and starts again\n")
         sys.stderr.flush()
         if status:
             time.sleep(_AFTER_CRASH_S)
+
+
+def _wait_for(child: int) -> int:
+    """Give a child's status. The first process of a container must also reap orphaned committers."""
+    while True:
+        ended, status = os.wait()
+        if ended == child:
+            return status
 
 
 def _die_with(supervisor: int) -> None:
