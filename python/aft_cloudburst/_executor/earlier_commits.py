@@ -21,6 +21,10 @@ class CommitsInProgress(EarlierCommits):
         #: The keys of each marked commit that the function has not waited for yet.
         self._marked = [digests for digests in map(digests_in, after) if digests]
 
+    @property
+    def are_pending(self) -> bool:
+        return bool(self._marked) or not self._committer.is_idle
+
     def wait_for(self, keys: Sequence[str]) -> List[str]:
         is_idle = self._committer.is_idle
         if is_idle and not self._marked:

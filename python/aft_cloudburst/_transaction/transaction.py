@@ -55,6 +55,11 @@ _NAME_CHARACTERS_MAX = 45
 class EarlierCommits:
     """The commits that a function must read, and whose tokens it lacks. This class stands for none."""
 
+    @property
+    def are_pending(self) -> bool:
+        """Whether a later get or put may still have to wait for one of them."""
+        return False
+
     def wait_for(self, keys: Sequence[str]) -> List[str]:
         """Wait for those that write one of these keys, and give the session tokens that they need."""
         return []
@@ -178,7 +183,8 @@ class Transaction:
             if self._attempt and not self._is_forked:
                 self._seal()
             self._summary = self._summary._replace(has_waited=True)
-            self._copies = None
+            # No copies may serve this function or a later one.
+            self._copies = self._versions = None
             self._recent.clear()
 
     def must_read(self, token: bytes) -> None:
@@ -418,7 +424,9 @@ class Transaction:
         if len(keys) > KEYS_MAX:
             self._versions = None
         copies, versions = self._copies, self._versions
-        if copies is not None and versions is not None and not self._attempt:
+        # The token of the copies has read further keys, maybe before an earlier commit has written them.
+        keeps_own_token = self._attempt or self._earlier.are_pending
+        if copies is not None and versions is not None and not keeps_own_token:
             found = copies.read(keys, known, self.after, versions)
             if found:
                 # The token of the copies has all reads of the call.

@@ -60,6 +60,27 @@ def test_queued_increments_read_each_other(setup, prefix, tmp_path):
         assert (cloudburst.result(prefix), runs(tmp_path / "runs")) == (40, 40)
 
 
+def make_copies(cloudburst, dag, keys):
+    """Read keys so often that the executor keeps copies of them."""
+    for _ in range(4):
+        cloudburst.run_directly(dag.call({"a": [*(["get", key] for key in keys), ["compute", 0.02]]}))
+
+
+def test_copies_do_not_hide_the_previous_commit(prefix, tmp_path):
+    with started("master") as cloudburst:
+        dag, other = cloudburst.dag("a"), prefix + "other"
+        cloudburst.run(dag.call({"a": [["put", prefix, 1], ["put", other, 0]]}))
+        make_copies(cloudburst, dag, [other, prefix])
+        first = cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
+        # The copies that could serve the first get have an old version of the counter, too.
+        steps = [["get", other], ["note", str(tmp_path / "next")], ["count", prefix]]
+        second = cloudburst.submit(dag.call({"a": steps}))
+        with slow_commit(cloudburst, tmp_path):
+            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
+        assert all(isinstance(cloudburst.result(future), dict) for future in (first, second))
+        assert cloudburst.result(prefix) == 3
+
+
 def test_queued_branches_read_a_slow_commit(prefix, tmp_path):
     with started("master") as cloudburst:
         dag, diamond = cloudburst.dag("a"), cloudburst.dag("ab ac bd cd")
@@ -138,6 +159,26 @@ def test_a_call_reads_an_answered_commit_whose_token_is_missing(links, prefix, t
             os.kill(committer, signal.SIGCONT)
         result = cloudburst.result(answer)
         assert all(one["read"][prefix] == 2 for one in result["inputs"] or [result])
+
+
+def test_copies_do_not_hide_an_answered_commit_whose_token_is_missing(prefix, tmp_path):
+    with running(Installation(), of_sidecars=["--gossip-interval", "10s"]) as cloudburst:
+        reader, writer, other = cloudburst.dag("a"), cloudburst.dag("a"), prefix + "other"
+        cloudburst.run(reader.call({"a": [["put", prefix, 1], ["put", other, 0]]}))
+        committer = cloudburst.committer_of(cloudburst.run(writer.call({}))["process"])
+        make_copies(cloudburst, reader, [other, prefix])
+        future = cloudburst.submit(writer.call({"a": [["count", prefix], *gate(tmp_path)]}))
+        with slow_commit(cloudburst, tmp_path):
+            cloudburst.submit(writer.call({"a": [["note", str(tmp_path / "next")]]}))
+            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
+            os.kill(committer, signal.SIGSTOP)
+        try:
+            cloudburst.result(future)
+            make_copies(cloudburst, reader, [other])
+            result = cloudburst.run_directly(reader.call({"a": [["get", other], ["get", prefix]]}))
+        finally:
+            os.kill(committer, signal.SIGCONT)
+        assert result["read"][prefix] == 2
 
 
 def test_the_scheduler_answers_if_the_committer_dies_with_its_executor(prefix, tmp_path):

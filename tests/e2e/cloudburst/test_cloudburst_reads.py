@@ -6,10 +6,12 @@ import aft
 import pytest
 from aft_cloudburst._protocol.call_context import CallContext, Handover
 from aft_cloudburst._protocol.errors import SidecarAway
-from aft_cloudburst._sidecar.read_cache import KEYS_MAX
+from aft_cloudburst._sidecar.read_cache import KEYS_MAX, Copies
 from aft_cloudburst._sidecar.requests import Sidecar
 from aft_cloudburst._transaction import recent_reads
 from aft_cloudburst._transaction.transaction import Transaction
+
+from daemon import until
 
 
 @pytest.fixture
@@ -86,3 +88,21 @@ def test_a_get_of_more_keys_than_the_copies_hold_does_not_involve_them(node):
     transaction = Transaction(node.sidecar, CallContext(), Handover(), copies=object())
     assert list(transaction.get(keys, {})) == keys
     assert transaction.hand_over().versions is None
+
+
+def test_copies_do_not_drop_the_reads_of_a_function_that_has_waited(node):
+    copies = Copies(node.sidecar, str(node.daemon.ipc))
+    first = Transaction(node.sidecar, CallContext(), Handover(), copies, is_last=False)
+    first.catch_up()
+    assert first.get(["key"], {})["key"].value == b"old"
+    handover = first.hand_over()
+    for key in ("key", "other"):
+        node.sidecar.put(key, b"new", ())
+
+    def are_copies_made():
+        Transaction(node.sidecar, CallContext(), Handover(), copies).get(["other"], {})
+        return copies.token
+
+    until(are_copies_made)
+    second = Transaction(node.sidecar, CallContext(), handover, copies)
+    assert [second.get([key], {})[key].value for key in ("other", "key")] == [b"new", b"old"]
