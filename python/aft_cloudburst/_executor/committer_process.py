@@ -60,6 +60,8 @@ class CommitterProcess:
             thread.start()
         for answer in _received(self._lifeline):
             self._answer(Answer(*answer))
+            # The message may be large, and the next one may not come for a long time.
+            del answer
         for thread in threads:
             thread.join()
         zmq.Context.instance().destroy(linger=_LINGER_MS)
@@ -74,6 +76,8 @@ class CommitterProcess:
                     carry_out(commit, sidecar, self._link, self._send, lambda: _tell(channel, STARTED))
                 except CommitFailed as failure:
                     self._conclude(sidecar, failure.details, failure.cause)
+                # Otherwise each idle thread would keep the values and arguments of its last call.
+                del commit
                 _tell(channel, pickle.dumps(sidecar.give_id()))
 
     def _conclude(self, sidecar: Sidecar, details: Details, error: Exception) -> None:
