@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import os
 import shutil
+import subprocess
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -30,6 +31,12 @@ OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
 pytestmark = pytest.mark.skipif(
     not OLD, reason="AFT_PREVIOUS_BIN names no older aft: run scripts/test-upgrade"
 )
+
+
+def old_has_names():
+    """Whether the old program knows named steps and additions, which came with 0.7.0."""
+    version = subprocess.check_output([OLD, "--version"], text=True).split()[1]
+    return tuple(map(int, version.split(".")[:2])) >= (0, 7)
 
 
 class Mixed:
@@ -217,10 +224,15 @@ def test_both_releases_keep_the_guards_in_each_others_tokens(old_and_new):
             pass
 
 
-def test_the_old_sidecar_refuses_names_and_additions_and_loses_nothing(old_and_new):
+def test_the_old_sidecar_obeys_or_refuses_names_and_additions(old_and_new):
     old, new = old_and_new.values()
     for name, method in (("reserve", "increment"), (None, "add")):
         work = methodcaller(method, method, 1)
+        if old_has_names():
+            old.finish(step_on(new, None, work, id=method, name=name), work)
+            new.finish(step_on(old, None, work, id=f"old-{method}", name=name), work)
+            assert new.get(method) == b"4"
+            continue
         with pytest.raises(aft.Unsupported):
             step_on(old, None, work, id=f"old-{method}", name=name)
         token = step_on(new, None, work, id=method, name=name)
@@ -359,7 +371,7 @@ def test_an_old_worker_on_a_new_sidecar_runs_two_copies_of_a_hung_message(
 
 
 @pytest.mark.parametrize("way", ["call", "grpc"])
-def test_a_named_step_notices_a_rollback(start, launch, way):
+def test_after_a_rollback_a_named_step_commits_or_is_refused(start, launch, way):
     options = ("--grpc", f"127.0.0.1:{free_port()}")
     daemon = start(*options)
     with aft.Client(daemon.ipc if way == "call" else daemon.url(way)) as client:
@@ -372,9 +384,9 @@ def test_a_named_step_notices_a_rollback(start, launch, way):
                 txn.put("balance", b"90")
             client.finish(txn.token, lambda txn: None)
 
-        with pytest.raises(aft.Unsupported):
+        with contextlib.nullcontext() if old_has_names() else pytest.raises(aft.Unsupported):
             client.run_dag(order)
-        assert client.get("balance") == b"100"
+        assert client.get("balance") == (b"90" if old_has_names() else b"100")
 
 
 def test_on_anna_an_old_sidecar_outlasts_a_pause_and_reads_what_retired_logs_had(launch):
