@@ -7,7 +7,7 @@ values for them, and takes their recalls.
 import logging
 import threading
 import time
-from typing import Any, Sequence
+from typing import Any, Callable, Sequence
 
 import zmq
 
@@ -41,7 +41,21 @@ class Watcher:
         self._keep_alive_s = _PRESENT_S
         #: The transactions that ran at the last look.
         self._seen: Sequence[Any] = ()
-        threading.Thread(target=self._run, name="aft watcher", daemon=True).start()
+        self._thread = threading.Thread(target=self._run, name="aft watcher", daemon=True)
+
+    def starting_after(self, bind: Callable[..., None]) -> Callable[..., None]:
+        """Wrap the library's constructor, which binds the last of the executor's ports.
+
+        A report tells the schedulers that this process has replaced any earlier one at its location.
+        That is true only once it has the ports, which a running executor would still hold.
+        """
+
+        def bind_and_start(*given: Any, **named: Any) -> None:
+            bind(*given, **named)
+            if self._thread.ident is None:
+                self._thread.start()
+
+        return bind_and_start
 
     def _run(self) -> None:
         poller = zmq.Poller()

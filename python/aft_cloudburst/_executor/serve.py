@@ -68,6 +68,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
         {
             "AnnaTcpClient": by(lambda *_, **__: store),
             "BATCH_SIZE_MAX": by(1),
+            "CloudburstUserLibrary.__init__": watcher.starting_after,
             "CloudburstUserLibrary.close": sparing_empty_inboxes,
             "CloudburstUserLibrary.recv": store.noting_waits,
             "CloudburstUserLibrary.send": store.noting_sends,

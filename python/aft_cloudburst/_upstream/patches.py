@@ -75,6 +75,7 @@ TABLE: Dict[str, List[Target]] = {
         Target(_EXECUTOR, "pin", None, "a pin that is sent again must run no second constructor"),
         Target(_EXECUTOR, "BATCH_SIZE_MAX", None, "the loop mixes up joins and conditions in a batch"),
         Target(_EXECUTOR, "DagSchedule", None, "such a call must end the batches when it arrives"),
+        Target(_EXECUTOR, "CloudburstUserLibrary.__init__", None, "reports must wait for the ports"),
         Target(_EXECUTOR, "CloudburstUserLibrary.send", None, "no abort undoes a message"),
         Target(_EXECUTOR, "CloudburstUserLibrary.recv", None, "a wait must hold up no other call"),
         Target(_EXECUTOR, "CloudburstUserLibrary.close", None, "an empty receive costs an exception"),

@@ -83,8 +83,6 @@ def pin(pin_socket, pusher_cache, kvs, functions, batching_functions, library, b
 def executor(ip, mgmt_ip, schedulers, thread_id):
     logging.basicConfig(filename="log_executor.txt")
     sockets = utils.Sockets(zmq.Poller())
-    kvs = AnnaIpcClient(thread_id, None) if mgmt_ip else AnnaTcpClient(ip, ip, local=True)
-    library = CloudburstUserLibrary(ip, kvs)
     functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(dict)
 
     def run_complete(keys):
@@ -170,6 +168,9 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         (zmq.PULL, utils.TRIGGER_PORT, take_triggers),
     ]:
         sockets.listen(kind, utils.endpoint(f"{ip}:{thread_id}", port), handler)
+    # As in Cloudburst, these are made when the ports are bound.
+    kvs = AnnaIpcClient(thread_id, None) if mgmt_ip else AnnaTcpClient(ip, ip, local=True)
+    library = CloudburstUserLibrary(ip, kvs)
     report()
     sockets.serve(report_if_due)
 
