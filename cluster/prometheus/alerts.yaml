@@ -16,6 +16,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach its store."
           runbook: aft health prints the error of the store. Repair the store or the network; the sidecar needs no restart.
+      - alert: AftStoreDataLost
+        expr: aft_store_data_lost == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found that a storage node of Anna has lost committed data."
+          runbook: >-
+            Write the missing keys again from their source, or restore a backup; see "When a storage node loses its data" in docs/stores/anna.md.
+            The alert lasts until this sidecar restarts.
       - alert: AftStoreErrors
         expr: sum by (instance, kind) (rate(aft_store_errors_total{kind!~"conflict|stale"}[5m])) > 0.1
         for: 10m

@@ -102,6 +102,7 @@ BUCKET = 'aft_request_seconds_bucket{kind="commit",le="%s"}'
 CASES = {
     "AftDown": {'up{job="aft-nodes"}': ("1x30", "0x30")},
     "AftStoreUnreachable": {"aft_store_reachable": ("1x30", "0x30")},
+    "AftStoreDataLost": {"aft_store_data_lost": ("0x30", "1x30")},
     "AftStoreErrors": {
         'aft_store_errors_total{kind="unconfirmed"}': ("0+1x30", "0+60x30"),
         'aft_store_errors_total{kind="conflict"}': ("0+600x30", "0x30"),
