@@ -53,6 +53,21 @@ def test_all_kinds_of_calls_count_exactly_from_a_plain_value(cloudburst, prefix,
     assert runs(tmp_path / "runs") < 3 * 40
 
 
+@pytest.mark.parametrize(("puts_back", "seen"), [(False, [10, 10]), (True, [0, 10])])
+def test_putting_back_a_read_key_prevents_write_skew(cloudburst, prefix, tmp_path, puts_back, seen):
+    keys = [prefix + "a", prefix + "b"]
+    for key in keys:
+        cloudburst.put_object(key, 10)
+    others = {}
+    for dag, own, other in zip(on_each_executor(cloudburst).values(), keys, keys[::-1], strict=True):
+        steps = [["get", own], ["get", other], *gate(tmp_path), ["put", own, 0]]
+        steps += [["put back", other]] if puts_back else []
+        others[cloudburst.submit(dag.call({"a": steps}))] = other
+    until(lambda: runs(tmp_path / "arrived") >= 2, PATIENCE_S)
+    (tmp_path / "open").touch()
+    assert sorted(cloudburst.result(future)["read"][other] for future, other in others.items()) == seen
+
+
 def test_a_slow_call_does_not_starve_beside_quick_ones(cloudburst, prefix, tmp_path):
     slow, quick = on_each_executor(cloudburst).values()
     steps = [["count", prefix], ["note", str(tmp_path / "runs")], ["compute", 0.5]]
