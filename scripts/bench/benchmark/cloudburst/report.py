@@ -12,11 +12,11 @@ from benchmark.figure import RATE, Figure
 from benchmark.marks import PAGE, replace
 
 MARK = "cloudburst figures"
+_AMOUNTS = "{alone} on Cloudburst alone, {aft} with `aft`, and {isolation} with `--anna-isolation`."
 _HEADLINES = {
-    "direct": "A call of two functions with four gets and two puts takes {alone} on Cloudburst alone,"
-    " {aft} with `aft`, and {isolation} with `--anna-isolation`.",
-    "rate": "Eight clients reach {alone}, {aft} and {isolation}.",
-    "puts": "A call with eight puts takes {alone}, {aft} and {isolation}.",
+    "direct": f"A call of two functions with four gets and two puts takes {_AMOUNTS}",
+    "rate": f"Eight clients make such calls at {_AMOUNTS}",
+    "puts": f"A call with eight puts takes {_AMOUNTS}",
 }
 
 Results: TypeAlias = dict[Variant, Result]
