@@ -20,10 +20,10 @@ groups:
         expr: aft_store_data_lost == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has found that a storage node of Anna has lost committed data."
+          summary: "{{ $labels.instance }} has found that data is missing in Anna."
           runbook: >-
-            Write the missing keys again from their source, or restore a backup; see "When a storage node loses its data" in docs/stores/anna.md.
-            The alert lasts until this sidecar restarts.
+            The event anna.data_lost in the sidecar's log says what is missing. If a storage node has just joined or left, the data may only
+            have been moving. Otherwise, see "When a storage node loses its data" in docs/stores/anna.md. The alert lasts until this sidecar restarts.
       - alert: AftStoreErrors
         expr: sum by (instance, kind) (rate(aft_store_errors_total{kind!~"conflict|stale"}[5m])) > 0.1
         for: 10m
