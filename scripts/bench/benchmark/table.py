@@ -21,7 +21,7 @@ CORES = {"all": "all cores", "one": "one core"}
 def _options(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         "scripts/benchmark",
-        description="Measures aft beside its peers. All rows take 40 minutes, and write the manual.",
+        description="Measures aft beside its peers. All rows take 30 minutes, and write the manual.",
         epilog="rows:\n" + "\n".join(f"  {name:18}{row.__doc__}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
