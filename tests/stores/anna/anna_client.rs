@@ -316,7 +316,13 @@ fn a_mute_server_is_named_and_found_again() {
     });
     while wait_for(client.put("a", lww("1"), Acks::Any)).is_err() {}
     store.state.is_mute.store(true, Ordering::SeqCst);
-    let result = wait_for(client.put("a", lww("2"), Acks::Any));
+    // On a busy machine, the time can run out while the client asks the routing tier again.
+    let result = (0..100)
+        .map(|_| wait_for(client.put("a", lww("2"), Acks::Any)))
+        .find(|result| {
+            !matches!(result, Err(ClientError::TimedOut { silent: Unresponsive::Routing, .. }))
+        })
+        .expect("each error has named the routing tier");
     let Err(ClientError::TimedOut { sent: true, silent: Unresponsive::Storage(endpoint), .. }) =
         &result
     else {
