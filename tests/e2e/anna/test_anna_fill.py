@@ -150,6 +150,8 @@ def test_a_sidecar_names_a_returned_replica_and_repairs_what_it_reads(
         for key in keys:
             with client.transaction(key) as txn:
                 txn.put(key, bytes(100))
+        # Gossip that is still pending would fill the returned replica, and leave nothing to repair.
+        replicas.until_told()
         restart(replicas.two)
         with ReaderAt(replicas.two) as returned:
 
