@@ -143,6 +143,13 @@ def check_named_steps(client: aft.Client) -> None:
     assert client.get("steps again") == b"1"
 
 
+def check_aborted_attempts(client: aft.Client) -> None:
+    """Check the contents that `release_programs/fill_0_8_0.py` writes."""
+    assert dict(client.items("stragglers/")) == {}
+    client.run(lambda txn: txn.put("stragglers again", b"1"), id="fixture-stragglers")
+    assert client.get("stragglers again") == b"1"
+
+
 def pack(directory: Path, target: Path) -> None:
     """Keep a directory as a fixture, without the names of its owners."""
 

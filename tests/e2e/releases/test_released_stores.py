@@ -134,6 +134,9 @@ def test_the_store_opens_whole_and_takes_writes(file, stores, launch):
         if "0.7.0" in up_to(file.parent.name):
             with aft.Client(daemon.ipc) as client:
                 stored.check_named_steps(client)
+        if "0.8.0" in up_to(file.parent.name):
+            with aft.Client(daemon.ipc) as client:
+                stored.check_aborted_attempts(client)
         assert daemon.terminate() == 0
 
 

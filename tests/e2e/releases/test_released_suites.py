@@ -85,25 +85,30 @@ def copies_in(tree, version, directory):
     return [name for name, digest in release_copies.digests(tree).items() if digest in known]
 
 
-@pytest.mark.parametrize("version", RELEASES)
-def test_the_tests_of_a_release_pass(version, place):
-    tree = suite_of(version, place)
-    (place / "copies").write_text("\n".join(copies_in(tree, version, place)))
+def run_suite(tree, release, *arguments):
+    """Run pytest on tests of a release, which has this name in `left-out.ini`."""
     variables = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
     path = os.pathsep.join(filter(None, [str(PLUGIN), os.environ.get("PYTHONPATH")]))
     variables |= {"AFT_BIN": BINARY, "PYTHONPATH": path}
-    options = ["-p", "release_plugin", f"--release={version}", f"--copies={place}/copies", "-rfEs"]
+    options = ["-p", "release_plugin", f"--release={release}", "-rfEs"]
     # A newer pytest may warn of an older test. The plug-in of schemathesis takes seconds to load.
     options += ["-W", "ignore::pytest.PytestDeprecationWarning", "-p", "no:schemathesis"]
-    options += ["--tb=short", "--timeout=120", "-o", "addopts=-q"]
-    ended = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, "tests", "examples"],
+    options += ["--tb=short", "-o", "addopts=-q"]
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", *options, *arguments],
         cwd=tree,
         env=variables,
         capture_output=True,
         text=True,
         check=False,
     )
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_the_tests_of_a_release_pass(version, place):
+    tree = suite_of(version, place)
+    (place / "copies").write_text("\n".join(copies_in(tree, version, place)))
+    ended = run_suite(tree, version, f"--copies={place}/copies", "--timeout=120", "tests", "examples")
     assert ended.returncode == 0, ended.stdout + ended.stderr
 
 

@@ -1,6 +1,6 @@
 """A plug-in of pytest that runs the Python tests of a release against today's client and sidecar.
 
-`test_released_suites.py` prepares the tests, and starts pytest with this plug-in.
+`test_released_suites.py` and `test_released_cloudburst.py` prepare the tests, and start pytest with this plug-in.
 """
 
 from __future__ import annotations
@@ -76,12 +76,17 @@ class Responder:
 
 def pytest_addoption(parser):
     parser.addoption("--release", help="the version whose tests run")
-    parser.addoption("--copies", help="a file with MODULE::TEST for each test that runs elsewhere")
+    parser.addoption(
+        "--copies", default=os.devnull, help="a file with MODULE::TEST for each test that runs elsewhere"
+    )
+
+
+def is_listed(name):
+    return any(fnmatchcase(name, pattern) for pattern in LEFT_OUT)
 
 
 def is_left_out(config, module, test):
-    name = f"{config.getoption('release')}/{module}::{test}"
-    return any(fnmatchcase(name, pattern) for pattern in LEFT_OUT)
+    return is_listed(f"{config.getoption('release')}/{module}::{test}")
 
 
 def pytest_ignore_collect(collection_path, config):
