@@ -28,13 +28,13 @@ def abort_after_a_commit(client):
 
 def result_of_an_earlier_commit(client):
     client.run(lambda txn: txn.put("invoice", b"17") or "billed", id="billed order")
+    result = None
     try:
         with client.transaction("billed order") as txn:
             txn.put("invoice", b"18")
     except aft.AlreadyCommitted as error:
-        assert error.result.value == "billed"
-    else:
-        raise AssertionError("the id was used twice")
+        result = error.result
+    assert result.value == "billed"
 
 
 def replayed_plan(client):

@@ -1,6 +1,7 @@
 """A plug-in of pytest that runs the Python tests of a release against today's client and sidecar.
 
-`test_released_suites.py` and `test_released_cloudburst.py` prepare the tests, and start pytest with this plug-in.
+`test_released_suites.py` and `test_released_cloudburst.py` prepare the tests, and start pytest with
+this plug-in.
 """
 
 from __future__ import annotations
