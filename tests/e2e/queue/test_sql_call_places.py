@@ -3,11 +3,11 @@
 import aft
 import psycopg
 import pytest
-from psycopg.errors import CardinalityViolation
 
 from postgres_server import Postgres
 
 CALLS = "SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = %s"
+SAME_TEXT = "this statement has called once twice with the same text"
 
 
 @pytest.fixture(scope="module")
@@ -85,21 +85,47 @@ def test_only_the_first_call_looks_at_the_statement(database, warnings, statemen
 
 @pytest.mark.parametrize("level", ["read committed", "serializable"])
 @pytest.mark.parametrize("change", ["UPDATE orders SET note = ''", "\n delete FROM orders"])
-def test_one_text_for_several_changed_rows_fails(database, change, level):
+def test_one_text_for_several_changed_rows_gets_a_warning(database, warnings, change, level):
     database.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
-    with pytest.raises(CardinalityViolation, match="several rows"), database.transaction():
-        database.execute(f"{change} WHERE aft.once(%s)", ["all"])
+    with database.transaction(force_rollback=True):
+        assert database.execute(f"{change} WHERE aft.once(%s)", ["all"]).rowcount == 1
     assert database.execute(f"{change} WHERE (SELECT aft.once(%s))", ["all"]).rowcount == 60
+    assert warnings == [SAME_TEXT]
 
 
-def test_one_text_for_the_rows_of_a_merge_fails(database):
+def test_one_text_for_the_rows_of_a_merge_gets_a_warning(database, warnings):
+    merge = """
+        MERGE INTO orders USING (SELECT) AS one ON true
+        WHEN MATCHED AND aft.once('all') THEN UPDATE SET note = ''
+    """
     # PostgreSQL has MERGE since version 15.
-    is_known = database.info.server_version >= 150_000
-    with pytest.raises(CardinalityViolation if is_known else psycopg.errors.SyntaxError):
-        database.execute("""
-            MERGE INTO orders USING (SELECT) AS one ON true
-            WHEN MATCHED AND aft.once('all') THEN UPDATE SET note = ''
-        """)
+    if database.info.server_version < 150_000:
+        with pytest.raises(psycopg.errors.SyntaxError):
+            database.execute(merge)
+    else:
+        assert (database.execute(merge).rowcount, warnings) == (1, [SAME_TEXT])
+
+
+@pytest.mark.parametrize("level", ["read committed", "repeatable read", "serializable"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "DELETE FROM inbox RETURNING event, aft.once(event)",
+        "UPDATE inbox SET id = -id RETURNING event, aft.once(event)",
+        "DELETE FROM inbox WHERE aft.once(event) RETURNING event, true",
+        "UPDATE orders SET note = event"
+        " FROM (WITH fresh AS (SELECT * FROM inbox WHERE aft.once(event)) TABLE fresh) AS batch"
+        " WHERE batch.id = orders.id RETURNING event, true",
+    ],
+)
+def test_the_first_rows_of_a_column_may_be_duplicates(database, warnings, statement, level):
+    database.execute(f"""
+        SET TRANSACTION ISOLATION LEVEL {level};
+        CREATE TEMP TABLE inbox (id int, event text);
+        INSERT INTO inbox VALUES (1, 'a'), (2, 'a'), (3, 'a'), (4, 'b'), (5, 'b')
+    """)
+    assert sorted(event for event, is_new in database.execute(statement) if is_new) == ["a", "b"]
+    assert warnings in ([], [SAME_TEXT])
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """The store beside the commits, locks and copies of the database's own programs."""
 
 import contextlib
+import gzip
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,6 +12,7 @@ import pytest
 from children import options_of
 from daemon import until
 from postgres_server import Postgres
+from releases import ROOT
 
 OLDER_KEY = "'aft.store'::regclass::oid::bigint"
 WAITS = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = %s"
@@ -196,3 +198,15 @@ def test_the_owner_replaces_the_checks_of_an_older_store(server, connect):
     amended = server.sql(version)
     aft.start(server.url).close()
     assert server.sql(version) == amended
+
+
+def test_a_store_of_0_8_0_gets_the_check_that_accepts_duplicates(server, connect):
+    dump = gzip.decompress((ROOT / "tests/fixtures/0.8.0/postgres-2.sql.gz").read_bytes())
+    server.load("DROP SCHEMA aft CASCADE;" + dump.decode())
+    database = connect()
+    database.execute("CREATE TEMP TABLE inbox AS SELECT unnest('{a,a,b}'::text[]) AS event")
+    take = "DELETE FROM inbox RETURNING aft.once(event)"
+    with pytest.raises(psycopg.errors.CardinalityViolation):
+        database.execute(take)
+    aft.start(server.url).close()
+    assert database.execute(take).fetchall() == [(True,), (False,), (True,)]

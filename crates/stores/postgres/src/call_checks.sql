@@ -63,7 +63,8 @@ BEGIN
 END
 $$;
 
--- Compares a call with the statement's previous call of the same routine, and fails if it repeats that one.
+-- Compares a call with the statement's previous call of the same routine, and fails if the server has repeated that one after a wait.
+-- Warns if once gets the same text for the first two rows of a change.
 --
 -- subject         The text of once, or the topic of emit.
 -- payload         That of emit. Empty for once.
@@ -85,7 +86,8 @@ DECLARE
     relations oid[];
     digest text;
     counts record;
-    problem text;
+    is_repetition boolean := false;
+    is_same_text boolean := false;
     ignored text;
 BEGIN
     IF noted = statement THEN
@@ -119,35 +121,38 @@ BEGIN
     -- A new scan belongs to another row, or to the next statement of the same message from the client.
     IF previous ->> 'digest' = digest AND counts.scans = (previous ->> 'scans')::bigint THEN
         -- The statement has read pages, but has neither found another row nor changed one. Above read committed, it would have failed.
-        IF counts.new_pages >= recheck_pages_min AND counts.reads = (previous ->> 'reads')::bigint
+        is_repetition := counts.new_pages >= recheck_pages_min AND counts.reads = (previous ->> 'reads')::bigint
             AND counts.writes = (previous ->> 'writes')::bigint
-            AND current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable')
-        THEN
-            problem := format('PostgreSQL has called %s twice for a row, because another transaction has changed that row', routine);
-        -- A text that is the same for all rows repeats at the second call. A later repetition is a duplicate in a column.
-        ELSIF routine = 'once' AND kind = 'change' AND (previous ->> 'is_first')::boolean AND counts.writes > (previous ->> 'writes')::bigint THEN
-            problem := 'PostgreSQL has called once with one text for several rows, so the statement would change only the first of them';
+            AND current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable');
+        -- A text that is the same for all rows repeats at the second call. So does a duplicate in a column, which is no mistake.
+        is_same_text := routine = 'once' AND kind = 'change' AND (previous ->> 'is_first')::boolean
+            AND counts.writes > (previous ->> 'writes')::bigint;
+    END IF;
+    IF is_repetition OR is_same_text THEN
+        -- This call comes from another place than the first one, such as a trigger.
+        IF aft.check_statement_kind(routine) <> kind THEN
+            ignored := set_config(setting, statement, true);
+            RETURN;
         END IF;
     END IF;
-    IF problem IS NULL THEN
-        ignored := set_config(setting, statement || ' ' || jsonb_build_object(
-            'kind', kind, 'relations', relations::text, 'is_first', previous IS NULL,
-            -- If once was false, its repetition loses nothing.
-            'digest', CASE WHEN command IS NOT NULL THEN digest END,
-            'pages', counts.pages::text, 'scans', counts.scans, 'reads', counts.reads, 'writes', counts.writes
-        )::text, true);
-    -- This call comes from another place than the first one, such as a trigger.
-    ELSIF aft.check_statement_kind(routine) <> kind THEN
-        ignored := set_config(setting, statement, true);
-    ELSE
+    IF is_repetition THEN
         -- The name of the schema gets quotation marks when the store is created.
-        RAISE EXCEPTION USING MESSAGE = problem, ERRCODE = 'cardinality_violation', HINT = replace(CASE routine
+        RAISE EXCEPTION 'PostgreSQL has called % twice for a row, because another transaction has changed that row', routine
+        USING ERRCODE = 'cardinality_violation', HINT = replace(CASE routine
             WHEN 'once' THEN 'Write (SELECT aft.once($1)). If the text comes from a column, or the locking query stands in WITH or in a subquery, '
                 'write WITH fresh AS (SELECT * FROM batch WHERE aft.once(id)) in front.'
             ELSE 'Call aft.emit in RETURNING, or in a statement of its own. For one message, (SELECT aft.emit($1, $2)) is right, too, '
                 'unless the locking query stands in WITH or in a subquery.'
         END, '"', '');
+    ELSIF is_same_text THEN
+        RAISE WARNING 'this statement has called once twice with the same text';
     END IF;
+    ignored := set_config(setting, statement || ' ' || jsonb_build_object(
+        'kind', kind, 'relations', relations::text, 'is_first', previous IS NULL,
+        -- If once was false, its repetition loses nothing.
+        'digest', CASE WHEN command IS NOT NULL THEN digest END,
+        'pages', counts.pages::text, 'scans', counts.scans, 'reads', counts.reads, 'writes', counts.writes
+    )::text, true);
 END
 $$;
 

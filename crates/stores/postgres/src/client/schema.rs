@@ -84,8 +84,10 @@ pub(crate) enum Amendment {
     Excerpts,
     /// That of version 0.7.0: a lock with a key of 64 bits, which commits from SQL share, and commits that check the latest versions.
     WideLock,
-    /// That of version 0.8.0: `emit` and `once` check their calls by the server's counters. The functions with which version 0.7.0
+    /// That of version 0.9.0: `emit` and `once` check their calls by the server's counters. The functions with which version 0.7.0
     /// has checked them stay in such a store, because a call that runs during the amendment still needs them.
+    ///
+    /// The check of version 0.8.0 refuses a duplicate in a column. So a store with that check lacks this amendment, and gets it.
     CountedCalls,
 }
 
@@ -246,6 +248,7 @@ pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Er
             coalesce((SELECT format FROM aft.store), 0),
             NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'emit_commit' AND prosrc LIKE '%emit_entry%'),
             EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'once' AND prosrc LIKE '%check_repetition%')
+                AND EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'check_repetition' AND prosrc LIKE '%RAISE WARNING%')
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
