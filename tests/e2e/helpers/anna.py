@@ -116,12 +116,12 @@ class Server:
 class Reader:
     """Reads and writes single keys directly in the store."""
 
-    def __init__(self, routing: str) -> None:
+    def __init__(self, routing: str, ip: str = IP) -> None:
         self.routing = f"tcp://{routing if ':' in routing else routing + ':6450'}"
         self.context = zmq.Context()
         self.inbox = self.context.socket(zmq.PULL)
-        port = self.inbox.bind_to_random_port(f"tcp://{IP}")
-        self.address = f"tcp://{IP}:{port}"
+        port = self.inbox.bind_to_random_port(f"tcp://{ip}")
+        self.address = f"tcp://{ip}:{port}"
         self.sockets: dict[str, zmq.Socket[bytes]] = {}
 
     def __enter__(self) -> Reader:

@@ -50,7 +50,8 @@ class Network:
             f"{self._link} add {link} type veth peer name eth0 netns {space}",
             f"{self._link} set {link} master hub up",
             f"{within} addr add {address}/24 dev eth0",
-            f"{within} link set eth0 up",
+            # A machine that joins again keeps its hardware address, which the others have cached.
+            f"{within} link set eth0 address 02:00:00:00:00:{number:02x} up",
             f"{within} link set lo up",
         )
         return address, ["ip", "netns", "exec", space]

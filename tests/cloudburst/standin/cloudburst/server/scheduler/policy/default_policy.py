@@ -12,6 +12,8 @@ from cloudburst.server import utils
 from cloudburst.server.scheduler.utils import get_unpin_address
 
 sys_random = None
+#: How long Cloudburst waits for an executor to accept a pin.
+_PIN_MS = 10_000
 
 
 class DefaultCloudburstSchedulerPolicy:
@@ -46,6 +48,9 @@ class DefaultCloudburstSchedulerPolicy:
         with zmq.Context.instance().socket(zmq.REQ) as socket:
             socket.connect(utils.endpoint(f"{ip}:{thread}", utils.PIN_PORT))
             socket.send(function_ref.SerializeToString())
+            socket.linger = 0
+            if not socket.poll(_PIN_MS if IS_DYNAMIC else None):
+                return False
             socket.recv()
         self.pending_dags.setdefault(dag_name, []).append((function_ref.name, (ip, thread)))
         return True

@@ -1,0 +1,101 @@
+"""Each call gets one true answer while processes die or pause, machines reboot, and links are cut.
+
+CONTRIBUTING.md lists the variables that change a run. `helpers/cloudburst_faults` has the parts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import time
+from collections import defaultdict
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from cloudburst_cluster import Installation, checkout
+from cloudburst_faults import judge, stores
+from cloudburst_faults.deployment import Deployment
+from cloudburst_faults.faults import KINDS
+from cloudburst_faults.machines import Site
+from cloudburst_faults.run import Plan, Run
+
+CALLS = int(os.environ.get("AFT_TEST_CALLS", "500"))
+SHOWN_OF_A_RULE = 5
+
+
+class Scenario(NamedTuple):
+    seed: int
+    faults_at_once: int
+    schedulers: int
+    has_isolation: bool
+
+
+SCENARIOS = {
+    "singles": Scenario(seed=1, faults_at_once=1, schedulers=1, has_isolation=True),
+    "pairs": Scenario(seed=2, faults_at_once=2, schedulers=2, has_isolation=True),
+    "no_levels": Scenario(seed=3, faults_at_once=2, schedulers=1, has_isolation=False),
+}
+PLATFORMS = {
+    "standin-anna_server": (Installation, stores.anna_server),
+    "checkout-anna_server": (checkout, stores.anna_server),
+    "checkout-real_anna": (checkout, stores.real_anna),
+}
+
+
+def plan_of(scenario):
+    kinds = {kind.name: kind for kind in KINDS}
+    wanted = dict.fromkeys(os.environ.get("AFT_TEST_FAULTS", "").split() or kinds)
+    assert wanted.keys() <= kinds.keys(), f"AFT_TEST_FAULTS may have only {' '.join(kinds)}"
+    seed = int(os.environ.get("AFT_TEST_SEED", scenario.seed))
+    return Plan(seed, CALLS, [kinds[name] for name in wanted], scenario.faults_at_once)
+
+
+def report_of(violations):
+    texts = defaultdict(list)
+    for rule, text in violations:
+        texts[rule].append(text)
+    return "\n".join(
+        "\n    ".join([f"{rule}: {len(found)}", *found[:SHOWN_OF_A_RULE]])
+        for rule, found in texts.items()
+    )
+
+
+@pytest.fixture
+def site(network, place, request):
+    with contextlib.ExitStack() as cleanup:
+        yield Site(network, place, cleanup)
+    if folder := os.environ.get("AFT_TEST_LOGS"):
+        kept = Path(folder, request.node.callspec.id)
+        shutil.copytree(place, kept, ignore=shutil.ignore_patterns("*-ipc"), dirs_exist_ok=True)
+
+
+@pytest.mark.timeout(1500 + CALLS // 5)
+@pytest.mark.parametrize("scenario", SCENARIOS.values(), ids=SCENARIOS)
+@pytest.mark.parametrize(("cloudburst", "start_store"), PLATFORMS.values(), ids=PLATFORMS)
+def test_the_history_under_faults_keeps_the_promises(cloudburst, start_store, scenario, site, capsys):
+    installation = cloudburst()
+    plan = plan_of(scenario)
+    store = start_store(site, scenario.has_isolation)
+    adapter = os.environ.get("AFT_TEST_ADAPTER", "")
+    deployment = Deployment(site, store, installation, scenario.schedulers, adapter)
+    clients = site.machine("clients")
+    with clients.entered():
+        deployment.start()
+        print(f"0 s is {time.strftime('%X')} in the logs")  # noqa: T201
+        run = Run(deployment, clients.ip, plan)
+        try:
+            run.execute()
+        finally:
+            print(*run.history.faults, sep="\n")  # noqa: T201
+            (site.place / "calls").write_text("".join(f"{call!r}\n" for call in run.history.calls))
+            with capsys.disabled():
+                print(f"\nseed {plan.seed}, {run.history.summary()}")  # noqa: T201
+    site.check()
+    if violations := judge.violations(run.history, has_isolation=scenario.has_isolation):
+        pytest.fail(report_of(violations), pytrace=False)
+    # Errors and the deaths of schedulers could otherwise leave the judge almost nothing to check.
+    results = sum(bool(call.answers and call.answers[0].reads) for call in run.history.calls)
+    assert results > len(run.history.calls) / 2

@@ -1,0 +1,79 @@
+"""The stores on which the history test can run. Each function starts one on machines of its own."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import pytest
+
+from cloudburst_cluster import PATIENCE_S
+from cloudburst_faults.machines import Machine, Site
+from daemon import BINARY, until
+
+#: Cloudburst's clients choose among this many routing threads.
+_ROUTING_THREADS = 4
+_REPLICAS = 3
+
+
+@dataclass(frozen=True)
+class Store:
+    #: A cut from the store is a cut from all of these machines.
+    machines: Sequence[Machine]
+    #: The address of Anna's routing tier, through which Cloudburst and its clients read.
+    routing: str
+    sidecar_options: Sequence[str]
+
+
+#: Starts a store, with isolation levels if the second argument is true.
+StartStore = Callable[[Site, bool], Store]
+
+
+def anna_server(site: Site, has_isolation: bool) -> Store:
+    """One `aft anna-server`."""
+    machine = site.machine("anna")
+    threads = ("--threads", "1", "--routing-threads", str(_ROUTING_THREADS))
+    server = site.process(machine, "anna", BINARY, "anna-server", "--ip", machine.ip, *threads)
+    server.start()
+    until(lambda: server.check() or "ready" in server.output(), PATIENCE_S)
+    return _anna([machine], has_isolation)
+
+
+def real_anna(site: Site, has_isolation: bool) -> Store:
+    """Anna's own programs: a routing node, and three storage nodes that each keep all keys."""
+    route, kvs = (os.environ.get(f"AFT_BENCH_ANNA_{name}") for name in ("ROUTE", "KVS"))
+    if not (route and kvs):
+        pytest.skip("AFT_BENCH_ANNA_ROUTE and AFT_BENCH_ANNA_KVS name no programs of Anna")
+    machines = [site.machine("routing"), *(site.machine(f"anna{n}") for n in range(_REPLICAS))]
+    variables = {**os.environ, "SERVER_TYPE": "memory"}
+    logs = [site.place / f"routing/log_{thread}.txt" for thread in range(_ROUTING_THREADS)]
+    for machine, program in zip(machines, [route, *[kvs] * _REPLICAS], strict=True):
+        process = site.process(machine, machine.name, program, variables=variables)
+        process.configure("conf/anna-config.yml", _anna_settings(machine.ip, machines[0].ip))
+        process.start()
+        # A storage node learns of the others only from the routing node, so they join one at a time.
+        if program == kvs:
+            until(
+                lambda ip=machine.ip: all(log.exists() and ip in log.read_text() for log in logs),
+                PATIENCE_S,
+            )
+    return _anna(machines, has_isolation)
+
+
+def _anna(machines: Sequence[Machine], has_isolation: bool) -> Store:
+    routing = machines[0].ip
+    levels = ["--anna-isolation"] if has_isolation else []
+    return Store(machines, routing, ["--storage", "anna", "--anna-routing", routing, *levels])
+
+
+def _anna_settings(ip: str, routing: str) -> dict[str, object]:
+    addresses = {"public_ip": ip, "private_ip": ip, "seed_ip": routing, "mgmt_ip": "NULL"}
+    return {
+        "server": {**addresses, "routing": [routing], "monitoring": []},
+        "routing": {"ip": routing, "monitoring": []},
+        "threads": {"routing": _ROUTING_THREADS, "memory": 1, "ebs": 1},
+        "replication": {"memory": _REPLICAS, "minimum": _REPLICAS, "local": 1, "ebs": 0},
+        "capacities": {"memory-cap": 4, "ebs-cap": 0},
+        "ebs": "./",
+    }
