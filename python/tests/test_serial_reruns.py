@@ -94,18 +94,15 @@ def test_a_replay_gives_the_new_values_of_returned_branches(client):
 
 
 @pytest.mark.parametrize("end", [lambda note: note, lambda note: dag.call(close, note)])
-def test_a_plan_that_has_seen_other_values_is_called_again(client, end):
+def test_a_plan_that_has_used_up_its_input_gathers_the_serial_values(client, end):
     def plan(amounts):
         return end(max(dag.gather(*(dag.call(draw, amount) for amount in amounts))))
 
-    with pytest.raises(aft.InvalidRequest, match="has used up an argument"):
-        dag.run(plan, iter("12"), client=client, id="sum")
-    assert client.get("total") is None
-    result = dag.run(plan, "12", client=client, id="sum", retries=0)
+    result = dag.run(plan, iter("12"), client=client, id="sum", retries=0)
     assert (result.value, client.get("closed")) in ((3, None), (None, b"3 3"))
 
 
-def test_a_value_that_cannot_be_compared_calls_the_plan_again(client):
+def test_a_plan_gets_the_serial_values_of_any_class(client):
     class Number:
         def __init__(self, value):
             self.value = value

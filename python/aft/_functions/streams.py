@@ -181,6 +181,10 @@ class Mark(Protocol):
         """Bring the source back there. Returns whether the next run finds it as the first one did."""
         ...
 
+    def can_rewind(self) -> bool:
+        """Whether `rewind` would succeed. The source stays where it is."""
+        ...
+
 
 def mark_of(source: Any) -> Mark:
     """Note where a source stands."""
@@ -194,6 +198,11 @@ class _Position:
 
     def rewind(self) -> bool:
         return _seek(self._source, self._position)
+
+    def can_rewind(self) -> bool:
+        if self._position is None:
+            return False
+        return _position_of(self._source) == self._position or _is_seekable(self._source)
 
 
 class _Request:
@@ -209,6 +218,16 @@ class _Request:
         return streams is not None and all(
             _seek(one, self._positions.get(id(one), 0)) for one in streams
         )
+
+    def can_rewind(self) -> bool:
+        return _django.kept_streams(self._request) is not None
+
+
+def _is_seekable(source: Any) -> bool:
+    try:
+        return bool(source.seekable()) if hasattr(source, "seekable") else hasattr(source, "seek")
+    except (OSError, ValueError):
+        return False
 
 
 def _seek(source: Any, position: int | None) -> bool:

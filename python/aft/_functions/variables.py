@@ -10,7 +10,7 @@ import enum
 import functools
 import itertools
 import types
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 DEPTH_MAX = 4
@@ -36,19 +36,36 @@ class _Role(enum.Enum):
 
 def variables_of(function: object) -> list[Any]:
     """List the objects that may be streams or iterators, among the variables that a function names."""
-    search = _Search()
-    if type(function) is types.FunctionType:
-        search.function(function, (), DEPTH_MAX)
-    elif _role_of(type(function)) is _Role.FUNCTION:
-        search.values((function,), frozenset(), DEPTH_MAX + 1)
-    elif callable(function):
-        search.function(type(function).__call__, (function,), DEPTH_MAX)
-    return list(search.found.values())
+    return _Search().run(function, ())
+
+
+def instances_among(
+    function: object, args: tuple[Any, ...], kinds: tuple[type, ...], skips: Callable[[object], bool]
+) -> list[Any]:
+    """List the objects of some classes among the arguments and the variables that a function names.
+
+    ``skips`` says which inner functions the search leaves out.
+    """
+    return _Search(kinds, skips).run(function, args)
 
 
 class _Search:
-    def __init__(self) -> None:
+    def __init__(
+        self, kinds: tuple[type, ...] = (), skips: Callable[[object], bool] | None = None
+    ) -> None:
+        #: The classes to find. Without any, the search finds streams and iterators.
+        self._kinds = kinds
+        self._skips = skips
         self.found: dict[int, Any] = {}
+
+    def run(self, function: object, args: tuple[Any, ...]) -> list[Any]:
+        if type(function) is types.FunctionType:
+            self.function(function, args, DEPTH_MAX)
+        elif _role_of(type(function)) is _Role.FUNCTION:
+            self.values((function, *args), frozenset(), DEPTH_MAX + 1)
+        elif callable(function):
+            self.function(type(function).__call__, (function, *args), DEPTH_MAX)
+        return list(self.found.values())
 
     def function(self, function: Any, arguments: tuple[Any, ...], depth: int) -> None:
         # The wrappers of this package have searched what they wrap.
@@ -71,11 +88,16 @@ class _Search:
             role = _role_of(type(value))
             if role is _Role.NONE:
                 continue
-            if role is _Role.SOURCE or _may_iterate(value, role, names):
+            if self._is_wanted(value, role, names):
                 self.found[id(value)] = value
             # An object with `read` may be no stream itself, but hold one.
             if depth:
                 self._inside(value, role, names, depth - 1)
+
+    def _is_wanted(self, value: Any, role: _Role, names: frozenset[str]) -> bool:
+        if self._kinds:
+            return issubclass(type(value), self._kinds)
+        return role is _Role.SOURCE or _may_iterate(value, role, names)
 
     def _inside(self, value: Any, role: _Role, names: frozenset[str], depth: int) -> None:
         if role in (_Role.OBJECT, _Role.SOURCE, _Role.ITERATOR):
@@ -90,14 +112,15 @@ class _Search:
             # A method such as `file.read` may have another name here.
             self.values((value.__self__,), names, depth)
             self.function(getattr(value, "__func__", None), (value.__self__,), depth)
-        else:
+        elif self._skips is None or not self._skips(value):
             self.function(value, (), depth)
 
     def _items(self, items: Any, names: frozenset[str], depth: int) -> None:
         count = len(self.found)
         # Copies, because another thread may change a shared collection.
         self.values(tuple(itertools.islice(items, SAMPLED_ITEMS)), names, depth)
-        if len(self.found) > count and len(items) > SAMPLED_ITEMS:
+        # Most rows of a table are collections, and a search for those would visit each row.
+        if not self._kinds and len(self.found) > count and len(items) > SAMPLED_ITEMS:
             self.values(tuple(items), names, depth)
 
 

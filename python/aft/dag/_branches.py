@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import functools
+import operator
+from collections.abc import Callable, Iterable, Mapping
+from contextvars import Context
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from aft import _telemetry
+from aft._flows.attempts.key_uses import KeyUses
 from aft._functions.streams import Mark
 from aft.dag._contents import Contents
 from aft.dag._tasks import (
@@ -41,8 +45,22 @@ class Call:
     runs: int = 0
     #: The arguments before the first run, if this call may be the only last one.
     given: Contents | None = None
-    #: Where the streams of the call stood before its first run. ``None`` until then.
-    marks: list[Mark] | None = None
+    #: The function, and the arguments that all its runs get by reference. Empty before the first run.
+    shared: list[object] = field(default_factory=list)
+    #: Where the streams of the call stood before its first run.
+    marks: list[Mark] = field(default_factory=list)
+    #: The context variables with which the first run was started. Later runs get them, too.
+    context: Context | None = None
+    #: Whether the platform has run the function in the plan's thread, as it does by default.
+    is_inline: bool = False
+    #: Whether the call runs behind all calls with lower numbers.
+    is_serial: bool = False
+    #: Whether a serial rerun has discarded the call's run, and the next run has not ended.
+    is_replayed: bool = False
+    #: The keys that the function has used. ``None`` if its worker has not told them.
+    uses: KeyUses | None = None
+    #: The calls with which this one may overlap, as far as they had ended before it.
+    rivals: list[Call] = field(default_factory=list)
     #: The value as the plan has got it, if it has. The plan may have acted on it.
     seen: Contents | None = None
     value: Any = None
@@ -80,6 +98,18 @@ class Branch(Generic[T]):
 
     def __repr__(self) -> str:
         return f"<Branch {self._call.number} of {name_of(self._call.function)}>"
+
+
+def history(calls: Iterable[Call]) -> int:
+    """Give the bits of the calls and of their ancestors."""
+    return functools.reduce(operator.or_, (one.ancestors | 1 << one.number for one in calls), 0)
+
+
+def latest(calls: Iterable[Call]) -> list[Call]:
+    """Leave out each call that comes before another one: the later branch contains the earlier one."""
+    distinct = list(dict.fromkeys(calls))
+    earlier = functools.reduce(operator.or_, (one.ancestors for one in distinct), 0)
+    return [one for one in distinct if not earlier >> one.number & 1]
 
 
 def with_values(given: Any) -> Any:

@@ -89,15 +89,15 @@ def _parts_of(value: Any) -> list[Any] | None:
         return list(_PARTS[kind](value))
     # A subclass may override the methods, so those of the base class are called.
     if issubclass(kind, dict):
-        return [*dict.keys(value), *dict.values(value), *_fields_of(value)]
+        return [*dict.keys(value), *dict.values(value), *fields_of(value)]
     for base in _COLLECTIONS:
         if issubclass(kind, base):
-            return [*base.__iter__(value), *_fields_of(value)]
+            return [*base.__iter__(value), *fields_of(value)]
     is_record = any(mark in vars(base) for base in kind.__mro__ for mark in _RECORD_MARKS)
-    return list(_fields_of(value)) if is_record or kind is types.SimpleNamespace else None
+    return list(fields_of(value)) if is_record or kind is types.SimpleNamespace else None
 
 
-def _fields_of(value: object) -> Iterator[Any]:
+def fields_of(value: object) -> Iterator[Any]:
     """Give the names and values of the stored attributes. No property runs."""
     if type(value) is dict or type(value) in _COLLECTIONS:
         return

@@ -17,6 +17,7 @@ from aft._functions.streams import renewing
 from aft.client import Client
 from aft.dag import _on_nodes
 from aft.dag._branches import Branch
+from aft.dag._inputs import InputUsedUp
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._schedule import Schedule
@@ -53,8 +54,9 @@ def call(
 def gather(*branches: Branch[Any] | list[Branch[Any]]) -> list[Any]:
     """Wait for branches and return their values. Later calls see the writes of these branches.
 
-    Raises the exception of the first function of the DAG that has failed. Then the DAG cannot commit,
-    even if the plan handles the exception.
+    If the calls would lose an update, they first run again serially, so the values are those of the
+    serial run. Raises the exception of the first function of the DAG that has failed. Then the DAG
+    cannot commit, even if the plan handles the exception.
     """
     for one in branches:
         if not isinstance(one, (Branch, list)):
@@ -100,10 +102,11 @@ def run(
     The plan uses `call` and `gather`. In its value, branches are replaced by their values. If a worker
     or its sidecar is lost, only that function runs again. After a conflict, the whole plan runs again
     under the same id, or only its last function if that is the cause. Both count against ``retries``.
-    If parallel functions would lose an update, the calls run again serially, which needs no retry. The
-    plan itself is then called again only if a value that it has seen comes out differently. After an
-    exception of a function or of the plan, nothing takes effect. It is raised if its reasons stand, as
-    in `aft.Client.run`. A branch that the plan has not used raises `UnjoinedBranch`.
+    If parallel functions would lose an update, the calls run again serially, which needs no retry. That
+    happens before `gather` returns them. If it concerns calls that the plan has gathered earlier, the
+    plan is called again. After an exception of a function or of the plan, nothing takes effect. It is
+    raised if its reasons stand, as in `aft.Client.run`. A branch that the plan has not used raises
+    `UnjoinedBranch`.
 
     ``on`` runs the functions: a platform, or an executor of `concurrent.futures`. By default they run in
     this thread. ``client`` begins and commits the transaction; by default the default client does.
@@ -116,8 +119,8 @@ def run(
         raise InvalidRequest(f"timeout must be above 0 and at most {TIMEOUT_MAX_S:g} seconds")
     chosen = client or default_client()
     platform, session = _platform_of(on, chosen), as_tuple(after)
-    run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
-        lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
+    run_plan: Callable[[tuple[Schedule, int]], Uncommitted[Any]] = renewing(
+        lambda given: given[0].run(plan, args, calls_min=given[1]), args, {}, plan
     )
     first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
@@ -136,13 +139,30 @@ def run(
         if schedule is not None and not (has_needed_serial_run and needs_serial_run(failure)):
             has_needed_serial_run = has_needed_serial_run or needs_serial_run(failure)
             dag.note_beginning(schedule.first.attempt)
-            dag.may_run_serially = reads != "row"
+            dag.may_run_serially = not schedule.is_wholly_serial
             if (cured := schedule.repeat_last_call(failure)) is not None:
                 return cured
         reads = reads_after(reads, failure, reruns.tries - 1)
         dag.may_run_serially = reads != "row"
-        replayed = schedule.replay() if schedule is not None and needs_serial_run(failure) else None
-        return replayed or call_plan(id)
+        if schedule is None or not needs_serial_run(failure):
+            return call_plan(id)
+        if (replayed := schedule.replay()) is None:
+            return call_plan_serially(id, schedule)
+        dag.may_run_serially = not schedule.is_wholly_serial
+        return replayed
+
+    def call_plan_serially(id: str, earlier: Schedule) -> Uncommitted[Any]:  # noqa: A002
+        nonlocal schedule
+        if earlier.has_shrunk_argument:
+            why = "a serial rerun has to call the plan again, and the plan has removed items"
+            raise InputUsedUp(f"{why} from one of its arguments", id)
+        try:
+            return call_plan(id, earlier.first_calls)
+        except InputUsedUp:
+            schedule = earlier
+            if (replayed := earlier.replay(is_used_up=True)) is None:
+                raise
+            return replayed
 
     def begin(id: str) -> tuple[Token, str]:  # noqa: A002
         # The transaction begins here, so that a DAG can have several sources.
@@ -150,11 +170,11 @@ def run(
             pass
         return in_trace(txn.token, _telemetry.traceparent()), txn.id
 
-    def call_plan(id: str) -> Uncommitted[Any]:  # noqa: A002
+    def call_plan(id: str, calls_min: int = 0) -> Uncommitted[Any]:  # noqa: A002
         nonlocal schedule
         schedule = Schedule(chosen, lambda: begin(id), platform, timeout, reruns, reads)
         try:
-            return run_plan(schedule)
+            return run_plan((schedule, calls_min))
         except BaseException as error:
             if reasons := schedule.reasons_of(error):
                 _confirm(chosen, reasons, error)

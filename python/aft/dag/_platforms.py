@@ -169,6 +169,9 @@ FORMAT = 1
 VALUE_BYTES_MAX = 4 << 20
 """The largest JSON of the arguments of a call, and of its value."""
 
+USES_BYTES_MAX = 64 << 10
+"""The largest JSON of the keys that a call has used, outside of a serial run."""
+
 MESSAGE_LENGTH_MAX = 2_000
 """How many characters of an exception's text travel to the plan."""
 
@@ -220,7 +223,7 @@ class Handler:
             reply = task.run(self._client)
             if reply.error is None:
                 value = _packed(reply.value, f"the value of {task.name}")
-                more = _listed(reply._uses) | _side_commits(reply._after, reply._fresh)
+                more = _listed(reply._uses, task) | _side_commits(reply._after, reply._fresh)
                 return {"aft": FORMAT, "value": value, "token": str(reply.token), **more}
         except InvalidRequest as error:
             return failed_with(error)
@@ -371,10 +374,14 @@ def _side_commits_in(fields: Mapping[Any, Any]) -> tuple[Token | None, bool]:
     return None if after is None else Token.parse(after), checked_fresh(fields.get("fresh", False))
 
 
-def _listed(uses: KeyUses | None) -> Json:
+def _listed(uses: KeyUses | None, task: Task) -> Json:
     if uses is None:
         return {}
-    return {"uses": [[*uses.read], [*uses.put], [*uses.added], [list(scan) for scan in uses.scanned]]}
+    listed = [[*uses.read], [*uses.put], [*uses.added], [list(scan) for scan in uses.scanned]]
+    # Platforms limit the size of a response, and only a serial run cannot do without the keys.
+    if task.reads != "row" and len(json.dumps(listed)) > USES_BYTES_MAX:
+        return {}
+    return {"uses": listed}
 
 
 def _uses_in(listed: Any) -> KeyUses | None:

@@ -10,36 +10,63 @@ A set of calls is a number in which bit n stands for the call n.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 
 from aft._flows.attempts.key_uses import KeyUses, is_in_range
+from aft.dag._branches import Call
 
 
 class SerialRun:
-    """The uses of keys by the calls that have ended. Calls end in the order of their numbers."""
+    """The uses of keys by the calls that have ended. Calls end in the order of their numbers.
 
-    def __init__(self) -> None:
+    The ``kept`` calls have ended before the serial run, so they have seen only their ancestors.
+    """
+
+    def __init__(self, kept: Iterable[Call] = ()) -> None:
         self._readers: defaultdict[str, int] = defaultdict(int)
         self._scanners: defaultdict[tuple[str, str, str], int] = defaultdict(int)
         self._writers: defaultdict[str, int] = defaultdict(int)
         self._ancestors: dict[int, int] = {}
         #: For a reader, the calls that are known to descend from it.
         self._descendants: defaultdict[int, int] = defaultdict(int)
+        self._kept = 0
+        for one in kept:
+            uses = one.uses or KeyUses()
+            self._kept |= 1 << one.number
+            self._note_reads(one.number, one.ancestors, uses)
+            for key in uses.put | uses.added:
+                self._writers[key] |= 1 << one.number
+
+    def rests_on_stale_read(self, call: int, ancestors: int, uses: KeyUses) -> bool:
+        """Whether a kept ancestor has read a key of this call, and would now read another value."""
+        if not self._kept & ancestors:
+            return False
+        for key in uses.put | uses.added:
+            parallel = self._writers[key] & ~(ancestors | 1 << call)
+            readers = parallel and self._readers_of(key) & ancestors & self._kept
+            if readers and parallel & _before(_last(readers)):
+                return True
+        return False
 
     def add(self, call: int, ancestors: int, uses: KeyUses) -> tuple[str, int] | None:
         """Note an ended call. If it has overlooked a parallel call's write, give key and call."""
-        self._ancestors[call] = ancestors
-        for key in uses.read:
-            self._readers[key] |= 1 << call
-        for scan in uses.scanned:
-            self._scanners[scan] |= 1 << call
+        self._note_reads(call, ancestors, uses)
         for key in sorted(uses.put | uses.added):
             if writer := self._overlooked_writer(key, ancestors | 1 << call, key in uses.put):
                 return key, writer
             self._writers[key] |= 1 << call
         return None
 
+    def _note_reads(self, call: int, ancestors: int, uses: KeyUses) -> None:
+        self._ancestors[call] = ancestors
+        for key in uses.read:
+            self._readers[key] |= 1 << call
+        for scan in uses.scanned:
+            self._scanners[scan] |= 1 << call
+
     def _overlooked_writer(self, key: str, history: int, replaces: bool) -> int | None:
-        parallel = self._writers[key] & ~history
+        # A kept call with a higher number is still a parallel branch, which the sidecar judges.
+        parallel = self._writers[key] & ~history & _before(_last(history))
         readers = parallel and self._readers_of(key) & history
         if not readers:
             return None
@@ -65,3 +92,7 @@ class SerialRun:
 
 def _last(calls: int) -> int:
     return calls.bit_length() - 1
+
+
+def _before(call: int) -> int:
+    return (1 << call) - 1

@@ -7,6 +7,7 @@ import contextvars
 import functools
 import importlib
 import pickle
+import threading
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -70,8 +71,8 @@ Source: TypeAlias = ModuleType | str | AnyFunction
 Reads: TypeAlias = Literal["moment", "newest", "alone", "row"]
 """The versions that a call prefers: those on which its siblings agree, or the newest ones.
 
-``"alone"`` takes the newest ones, too, and says that no call runs in parallel. With ``"row"``, the reply
-also lists the keys that the call has used.
+``"alone"`` takes the newest ones, too, and says that no call runs in parallel. So does ``"row"``, in a
+serial run. Workers before release 0.9.0 list the keys that the call has used only with ``"row"``.
 """
 
 _CLIENT = "_aft_dag_client"
@@ -205,6 +206,14 @@ is_in_function = contextvars.ContextVar("aft.dag.is_in_function", default=False)
 """Whether a function of a DAG runs. It can run in the thread of its plan."""
 
 
+class _RunsInThread(threading.local):
+    count = 0
+
+
+runs_in_thread = _RunsInThread()
+"""How many tasks this thread has run. It tells a plan whether its platform has used another thread."""
+
+
 @dataclass(frozen=True)
 class Reply:
     """What came of a task: a value and the token of its branch, or an error."""
@@ -288,6 +297,7 @@ class Task:
         0.5.0, the task then costs one more commit, and only its first delivery runs.
         """
         first, outer = self.tokens[0], is_in_function.set(True)
+        runs_in_thread.count += 1
         commits = None
         try:
             span = _telemetry.dag_span(self.name, first.traceparent)
@@ -321,7 +331,7 @@ class Task:
         with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
             if self.fresh and "fresh" in client._driver.transport.features:
                 txn._attempt.read_fresh_from_now()
-            uses = nested.record_uses(txn._attempt) if self.reads == "row" else None
+            uses = nested.record_uses(txn._attempt) if self.reads is not None else None
             value = call(txn)
         try:
             return value, txn.token, uses

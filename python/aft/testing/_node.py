@@ -221,6 +221,8 @@ class _Served:
             if not has_committed:
                 views = tokens.opened(cluster, resume.tokens)
                 view = tokens.joined(cluster, views, level_of(self._request), self._request.function)
+                if len(views) > 1:
+                    tries.check_outdated_updates(cluster, view, only_of_plans=True)
                 self._attempt = tokens.begin_run(cluster, view, self._request)
                 self._node.running[self._attempt] = view
         if has_committed:

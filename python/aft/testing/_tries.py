@@ -225,7 +225,7 @@ def _behind_branches(view: View, runs: list[Run]) -> list[Run]:
     return runs[position:]
 
 
-def check_outdated_updates(cluster: Cluster, view: View) -> None:
+def check_outdated_updates(cluster: Cluster, view: View, *, only_of_plans: bool = False) -> None:
     """Refuse to erase a commit that one block would have read. Above read-atomic, the guards do that."""
     if view.isolation > Level.READ_ATOMIC or not view.run.parents:
         return
@@ -235,5 +235,5 @@ def check_outdated_updates(cluster: Cluster, view: View) -> None:
             why = f"the plan has written {quoted(key)}, whose newest value {reader} has not read"
             raise Refusal("CONFLICT", "needs_row", why, key).caused_by(reader.function)
         # A branch may need the old version to agree with its siblings.
-        if not _has_siblings(reader, runs) and not _has_owner(reader):
+        if not (only_of_plans or _has_siblings(reader, runs) or _has_owner(reader)):
             raise conflict(cluster, view, [key])
