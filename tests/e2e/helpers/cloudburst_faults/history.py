@@ -109,12 +109,19 @@ class History:
         }
         answers = Counter(map(_first_answer, calls))
         faults = Counter(fault.kind for fault in self.faults)
-        longest = max((call.answers[0].at - call.began for call in calls if call.answers), default=0)
+        longest = max(map(self._latency, calls), default=0)
         return (
             f"{len(calls)} calls: {_listed(kinds)}\n"
             f"answers: {_listed(answers)}; the slowest took {longest:.1f} s\n"
             f"{len(self.faults)} faults: {_listed(faults)}"
         )
+
+    def _latency(self, call: Call) -> float:
+        """A client stops polling when its scheduler has died, and sees that future only at the end."""
+        answered = call.answers[0].at if call.answers else call.began
+        deaths = (fault for fault in self.faults if call.scheduler in fault.dead)
+        is_abandoned = any(call.began <= death.ended <= answered for death in deaths)
+        return 0 if is_abandoned else answered - call.began
 
 
 def _first_answer(call: Call) -> str:
