@@ -24,6 +24,16 @@ groups:
           runbook: >-
             The event anna.data_lost in the sidecar's log says what is missing. If a storage node has just joined or left, the data may only
             have been moving. Otherwise, see "When a storage node loses its data" in docs/stores/anna.md. The alert lasts until this sidecar restarts.
+      - alert: AftStorePausesLong
+        expr: aft_store_pause_seconds > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A storage thread of Anna keeps pausing for {{ $value | humanizeDuration }}, as {{ $labels.instance }} sees it."
+          runbook: >-
+            Anna's pause for statistics grows with each access, and Cloudburst's client gives up a direct response after one second.
+            Restart the storage nodes one at a time, with aft anna-fill after each, or restore a backup into a new Anna. With only one
+            replica, a restart loses data. See "Anna's pauses grow" in docs/stores/anna.md.
       - alert: AftStoreErrors
         expr: sum by (instance, kind) (rate(aft_store_errors_total{kind!~"conflict|stale"}[5m])) > 0.1
         for: 10m

@@ -5,7 +5,8 @@ use std::borrow::Cow;
 /// One number about the connection to a store, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreMetric {
-    /// The name: lower-case words joined by `_`. The daemon adds the prefix `aft_store_`, and `_total` to counters.
+    /// The name: lower-case words joined by `_`. The daemon adds the prefix `aft_store_`, and `_total` to counters. It
+    /// converts a gauge whose name ends in `_nanoseconds` to `_seconds`.
     pub name: Cow<'static, str>,
     /// What the number counts or measures, with its unit.
     pub help: Cow<'static, str>,

@@ -103,6 +103,7 @@ CASES = {
     "AftDown": {'up{job="aft-nodes"}': ("1x30", "0x30")},
     "AftStoreUnreachable": {"aft_store_reachable": ("1x30", "0x30")},
     "AftStoreDataLost": {"aft_store_data_lost": ("0x30", "1x30")},
+    "AftStorePausesLong": {"aft_store_pause_seconds": ("0.02x22 3 3 0.02x5", "0.02+0.02x30")},
     "AftStoreErrors": {
         'aft_store_errors_total{kind="unconfirmed"}': ("0+1x30", "0+60x30"),
         'aft_store_errors_total{kind="conflict"}': ("0+600x30", "0x30"),

@@ -14,9 +14,13 @@ pub(super) fn publish(metrics: &[StoreMetric]) {
             describe_counter!(name.clone(), help.clone());
             counter!(name).absolute(*value);
         } else {
-            let name = format!("aft_store_{name}");
+            // A store reports whole numbers, but Prometheus expects times in seconds.
+            let (name, value) = match name.strip_suffix("_nanoseconds") {
+                Some(stem) => (format!("aft_store_{stem}_seconds"), *value as f64 / 1e9),
+                None => (format!("aft_store_{name}"), *value as f64),
+            };
             describe_gauge!(name.clone(), help.clone());
-            gauge!(name).set(*value as f64);
+            gauge!(name).set(value);
         }
     }
 }

@@ -236,6 +236,11 @@ impl KeyValue for Connection {
             ),
             ("addresses_cached", "Number of keys with known storage threads", c.addresses_cached),
             ("operations_open", "Number of operations on Anna that run now", c.operations_open),
+            (
+                "pause_nanoseconds",
+                "Longest time in the last 30 to 60 seconds for which a storage thread of Anna owed a response and sent none",
+                u64::try_from(c.pause.as_nanos()).unwrap_or(u64::MAX),
+            ),
         ];
         let counters = counters.map(|(name, help, n)| StoreMetric::counter(name, help, n));
         let gauges = gauges.map(|(name, help, n)| StoreMetric::gauge(name, help, n));

@@ -17,6 +17,7 @@ mod lookups;
 mod merge;
 mod op;
 mod operations;
+mod pauses;
 mod peers;
 mod probes;
 mod questions;
@@ -44,6 +45,7 @@ use self::batch::Kind;
 use self::lookups::{Lookups, Routing};
 use self::op::PendingOperation;
 pub use self::op::{Operation, ReadPolicy};
+use self::pauses::Pauses;
 use self::peers::Peers;
 use self::questions::Questions;
 pub use self::quorum::QuorumSetting;
@@ -163,6 +165,8 @@ pub struct Counters {
     pub addresses_cached: u64,
     /// Number of operations that are running now.
     pub operations_open: u64,
+    /// The longest time in the last 30 to 60 s for which a storage thread owed an answer and sent none.
+    pub pause: Duration,
 }
 
 /// Endpoints of the client's reply sockets.
@@ -218,6 +222,7 @@ pub struct Core {
     repairs: Repairs,
     routing: Routing,
     cache: AddressCache,
+    pauses: Pauses,
     peers: Peers,
     windows: Windows,
     timers: Timers<Timer>,
@@ -251,6 +256,7 @@ impl Core {
             repairs: Repairs::new(config.repairs),
             routing,
             cache: AddressCache::new(config.addresses_max),
+            pauses: Pauses::default(),
             peers,
             windows: Windows::new(try_timeout),
             timers: Timers::default(),
@@ -317,6 +323,7 @@ impl Core {
             replicas_max: self.quorums.replicas_max() as u64,
             lacks_majority: self.quorums.lacks_majority(&self.peers),
             lag_percent: self.repairs.lag_percent(),
+            pause: self.pauses.longest(),
             ..self.counters
         }
     }

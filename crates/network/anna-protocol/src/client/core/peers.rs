@@ -85,6 +85,11 @@ impl Peers {
         self.resumed = now;
     }
 
+    /// End of this process's last pause.
+    pub(super) fn resumed_at(&self) -> Duration {
+        self.resumed
+    }
+
     /// Returns the one text that all equal endpoints share.
     pub(super) fn intern(&mut self, endpoint: &str) -> Addr {
         if let Some((addr, _)) = self.peers.get_key_value(endpoint) {

@@ -77,6 +77,9 @@ impl Core {
             return;
         };
         let number = self.number_in(&answer.response_id).map_or(0, |(number, _)| number);
+        if let Some(silent_since) = self.windows.heard(now, number) {
+            self.pauses.note(now, silent_since.max(self.peers.resumed_at()));
+        }
         self.windows.answered(number, answer.tuples.iter().map(|tuple| tuple.key.as_str()));
         let Some(request) = self.requests.get(&number) else {
             let is_late = !self.peers.probe_answered(now, number);

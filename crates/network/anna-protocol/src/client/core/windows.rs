@@ -65,6 +65,8 @@ struct Window {
     sent_at: Duration,
     /// When the latest message left that the thread has answered.
     answered_up_to: Duration,
+    /// When the latest answer arrived.
+    heard_at: Duration,
     /// The messages that wait: those with served keys, and those with new keys.
     held: [VecDeque<Outgoing>; 2],
 }
@@ -132,6 +134,13 @@ impl Windows {
         if let Some(debt) = self.debts.get_mut(&number) {
             debt.departed = true;
         }
+    }
+
+    /// Notes that an answer to a message has arrived. Returns since when the thread has owed it and has sent nothing.
+    pub(super) fn heard(&mut self, now: Duration, number: u64) -> Option<Duration> {
+        let debt = self.debts.get(&number)?;
+        let window = self.windows.get_mut(&debt.to)?;
+        Some(std::mem::replace(&mut window.heard_at, now).max(debt.sent_at))
     }
 
     /// Notes the answer for some keys of a message. An answer without keys stands for the whole message.

@@ -2,6 +2,7 @@
 
 mod bench;
 mod chaos;
+mod pauses;
 mod questions;
 mod quorum;
 mod replicas;
