@@ -1,15 +1,14 @@
 //! `aft anna-fill`: fills a storage node of Anna that has returned without its data.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_anna::client::KEY_BYTES_MAX;
 use aft_options::units::seconds;
 use aft_store_open::{FillReport, fill_anna};
 use clap::{Arg, Args};
 
+use super::key_file::{SHOWN_KEYS_MAX, is_blank, keys_in, missing_lines, read_keys};
 use super::output;
 use super::store::{self, StoreArgs};
 
@@ -46,8 +45,6 @@ const MANUAL: &str = "Examples:
   aft anna-fill --config sidecar.toml
   aft anna-fill --storage anna --anna-routing 10.0.0.7 --ip 10.0.0.21 --keys uploaded.txt
   aft anna-fill --check --config sidecar.toml     # how far the replicas are behind";
-
-const SHOWN_KEYS_MAX: usize = 10;
 
 /// The options of a sidecar that matter to the command.
 const RELATED: [&str; 5] = ["storage", "anna-routing", "ip", "log", "log-format"];
@@ -101,41 +98,9 @@ pub fn run(args: AnnaFillArgs) -> ExitCode {
     }
 }
 
-fn read_keys(file: &Path) -> std::io::Result<String> {
-    std::fs::read_to_string(file).map_err(|error| {
-        std::io::Error::new(error.kind(), format!("cannot read --keys {}: {error}", file.display()))
-    })
-}
-
-/// The lines that are not empty. A line ends in LF, CRLF or CR.
-fn lines(text: &str) -> impl Iterator<Item = &str> {
-    text.split(['\n', '\r']).filter(|line| !line.is_empty())
-}
-
-/// All keys that the file can mean. A key may contain a CR, so such a line is also filled as a whole, if it can be a key.
-fn keys_in(text: &str) -> Vec<String> {
-    let with_cr = text.lines().filter(|line| line.contains('\r') && line.len() <= KEY_BYTES_MAX);
-    lines(text).chain(with_cr).flat_map(spellings).map(str::to_owned).collect()
-}
-
-fn is_blank(text: &str) -> bool {
-    text.chars().all(|letter| letter.is_whitespace() || matches!(letter, '\u{feff}' | '"'))
-}
-
-/// The keys that a line can mean. Editors and spreadsheets add spaces, quotes and a byte order mark, but a key may have them, too.
-fn spellings(line: &str) -> BTreeSet<&str> {
-    let unmarked = line.trim_start_matches('\u{feff}');
-    let trimmed = unmarked.trim();
-    [line, unmarked, trimmed, trimmed.trim_matches('"')]
-        .into_iter()
-        .filter(|key| !key.is_empty())
-        .collect()
-}
-
 /// A list may name deleted keys, so a missing one is no error.
 fn warn_of_missing(text: &str, missing: &[String]) {
-    let missing: BTreeSet<_> = missing.iter().map(String::as_str).collect();
-    let unknown: Vec<_> = lines(text).filter(|line| spellings(line).is_subset(&missing)).collect();
+    let unknown = missing_lines(text, missing);
     if !unknown.is_empty() {
         output::print_line(format!(
             "warning: no replica has {} of the keys in --keys, such as {:?}. A misspelled key is not filled: correct it before a restart.",

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use aft_config::Config;
 use aft_store_open::StorageKind;
-use aft_tools::transfer::{self, Totals, TransferError};
+use aft_tools::transfer::{self, Copied, CopyOptions, Totals, TransferError};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 
+use super::direct_values::{self, DirectArgs};
 use super::store::{self, StoreArgs};
 use super::{EXIT_USAGE, output, text};
 
@@ -29,15 +30,16 @@ const PROGRESS_EACH: Duration = Duration::from_millis(200);
 ///
 /// The command also copies a shared store, if no transaction commits meanwhile. That copy lacks the outcomes of ids whose values
 /// were all replaced, so their retries take effect again. To restore it, pipe aft export of the copy into aft import.
+///
+/// A copy of Anna also has Cloudburst's functions, DAGs and sets, and the other directly written values that aft knows of.
 #[derive(Args)]
 #[command(after_long_help = BACKUP_EXAMPLES, mut_args(store::hide_unrelated))]
 pub struct BackupArgs {
     /// Directory for the copy: new, empty, or that of an interrupted backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Copy a store although the copy lacks the values that other programs, such as the original AFT, have written
-    #[arg(long)]
-    commits_only: bool,
+    #[command(flatten)]
+    direct: DirectArgs,
     /// Print the totals as JSON
     #[arg(long)]
     json: bool,
@@ -71,9 +73,8 @@ pub struct CheckArgs {
 #[derive(Args)]
 #[command(after_long_help = MOVE_EXAMPLES, mut_args(store::hide_unrelated))]
 pub struct ExportArgs {
-    /// Copy a store although the copy lacks the values that other programs, such as the original AFT, have written
-    #[arg(long)]
-    commits_only: bool,
+    #[command(flatten)]
+    direct: DirectArgs,
     /// Print the totals as JSON, on standard error
     #[arg(long)]
     json: bool,
@@ -84,7 +85,7 @@ pub struct ExportArgs {
 /// Fill an empty store with an export from standard input.
 ///
 /// Start the sidecars of the new store only after this command has succeeded. If the command is interrupted, run it again with
-/// the same export and --resume.
+/// the same export and --resume. Values that were written directly to Anna are restored into Anna as direct writes.
 #[derive(Args)]
 #[command(after_long_help = MOVE_EXAMPLES, mut_args(store::hide_unrelated))]
 pub struct ImportArgs {
@@ -104,11 +105,10 @@ const MOVE_EXAMPLES: &str = "Examples:
   gunzip < store.aft.gz | aft import --data-dir /var/lib/aft";
 
 pub fn backup(args: BackupArgs) -> ExitCode {
-    run(args.store, |config, progress| {
-        transfer::backup(config, args.commits_only, &args.directory, progress)
-            .inspect(|_| warn_of_unlisted(config))
-    })
-    .map_or_else(|failed| failed, |totals| report("copied", &totals, args.json))
+    let copied = copy(args.store, &args.direct, true, |config, options, progress| {
+        transfer::backup(config, options, &args.directory, progress)
+    });
+    copied.map_or_else(|failed| failed, |copied| report("copied", &copied, args.json))
 }
 
 pub fn import(args: ImportArgs) -> ExitCode {
@@ -119,8 +119,11 @@ pub fn import(args: ImportArgs) -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     let input = BufReader::with_capacity(BUFFER_BYTES, io::stdin());
-    run(args.store, |config, progress| transfer::import(config, input, args.resume, progress))
-        .map_or_else(|failed| failed, |totals| report("imported", &totals, args.json))
+    let imported = run(args.store, |config, progress| {
+        transfer::import(config, input, args.resume, progress)
+            .inspect(|totals| direct_values::warn_if_only_kept(config, &totals.direct))
+    });
+    imported.map_or_else(|failed| failed, |totals| report("imported", &totals, args.json))
 }
 
 pub fn export(args: ExportArgs) -> ExitCode {
@@ -129,15 +132,11 @@ pub fn export(args: ExportArgs) -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     let out = BufWriter::with_capacity(BUFFER_BYTES, io::stdout());
-    match run(args.store, |config, progress| {
-        transfer::export(config, args.commits_only, out, progress).inspect(|_| {
-            if !args.json {
-                warn_of_unlisted(config)
-            }
-        })
+    match copy(args.store, &args.direct, !args.json, |config, options, progress| {
+        transfer::export(config, options, out, progress)
     }) {
-        Ok(totals) if args.json => output::print_beside(serde_json::json!(totals)),
-        Ok(totals) => output::print_beside(summary("exported", &totals)),
+        Ok(copied) if args.json => output::print_beside(serde_json::json!(copied)),
+        Ok(copied) => output::print_beside(summary("exported", &copied.totals)),
         Err(failed) => return failed,
     }
     ExitCode::SUCCESS
@@ -168,13 +167,26 @@ pub fn check(args: CheckArgs) -> ExitCode {
     if found.problems == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DAMAGED) }
 }
 
-/// A value in Anna that no sidecar has ever read leaves no trace.
-fn warn_of_unlisted(config: &Config) {
-    if config.store.kind == StorageKind::Anna {
-        output::print_beside(
-            "the copy has only commits: Anna cannot list the values that other programs have written",
-        );
-    }
+/// Runs a backup or an export. With `warns`, says on standard error what the copy lacks.
+fn copy(
+    store: StoreArgs,
+    direct: &DirectArgs,
+    warns: bool,
+    command: impl FnOnce(
+        &Config,
+        &CopyOptions,
+        &mut dyn FnMut(&Totals),
+    ) -> Result<Copied, TransferError>,
+) -> Result<Copied, ExitCode> {
+    let selection = direct.read().map_err(|error| super::fail(&error, EXIT_USAGE))?;
+    run(store, |config, progress| {
+        let mut copied = command(config, &selection.options, progress)?;
+        copied.gaps.missing = selection.not_found(&copied.gaps.missing);
+        if warns {
+            direct_values::warn_of_gaps(config, &copied.gaps);
+        }
+        Ok(copied)
+    })
 }
 
 /// Refuses an option of another store than the chosen one. A sidecar ignores such an option. These commands would then read
@@ -213,27 +225,31 @@ fn run<T: AsRef<Totals>>(
     });
     line.finish_and_clear();
     let done = done.map_err(|error| super::fail(&error, 1))?;
-    if done.as_ref().outcomes == 0 {
+    if done.as_ref().outcomes == 0 && done.as_ref().direct.is_empty() {
         output::print_error(format_args!("the store {} is empty", config.store.description()));
     }
     Ok(done)
 }
 
-fn report(verb: &str, totals: &Totals, is_json: bool) -> ExitCode {
+fn report(verb: &str, result: &(impl AsRef<Totals> + serde::Serialize), is_json: bool) -> ExitCode {
     if is_json {
-        output::print_json(totals)
+        output::print_json(result)
     } else {
-        output::print_line(summary(verb, totals))
+        output::print_line(summary(verb, result.as_ref()))
     }
     ExitCode::SUCCESS
 }
 
 fn summary(verb: &str, totals: &Totals) -> String {
-    let Totals { keys, bytes, outcomes, keys_resumed } = *totals;
+    let Totals { keys, bytes, outcomes, keys_resumed, direct } = *totals;
     let resumed = if keys_resumed > 0 {
         format!("; {keys_resumed} keys were there already")
     } else {
         String::new()
     };
-    format!("{verb} {keys} keys, {} of values and {outcomes} outcomes{resumed}", text::bytes(bytes))
+    let direct = direct_values::summary(&direct);
+    format!(
+        "{verb} {keys} keys, {} of values and {outcomes} outcomes{direct}{resumed}",
+        text::bytes(bytes)
+    )
 }

@@ -35,6 +35,7 @@ pub mod clock;
 pub mod codec;
 pub mod collector;
 pub mod conformance;
+pub mod direct;
 pub mod excerpts;
 pub mod format_watch;
 mod garbage;
@@ -584,6 +585,25 @@ pub trait Storage: Send + Sync + 'static {
     /// Says what the store is known to hold beside commits, if it cannot list these plain values.
     async fn unlisted_values(&self) -> Result<Option<&'static str>, StorageError> {
         Ok(None)
+    }
+
+    /// Lists the keys that are known to have been written directly. For backups.
+    async fn direct_keys(&self) -> Result<direct::DirectKeys, StorageError> {
+        Ok(direct::DirectKeys::default())
+    }
+
+    /// Reads the directly written value of a key. `None` if there is none, or if the key's stored latest version hides it.
+    async fn direct_value(
+        &self,
+        _key: &str,
+        _listed_as: direct::Role,
+    ) -> Result<Option<direct::DirectWrite>, StorageError> {
+        Ok(None)
+    }
+
+    /// Restores directly written values without a commit, so that later direct writes of their keys take effect.
+    async fn write_direct(&self, _writes: &[direct::DirectWrite]) -> Result<(), StorageError> {
+        Err(StorageError::Unsuitable("this store takes no direct writes".into()))
     }
 
     /// Returns the plain value of each key, in the order of the keys. The entry is `None` if a key has no plain value.

@@ -14,7 +14,9 @@ use super::names::{self, LogName};
 use super::objects::{lww, read_max, string_set};
 use super::pack::DecodedOutcome;
 use super::read::{self, Extent};
-use super::{foreign, format, isolation, original, plain, single_use, tombstones, witnesses};
+use super::{
+    foreign, format, isolation, original, plain, single_use, tombstones, used_names, witnesses,
+};
 use aft_core::{Key, TransactionId};
 use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{StorageError, together};
@@ -104,14 +106,9 @@ impl Walk<'_> {
         log: &LogName,
         done: &mut BTreeSet<String>,
     ) -> Result<(), StorageError> {
-        let mut page = 0;
-        while let Some(found) = self.kv.get_newest(&log.used_names(page)).await? {
-            let mut listed = string_set(Some(found))?;
-            listed.retain(|name| done.insert(name.clone()));
-            self.names(listed).await?;
-            page += 1;
-        }
-        Ok(())
+        let mut listed = used_names::read(self.kv, log).await?;
+        listed.retain(|name| done.insert(name.clone()));
+        self.names(listed).await
     }
 
     async fn logs(&mut self) -> Result<(), StorageError> {

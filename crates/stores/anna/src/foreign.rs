@@ -14,7 +14,7 @@ use aft_storage::{LatticeType, PlainValue, StorageError};
 /// A smaller value is read anew each time.
 const KEPT_BYTES_MIN: usize = 256 << 10;
 /// Begins the keys of Cloudburst's functions.
-const CODE_PREFIX: &str = "funcs/";
+pub(super) const CODE_PREFIX: &str = "funcs/";
 /// The set in which Cloudburst names the keys of its functions.
 pub(super) const FUNCTIONS: &str = "funcs/index-allfuncs";
 /// The set in which the adapter for Cloudburst names the keys of the DAGs.

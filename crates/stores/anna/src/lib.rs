@@ -26,7 +26,7 @@
 //! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`), and
 //! a commit that has outlived its log entry must not hide them (`unlogged.rs`).
 //! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
-//! That walk finds foreign values in lists of their names (`used_names.rs`). With isolation levels, commits claim their keys (`isolation`).
+//! That walk finds foreign values in lists of their names (`used_names.rs`), and so does a backup (`direct.rs`). With isolation levels, commits claim their keys (`isolation`).
 //! The backend reads the data of the original AFT where it is (`original.rs`), and tells Cloudburst what this machine has cached (`cache_report.rs`).
 //!
 //! | name | object |
@@ -67,6 +67,7 @@ mod chain;
 mod commit;
 mod compact;
 mod connection;
+mod direct;
 mod durability;
 mod entry;
 mod fill;
@@ -138,6 +139,7 @@ pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
+use aft_storage::direct::{DirectKeys, DirectWrite, Role};
 use aft_storage::horizon::Horizon;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
@@ -567,6 +569,22 @@ impl Storage for AnnaStore {
 
     async fn unlisted_values(&self) -> Result<Option<&'static str>, StorageError> {
         known_foreign(&*self.kv).await
+    }
+
+    async fn direct_keys(&self) -> Result<DirectKeys, StorageError> {
+        self.list_direct().await
+    }
+
+    async fn direct_value(
+        &self,
+        key: &str,
+        role: Role,
+    ) -> Result<Option<DirectWrite>, StorageError> {
+        self.read_direct(key, role).await
+    }
+
+    async fn write_direct(&self, writes: &[DirectWrite]) -> Result<(), StorageError> {
+        self.restore_direct(writes).await
     }
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {

@@ -1,6 +1,6 @@
 //! Lists the names that calls have used, and that no log leads to: foreign values, sets and plain futures.
 //!
-//! Anna cannot list names, so a fill finds these names only here. Each incarnation writes its own *pages*, one after the other. A page
+//! Anna cannot list names, so a fill or a backup finds these names only here. Each incarnation writes its own *pages*, one after the other. A page
 //! is a set, so a write sends only the new names. A page is small, because Anna's gossip sends a changed set as a whole.
 
 use std::collections::{HashSet, VecDeque};
@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::kv::KeyValue;
 use super::names::LogName;
+use super::objects::string_set;
 use aft_storage::StorageError;
 use aft_wire::lattice::Lattice;
 
@@ -104,4 +105,15 @@ impl UsedNames {
             *page = Page { number: page.number + 1, bytes: 0 };
         }
     }
+}
+
+/// Reads all names that an incarnation has listed.
+pub(super) async fn read(kv: &dyn KeyValue, log: &LogName) -> Result<Vec<String>, StorageError> {
+    let mut names = Vec::new();
+    let mut page = 0;
+    while let Some(found) = kv.get_newest(&log.used_names(page)).await? {
+        names.extend(string_set(Some(found))?);
+        page += 1;
+    }
+    Ok(names)
 }

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::source::Source;
 use super::unfinished::Mark;
-use super::{Totals, TransferError, import};
+use super::{Copied, CopyOptions, Totals, TransferError, import};
 use crate::offline::OpenStore;
 use aft_config::Config;
 use aft_core::{Commit, Key};
@@ -23,16 +23,16 @@ use aft_store_open::StorageKind;
 /// Copies the configured store into `directory`, which is new, empty, or holds an unfinished backup.
 pub fn backup(
     config: &Config,
-    commits_only: bool,
+    options: &CopyOptions,
     directory: &Path,
     progress: impl FnMut(&Totals),
-) -> Result<Totals, TransferError> {
+) -> Result<Copied, TransferError> {
     let mark = Mark::of("backup", directory);
     let checkpoint = mark.checkpoint();
     if checkpoint.is_none() && has_files(directory) {
         return Err(TransferError::Occupied(directory.to_owned()));
     }
-    let source = Source::to_copy(config, checkpoint.as_deref().unwrap_or_default(), commits_only)?;
+    let mut source = Source::to_copy(config, checkpoint.as_deref().unwrap_or_default(), options)?;
     if checkpoint.is_none() {
         mark.set("")?;
     }
@@ -42,7 +42,7 @@ pub fn backup(
     let store = OpenStore::to_fill(&destination)?;
     // Only a backup that goes on can hold versions that the source no longer has.
     let mut current = checkpoint.map(|_| HashSet::new());
-    let items = source.inspect(|item| {
+    let items = source.by_ref().inspect(|item| {
         let commit = match item {
             Ok(SnapshotItem::Commit(batch)) => &batch.commit,
             Ok(SnapshotItem::Received(commit)) => commit,
@@ -53,13 +53,14 @@ pub fn backup(
         }
     });
     let totals = import::copy(items, &store, false, |checkpoint| mark.set(checkpoint), progress)?;
+    let gaps = source.into_gaps();
     if let Some(current) = current {
         store.block_on(prune(&*store.storage, &current)).map_err(TransferError::Destination)?;
     }
     drop(store);
     keep_owner(config, directory)?;
     mark.remove()?;
-    Ok(totals)
+    Ok(Copied { totals, gaps })
 }
 
 /// Gives root's copy to the owner of the store, so that the owner's sidecar can start on the copy. If the directory of the copy

@@ -3,21 +3,21 @@
 use std::io::Write;
 
 use super::source::Source;
-use super::{Totals, TransferError, stream};
+use super::{Copied, CopyOptions, Totals, TransferError, stream};
 use aft_config::Config;
 use aft_storage::snapshot::SnapshotItem;
 
 /// Writes the contents of the configured store to `out`. After an error, the stream has no end, so no import accepts it.
 pub fn export(
     config: &Config,
-    commits_only: bool,
+    options: &CopyOptions,
     out: impl Write,
     mut progress: impl FnMut(&Totals),
-) -> Result<Totals, TransferError> {
-    let source = Source::to_copy(config, "", commits_only)?;
+) -> Result<Copied, TransferError> {
+    let mut source = Source::to_copy(config, "", options)?;
     let mut stream = stream::Writer::begin(out).map_err(TransferError::Output)?;
     let mut totals = Totals::default();
-    for item in source {
+    for item in &mut source {
         let item = item?;
         if !matches!(item, SnapshotItem::Checkpoint(_)) {
             totals.add(&item);
@@ -26,5 +26,5 @@ pub fn export(
         }
     }
     stream.finish().map_err(TransferError::Output)?;
-    Ok(totals)
+    Ok(Copied { totals, gaps: source.into_gaps() })
 }

@@ -5,6 +5,7 @@
 
 use std::io::BufRead;
 
+use super::direct::Restorer;
 use super::unfinished::Mark;
 use super::{Item, Totals, TransferError, stream};
 use crate::offline::{OpenStore, patiently};
@@ -71,9 +72,18 @@ pub(super) fn copy(
 ) -> Result<Totals, TransferError> {
     let (mut totals, mut group, mut written_bytes) = (Totals::default(), Vec::new(), 0);
     let mut last_items = Vec::new();
+    let mut restorer = Restorer::new(store);
     for item in items {
         let item = item?;
         totals.add(&item);
+        if restorer.take(&item)? {
+            // A store that may be the wrong one gets no direct writes, either.
+            if restorer.is_full() && !must_overlap {
+                restorer.flush()?;
+                progress(&totals);
+            }
+            continue;
+        }
         let checkpoint = match item {
             SnapshotItem::Checkpoint(checkpoint) => Some(checkpoint),
             // A store that may be the wrong one stays as it is. Any other one must keep the first commits for these times.
@@ -100,6 +110,7 @@ pub(super) fn copy(
         checkpoint.map_or(Ok(()), |checkpoint| reached(&checkpoint))?;
     }
     write_group(store, group, &mut must_overlap)?;
+    restorer.flush()?;
     last_items.iter().try_for_each(|item| store.block_on(write(&*store.storage, item)))?;
     Ok(totals)
 }

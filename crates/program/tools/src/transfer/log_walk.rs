@@ -1,13 +1,15 @@
 //! Reads a store that has no snapshots, as a sidecar would: first the log, then the latest value of each key.
 //!
 //! The result shows one moment only if no transaction commits meanwhile. So the walk reads the end of the log again, and says
-//! if the store has changed. Outcomes without a log entry cannot be listed, and are left out.
+//! if the store has changed. Outcomes without a log entry cannot be listed, and are left out. Directly written values follow the
+//! commits, because only the keys without a commit need them.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::direct::{DirectWalk, Gaps};
 use super::{Item, Totals, TransferError};
 use crate::offline::{OpenStore, patiently};
 use aft_core::{Commit, Key, Timestamp, Version, WrittenKey};
@@ -33,16 +35,27 @@ pub(super) struct LogWalk {
     position: Option<LogPosition>,
     ready: VecDeque<Item>,
     commits_at_once: usize,
+    /// `None` if the directly written values are not wanted.
+    direct: Option<DirectWalk>,
 }
 
 impl LogWalk {
-    pub(super) fn begin(store: Arc<OpenStore>) -> Result<Self, TransferError> {
+    pub(super) fn begin(
+        store: Arc<OpenStore>,
+        direct: Option<DirectWalk>,
+    ) -> Result<Self, TransferError> {
         let (commits, latest, ready) = Default::default();
-        let mut walk = Self { store, commits, latest, position: None, ready, commits_at_once: 1 };
+        let mut walk =
+            Self { store, commits, latest, position: None, ready, commits_at_once: 1, direct };
         let times = walk.horizon()?.retention;
         walk.ready.push_back(Ok(SnapshotItem::Times(times)));
         walk.position = Some(walk.read_log(LogPosition::default())?.0);
         Ok(walk)
+    }
+
+    /// The directly written values that the walk has lacked.
+    pub(super) fn take_gaps(&mut self) -> Gaps {
+        self.direct.take().map(|direct| direct.gaps).unwrap_or_default()
     }
 
     fn horizon(&self) -> Result<Horizon, TransferError> {
@@ -105,6 +118,13 @@ impl LogWalk {
             let grown = (2 * self.commits_at_once).min(COMMITS_AT_ONCE_MAX);
             self.commits_at_once = if read.bytes < STEP_BYTES { grown } else { 1 };
             return self.ready.extend(items);
+        }
+        if let Some(direct) = self.direct.as_mut().filter(|direct| !direct.has_ended()) {
+            let has_commit =
+                |key: &str| Key::parse(key).is_ok_and(|key| self.latest.contains_key(&key));
+            let items = self.store.block_on(direct.step(&*self.store.storage, has_commit));
+            let items = items.map_err(TransferError::of_source);
+            return self.ready.extend(items.unwrap_or_else(|error| vec![Err(error)]));
         }
         match self.position.take().map(|position| self.read_log(position)) {
             Some(Ok((_, true))) => self.ready.push_back(Err(TransferError::Changed)),

@@ -3,6 +3,7 @@
 //! All four commands are a source of [items](aft_storage::snapshot::SnapshotItem) and something that takes the items.
 //!
 //! - `source`: reads a store, by a snapshot or through `log_walk`.
+//! - `direct`: the values that were written to Anna outside of transactions, on their way out and back in.
 //! - `handout`: a sidecar hands a snapshot of its embedded store to another process.
 //! - `stream`: the items as bytes. This is the format of an export.
 //! - `import`: writes items to a store. `unfinished` marks an embedded store that has not got all of them.
@@ -10,6 +11,7 @@
 
 mod backup;
 mod check;
+mod direct;
 mod export;
 pub mod handout;
 mod import;
@@ -21,12 +23,14 @@ mod unfinished;
 use std::path::PathBuf;
 
 use aft_storage::StorageError;
+use aft_storage::direct::Role;
 use aft_storage::snapshot::SnapshotItem;
 use serde::Serialize;
 
 use crate::offline::OfflineError;
 pub use backup::backup;
 pub use check::{Findings, check};
+pub use direct::{DirectTotals, Gaps};
 pub use export::export;
 pub use import::import;
 pub use stream::parse;
@@ -77,10 +81,16 @@ pub enum TransferError {
     Original(&'static str),
     /// The source has plain values that it cannot list. Holds what they are.
     #[error(
-        "a copy would lack {0}, because Anna cannot list them; write the keys that you need once through a sidecar, and add \
-         --commits-only"
+        "the store has {0}, and a copy may lack some of them, because Anna cannot list its keys; nothing was copied. Add \
+         --known-keys-only to copy all commits and the functions, DAGs, sets and values that aft knows of, and list further \
+         keys in --keys FILE"
     )]
     Unlisted(&'static str),
+    /// The options name keys to copy, but the source has no directly written values.
+    #[error(
+        "--keys applies only to --storage anna; nothing was copied. A copy of this store has all committed keys without it"
+    )]
+    KeysWithoutAnna,
     /// The destination has another outcome for an id. Holds the id.
     #[error(
         "the new store has other data for the transaction id {0}, so it is no copy of this source; begin again with an empty \
@@ -110,6 +120,43 @@ impl TransferError {
     }
 }
 
+/// What a backup or an export must contain in order to succeed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Required {
+    /// All values. The copy is refused if the store seems to have values that cannot be listed.
+    Everything,
+    /// All commits, and the directly written values whose keys are known.
+    KnownKeys,
+    /// All commits. The copy also has the directly written values that can be read.
+    Commits,
+}
+
+/// What a copy does about the values that are no commits.
+#[derive(Debug, Clone)]
+pub struct CopyOptions {
+    /// What the copy must contain.
+    pub required: Required,
+    /// Further keys whose directly written values are copied.
+    pub keys: Vec<String>,
+}
+
+/// The result of a backup or an export.
+#[derive(Debug, Serialize)]
+pub struct Copied {
+    /// What the copy has.
+    #[serde(flatten)]
+    pub totals: Totals,
+    /// What the copy is known to lack.
+    #[serde(flatten)]
+    pub gaps: Gaps,
+}
+
+impl AsRef<Totals> for Copied {
+    fn as_ref(&self) -> &Totals {
+        &self.totals
+    }
+}
+
 /// What a command has read so far.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Totals {
@@ -121,6 +168,9 @@ pub struct Totals {
     pub outcomes: u64,
     /// Number of keys whose values an interrupted backup had copied before.
     pub keys_resumed: u64,
+    /// The values that were written to Anna directly. They count in `bytes`, but not as keys or outcomes.
+    #[serde(skip_serializing_if = "DirectTotals::is_empty")]
+    pub direct: DirectTotals,
 }
 
 impl AsRef<Self> for Totals {
@@ -131,11 +181,19 @@ impl AsRef<Self> for Totals {
 
 impl Totals {
     fn add(&mut self, item: &SnapshotItem) {
-        match item {
+        let role = match item {
             SnapshotItem::Commit(batch) => {
-                self.keys += batch.values.len() as u64;
                 self.bytes += batch.values.iter().map(|value| value.len() as u64).sum::<u64>();
+                Role::of_record(&batch.commit)
             }
+            SnapshotItem::Received(commit) => Role::of_record(commit),
+            _ => None,
+        };
+        if let Some(role) = role {
+            return self.direct.add(role);
+        }
+        match item {
+            SnapshotItem::Commit(batch) => self.keys += batch.values.len() as u64,
             SnapshotItem::Received(commit) => {
                 self.keys += commit.keys.len() as u64;
                 self.keys_resumed += commit.keys.len() as u64;

@@ -1,0 +1,134 @@
+"""A backup brings the tutorial's application back on a new Anna."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+
+import pytest
+
+from anna import Server, ours
+from cloudburst_cluster import PATIENCE_S, Installation, checkout
+from daemon import BINARY
+from pages import blocks_of
+
+pytestmark = ours
+
+CONNECT = """
+import os
+import aft_cloudburst
+from cloudburst.client.client import CloudburstConnection
+connection = CloudburstConnection(os.environ["CLOUDBURST_SCHEDULER"], "127.0.0.1")
+"""
+BEFORE = """
+def join(cloudburst, name):
+    cloudburst.put("customers", {name})
+    return "old code"
+
+connection.put_object("colours", {"red"})
+for name in ("join", "report"):
+    connection.register(join, name)
+    connection.register_dag(name + "ing", [name], [])
+    assert connection.call_dag(name + "ing", {name: ["ann"]}).get() == "old code"
+connection.put_object("lamps", 1)
+"""
+AFTER = """
+import time
+
+def until_members(key, expected):
+    while sorted(connection.get_object(key)) != expected:
+        time.sleep(0.05)
+
+def report(cloudburst):
+    return sorted(cloudburst.get("customers")) + sorted(cloudburst.get("colours"))
+
+assert connection.register_dag("sell", ["charge", "ship"], [("charge", "ship")])[0]
+assert connection.call_dag("sell", {"charge": [30]}).get() == "shipped"
+assert (connection.get_object("lamps"), connection.get_object("revenue")) == (0, 390)
+
+assert connection.register_dag("joining", ["join"], [])[0]
+assert connection.call_dag("joining", {"join": ["bob"]}).get() == "old code"
+connection.put_object("colours", {"blue"})
+until_members("customers", ["ann", "bob"])
+until_members("colours", ["blue", "red"])
+connection.register(report, "report")
+assert connection.register_dag("reporting", ["report"], [])[0]
+assert connection.call_dag("reporting", {}).get() == ["ann", "bob", "blue", "red"]
+"""
+
+
+class Deployment:
+    """A sidecar, a scheduler and an executor on one machine."""
+
+    def __init__(self, installation, place, ip, routing):
+        place.mkdir()
+        self.installation, self.place, self.ip, self.routing = installation, place, ip, routing
+        self.store = ["--storage", "anna", "--anna-routing", routing, "--ip", ip]
+        own = {"AFT_IPC_DIR": str(place / "ipc"), "CLOUDBURST_SCHEDULER": ip}
+        own |= {"STANDIN_SCHEDULER": ip, "STANDIN_ANNA_APART": "1"}
+        self.environment = installation.environment(place) | own
+
+    @contextlib.contextmanager
+    def running(self):
+        roles = {
+            "scheduler": {"routing_address": self.routing, "policy": "locality"},
+            "executor": {"scheduler_ips": [self.ip], "thread_id": 0},
+        }
+        with contextlib.ExitStack() as cleanup:
+            sidecar = [BINARY, "sidecar", *self.store, "--anna-isolation"]
+            started = self._start(cleanup, sidecar, stdout=subprocess.PIPE)
+            assert started.stdout.readline().startswith(b"ready")
+            for role, settings in roles.items():
+                file = self.place / f"{role}.yml"
+                file.write_text(json.dumps({"ip": self.ip, "mgmt_ip": None, role: settings}))
+                self._start(cleanup, self.installation.command(role, str(file)))
+            self.run(self.installation.command("wait", self.ip, f"{self.ip}:0"))
+            yield
+
+    def run(self, command, given=b""):
+        return subprocess.check_output(
+            command, input=given, cwd=self.place, env=self.environment, timeout=PATIENCE_S
+        )
+
+    def client(self, program):
+        (self.place / "client.py").write_text(program.replace("127.0.0.1", self.ip))
+        return self.run([self.installation.python, "client.py"])
+
+    def _start(self, cleanup, command, **options):
+        process = subprocess.Popen(
+            command, cwd=self.place, env=self.environment, start_new_session=True, **options
+        )
+        cleanup.enter_context(process)
+        # The executor's committer is in the same process group.
+        cleanup.callback(os.killpg, process.pid, signal.SIGKILL)
+        return process
+
+
+def back_up(old, backup):
+    (tutorial,) = (one for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# sell.py"))
+    with old.running():
+        assert old.client(tutorial.text + BEFORE).split() == [b"12", b"0", b"360"]
+        copied = old.run([BINARY, "backup", "--known-keys-only", *old.store, backup])
+    assert b"4 functions, 3 DAGs, 2 sets" in copied
+
+
+def restore(new, backup):
+    export = new.run([BINARY, "export", "--store", backup])
+    new.run([BINARY, "import", *new.store, "--anna-isolation"], export)
+    with new.running():
+        new.client(CONNECT + AFTER)
+
+
+@pytest.mark.own_network
+@pytest.mark.parametrize("kind", ["stand-in", "checkout"])
+def test_a_restored_application_needs_only_register_dag_and_takes_changes(place, kind):
+    installation = checkout() if kind == "checkout" else Installation()
+    for step, ip in [(back_up, "127.0.0.2"), (restore, "127.0.0.3")]:
+        server = Server(ip=ip, offset="0", routing_threads=4)
+        try:
+            step(Deployment(installation, place / step.__name__, ip, ip), place / "backup")
+        finally:
+            server.kill()
