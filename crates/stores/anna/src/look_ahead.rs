@@ -20,7 +20,7 @@ const NEXT_PERIOD_NS: u64 = 24 * 3_600 * 1_000_000_000;
 /// Most names of each other log that one maintenance run looks up.
 const OTHERS_NAMES_PER_RUN: u64 = 256;
 const UNSERVED_LOG: &str = "Anna does not answer for the names of a new commit log; if one of its storage nodes is dead, start that \
-                            node, or remove it from Anna's cluster";
+                            node again, or another one at its address";
 
 /// How far this incarnation has looked ahead.
 #[derive(Default)]

@@ -8,9 +8,9 @@ use super::{AnnaStore, names};
 /// Number of new names in a probe. One of ten nodes is met with a probability of 97 %.
 const NAMES: usize = 32;
 const CAUSE: &str = "a storage node of Anna is silent, and Anna does not answer for some new names; new keys and ids of callers \
-                     need new names, so start that node, or remove it from Anna's cluster";
+                     need new names, so start that node again, or another one at its address";
 const EMPTY_ROUTING: &str = "Anna's routing knows no storage node, as after its restart; new keys and ids of callers need it, so \
-                             announce the storage nodes to it again";
+                             stop all sidecars and other clients of Anna, and then announce the storage nodes to it again";
 
 const NO_MAJORITY: &str = "commits wait, because fewer than a majority of a key's replicas in Anna answer or are named by its routing \
                            (--anna-durability majority); bring the missing storage nodes back";
