@@ -433,7 +433,7 @@ class LimitsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class LimitsResponse(_message.Message):
-    __slots__ = ["features", "idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "reads_newest", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "value_bytes_max", "version"]
+    __slots__ = ["features", "idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "reads_newest", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "unready", "value_bytes_max", "version"]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     IDLE_MS_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_DETAIL_FIELD_NUMBER: _ClassVar[int]
@@ -446,6 +446,7 @@ class LimitsResponse(_message.Message):
     SCANS_FIELD_NUMBER: _ClassVar[int]
     TRANSACTION_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     TRANSACTION_KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
+    UNREADY_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     features: _containers.RepeatedScalarFieldContainer[str]
@@ -460,9 +461,10 @@ class LimitsResponse(_message.Message):
     scans: bool
     transaction_bytes_max: int
     transaction_keys_max: int
+    unready: str
     value_bytes_max: int
     version: str
-    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ..., reads_newest: bool = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ..., reads_newest: bool = ..., features: _Optional[_Iterable[str]] = ..., unready: _Optional[str] = ...) -> None: ...
 
 class LockStatus(_message.Message):
     __slots__ = ["lease_left_ms", "name", "token", "waiters"]
@@ -881,7 +883,7 @@ class StoredResult(_message.Message):
     def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_cleanup", "is_future", "isolation", "keep_open", "late_result", "once", "outcome", "reserved", "resume", "seal", "side_commits", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
+    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_cleanup", "is_future", "isolation", "keep_open", "lag_max_ms", "late_result", "once", "outcome", "reserved", "resume", "seal", "side_commits", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
     ABORT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -898,6 +900,7 @@ class TransactRequest(_message.Message):
     IS_CLEANUP_FIELD_NUMBER: _ClassVar[int]
     IS_FUTURE_FIELD_NUMBER: _ClassVar[int]
     KEEP_OPEN_FIELD_NUMBER: _ClassVar[int]
+    LAG_MAX_MS_FIELD_NUMBER: _ClassVar[int]
     LATE_RESULT_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -927,6 +930,7 @@ class TransactRequest(_message.Message):
     is_future: bool
     isolation: Isolation
     keep_open: bool
+    lag_max_ms: int
     late_result: StoredResult
     once: Once
     outcome: Outcome
@@ -940,7 +944,7 @@ class TransactRequest(_message.Message):
     view: View
     wants_id: bool
     wants_limits: bool
-    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ..., side_commits: _Optional[_Union[SideCommits, _Mapping]] = ..., is_cleanup: bool = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ..., side_commits: _Optional[_Union[SideCommits, _Mapping]] = ..., is_cleanup: bool = ..., lag_max_ms: _Optional[int] = ...) -> None: ...
 
 class TransactResponse(_message.Message):
     __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view", "warnings"]

@@ -81,7 +81,7 @@ fn kind_of(request: &StoreRequest) -> usize {
 
 /// The store, and the node's open requests to it.
 pub(super) struct StoreDriver {
-    store: MonitoredStore,
+    pub(super) store: MonitoredStore,
     open: FuturesUnordered<Question>,
     waker: Waker,
     /// The durations of each kind of call. A kind appears in the metrics with its first call.

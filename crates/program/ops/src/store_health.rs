@@ -30,6 +30,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// The log of a shared store is read every second. A node that has not read the log for this time misses commits of
 /// other nodes.
 const LOG_AGE_MAX: Duration = Duration::from_secs(10);
+/// A node whose log is this old has missed a scan, so callers should prefer other nodes long before it counts as unready.
+const LOG_LATE_AFTER: Duration = Duration::from_millis(2500);
 /// No client uses this id. The store looks up its outcome and finds none.
 const UNUSED_ID: &str = "aft-health-check";
 
@@ -97,6 +99,16 @@ impl MonitoredStore {
     /// A store that was just opened.
     pub fn new(storage: Arc<dyn Storage>) -> Self {
         Self { storage, health: Arc::new(StoreHealth::new()) }
+    }
+
+    /// Why callers should prefer other nodes of this store. `None` if nothing is wrong.
+    pub fn obstacle(&self, follows_log: bool) -> Option<String> {
+        let late_log = || {
+            let failure = self.storage.log_read_failure();
+            failure.or_else(|| self.health.log_failure_after(LOG_LATE_AFTER))
+        };
+        let failure = self.health.failure().or_else(|| self.storage.commit_refusal());
+        failure.or_else(|| follows_log.then(late_log).flatten())
     }
 }
 
@@ -194,8 +206,12 @@ impl StoreHealth {
 
     /// Why this node misses commits of other nodes. `None` if the commit log is followed.
     pub fn log_failure(&self) -> Option<String> {
+        self.log_failure_after(LOG_AGE_MAX)
+    }
+
+    fn log_failure_after(&self, age_max: Duration) -> Option<String> {
         let age = self.since(&self.log_read_ns);
-        if age <= LOG_AGE_MAX + *self.excused.lock() {
+        if age <= age_max + *self.excused.lock() {
             return None;
         }
         let why =

@@ -26,6 +26,7 @@ const FEATURES: &[&str] = &[
     "confirm",
     "fresh",
     "jobs",
+    "lag",
     "locks",
     "queue",
     "ranges",
@@ -103,6 +104,8 @@ impl Config {
             result_bytes_max: RESULT_BYTES_MAX as u64,
             reads_newest: self.reads_newest,
             features: FEATURES.iter().map(|&word| word.to_owned()).collect(),
+            // Only the driver knows the health of the store.
+            unready: String::new(),
         }
     }
 }

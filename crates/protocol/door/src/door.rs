@@ -178,6 +178,7 @@ impl Door {
         let mut call =
             Call { id, connection, wants_limits, is_watch, tried: Try::of(&request), bytes: 0 };
         let branch = (request.branch != 0).then_some(Branch(request.branch));
+        let lag_max = Duration::from_millis(request.lag_max_ms.into());
         let planned = Plan::of(request, &caller, &self.shared);
         let admitted = planned.and_then(|plan| self.admit(now, node, asked_at, call, plan));
         self.change_usage(call.connection, |usage| *usage.requests_like(call) += 1);
@@ -186,6 +187,7 @@ impl Door {
                 call.bytes = plan.bytes;
                 self.waiting_bytes += plan.bytes;
                 plan.is_caught_up = plan.after.iter().all(|token| node.can_read(token));
+                plan.is_lagging = !lag_max.is_zero() && node.log_unread_for(now) > lag_max;
                 let task = Task { caller, branch, ..self.new_task(asked_at) };
                 let contest = self.contest_of(&plan);
                 self.spawn(task.id, Some(call), transaction::run(task, plan, contest));

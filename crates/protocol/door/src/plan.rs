@@ -41,6 +41,8 @@ pub(crate) struct Plan {
     pub(crate) wants_id: bool,
     /// The reads must see all acknowledged commits.
     pub(crate) is_fresh: bool,
+    /// The node has not read the log within the request's `lag_max_ms`.
+    pub(crate) is_lagging: bool,
     /// The request asks whether the reasons of a failure stand.
     pub(crate) confirms: bool,
     /// The request aborts because the function has failed, and not because it has decided to.
@@ -284,6 +286,7 @@ impl Plan {
             is_caught_up: false,
             wants_id: request.wants_id,
             is_fresh: request.fresh || needs_latest || is_fenced,
+            is_lagging: false,
             confirms: request.confirm,
             is_cleanup: request.is_cleanup || request.confirm,
             age: Duration::from_millis(request.age_ms.into()),

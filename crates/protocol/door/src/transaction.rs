@@ -160,6 +160,9 @@ impl Request<'_> {
         }
         if plan.is_fresh {
             Box::pin(self.refresh()).await?;
+        } else if plan.is_lagging {
+            // Unlike `fresh`, this binds neither the later reads nor the later functions.
+            Box::pin(self.task.refresh()).await?;
         }
         if let Some(side_commits) = &plan.side_commits {
             Box::pin(self.learn_side_commits(side_commits)).await?;

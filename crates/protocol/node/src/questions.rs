@@ -128,6 +128,16 @@ impl Node {
         self.parts.transactions.is_readable(token)
     }
 
+    /// For how long other nodes may have committed without this node's knowledge.
+    pub fn log_unread_for(&self, now: Now) -> Duration {
+        self.parts.transactions.replication.log_unread_for(now.elapsed)
+    }
+
+    /// Whether the node refuses commits, because its clock differs from most others.
+    pub fn is_clock_off(&self) -> bool {
+        self.parts.transactions.replication.clock_status(self.elapsed).is_some()
+    }
+
     /// Whether a put would keep to all limits. `txn` is `None` for an autocommit.
     ///
     /// # Errors

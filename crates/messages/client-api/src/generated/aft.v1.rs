@@ -265,6 +265,10 @@ pub struct LimitsResponse {
     /// What this sidecar obeys, and older ones ignore or refuse: `confirm`, `fresh`, `remember` and others, which the fields name.
     #[prost(string, repeated, tag = "14")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why a caller that has other sidecars should prefer them now: this one refuses commits, or has not read the store's log for
+    /// a few seconds. Empty if nothing is wrong.
+    #[prost(string, tag = "15")]
+    pub unready: ::prost::alloc::string::String,
 }
 /// A part of a transaction, or a whole one.
 ///
@@ -360,6 +364,10 @@ pub struct TransactRequest {
     /// continues. `confirm` implies this.
     #[prost(bool, tag = "29")]
     pub is_cleanup: bool,
+    /// The reads see each commit that was acknowledged more than this many milliseconds before the request, on any node. That
+    /// costs a look at the store only if the sidecar has not read the log for so long. 0 for no bound. Needs the feature `lag`.
+    #[prost(uint32, tag = "30")]
+    pub lag_max_ms: u32,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
     pub end: ::core::option::Option<transact_request::End>,
 }

@@ -216,8 +216,20 @@ impl Worker {
         self.door.answered(request_id, answer);
     }
 
-    fn respond(&mut self, call: CallId, response: TransactResponse) {
+    /// The value of `unready` in the limits.
+    fn obstacle(&self) -> Option<String> {
+        if self.node.is_clock_off() {
+            return Some("commits are refused, because the clock differs from most others".into());
+        }
+        let config = self.node.config();
+        self.store.store.obstacle(config.shares_store && !config.mode().checks_in())
+    }
+
+    fn respond(&mut self, call: CallId, mut response: TransactResponse) {
         let Some(Open { route, .. }) = self.calls.open.remove(&call) else { return };
+        if let Some(limits) = &mut response.limits {
+            limits.unready = self.obstacle().unwrap_or_default();
+        }
         self.observer.counters.responded(response.error.as_ref());
         if response.replayed {
             self.observer.replayed();

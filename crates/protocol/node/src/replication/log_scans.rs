@@ -65,7 +65,7 @@ impl Replication {
     }
 
     /// How long the store may have changed without this node's knowledge. Nothing else changes a store that is not shared.
-    pub(super) fn log_unread_for(&self, now: Duration) -> Duration {
+    pub(crate) fn log_unread_for(&self, now: Duration) -> Duration {
         match self.log_scans.completed {
             _ if !self.config.shares_store => Duration::ZERO,
             Some(began) => now.saturating_sub(began),

@@ -44,6 +44,9 @@ pub(super) struct Limits {
     reads_newest: bool,
     /// The members of a request that this sidecar obeys, and that older ones do not know.
     features: Vec<String>,
+    /// Why a caller that has other sidecars should prefer them now. Absent if nothing is wrong.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    unready: String,
 }
 
 impl From<LimitsResponse> for Limits {
@@ -63,6 +66,7 @@ impl From<LimitsResponse> for Limits {
             result_bytes_max: limits.result_bytes_max,
             reads_newest: limits.reads_newest,
             features: limits.features,
+            unready: limits.unready,
         }
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct Transact {
     #[serde(default)]
     fresh: bool,
     #[serde(default)]
+    lag_max_ms: u32,
+    #[serde(default)]
     confirm: bool,
     #[serde(default)]
     tries: u32,
@@ -400,6 +402,7 @@ impl TryFrom<Transact> for TransactRequest {
             wants_id: asked.wants_id,
             reserved: asked.reserved,
             fresh: asked.fresh,
+            lag_max_ms: asked.lag_max_ms,
             confirm: asked.confirm,
             tries: asked.tries,
             age_ms: asked.age_ms,
