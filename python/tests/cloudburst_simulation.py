@@ -1,6 +1,7 @@
 """Schedulers with the adapter's own rules, and models of executors and the store, in simulated time.
 
-A seed decides each delay and each fault. Messages between two parties keep their order, as on a socket.
+A seed decides each delay and each fault. Messages between two parties keep their order, as on a socket,
+but they can be lost.
 """
 
 import collections
@@ -8,25 +9,22 @@ import heapq
 import itertools
 import random
 
-from aft_cloudburst._executor.recalls import Recalls
-from aft_cloudburst._protocol import control
 from aft_cloudburst._protocol.call_context import CallContext, CallId
-from aft_cloudburst._protocol.errors import Recalled, Refused, TemporaryError, Yielded
-from aft_cloudburst._protocol.retry_policy import RetryPolicy
-from aft_cloudburst._protocol.try_summary import CONFLICT, RECALLED, TrySummary, digest_of
+from aft_cloudburst._protocol.roll_call import Order
 from aft_cloudburst._scheduler.admission.admission import Limits
-from aft_cloudburst._scheduler.admission.call import Call
-from aft_cloudburst._scheduler.membership import Membership
+from aft_cloudburst._scheduler.admission.call import Call, CallState
 from aft_cloudburst._scheduler.rules import Rules
-from aft_cloudburst._scheduler.tries import Try
-
-DEADLINE_S = 60
+from aft_cloudburst._scheduler.tries import Step, Try
+from tests.cloudburst_call_states import check_states
+from tests.cloudburst_executor_model import DEADLINE_S, Executor
 
 
 class Job(Call):
     """A call whose first function adds 1 to each of `updates` and puts `puts`. The last one commits."""
 
     has_future, own_future = True, ""
+    #: Whether all functions but the last run in parallel, and whether the first ones send a message.
+    has_branches = sends = is_single = False
 
     def __init__(self, scheduler, functions, updates=(), puts=(), seconds=0.01, is_direct=False):
         """`functions` lists the replicas of each function."""
@@ -37,6 +35,32 @@ class Job(Call):
         self.updates, self.puts = updates, puts
         self.response_address = name if is_direct else ""
         self.runs, self.effects, self.errors, self.answered_at = 0, 0, [], None
+        #: How often each function has sent its message.
+        self.sent = collections.Counter()
+
+    def without_permission(self):
+        """Be a direct call on a store without isolation levels, whose sink waits for no scheduler."""
+        self.has_future, self.response_address = False, self.call_id
+        self.context = self.context._replace(needs_commit_permission=False)
+        return self
+
+    def predecessors(self, function):
+        if self.has_branches:
+            return list(range(function)) if function == len(self.functions) - 1 else []
+        return [function - 1] if function else []
+
+    def steps(self, placed):
+        return {
+            name: Step(
+                location,
+                list(map(str, self.predecessors(int(name)))),
+                ["0"] if name != "0" and not self.predecessors(int(name)) else [],
+            )
+            for name, location in placed.locations.items()
+        }
+
+    def addressed(self, placed, schedules):
+        return schedules
 
     def replicas(self):
         away = self.scheduler.rules.membership.away
@@ -46,17 +70,13 @@ class Job(Call):
         return self.call_id
 
     def start_message(self, placed, after):
-        return placed, 0, None
-
-    def bypass(self, placed, dead):
-        sink = len(self.functions) - 1
-        if placed.sink_location in dead:
-            return []
-        return [(placed.sink_location, (placed, sink, TemporaryError("its executor has died")))]
+        return placed, 0, {}
 
 
 class SingleJob(Job):
     """In cluster mode, an executor takes one single function at a time."""
+
+    is_single = True
 
     def must_wait_for_executor(self):
         [living] = self.replicas()
@@ -66,13 +86,14 @@ class SingleJob(Job):
 class Scheduler:
     def __init__(self, world, name):
         self.world, self.name, self.is_alive = world, name, True
-        self.rules = Rules(DEADLINE_S, Limits(), world.clock, world.clock, world.random.random())
+        self.forget_reports()
         self.taken, self._claims_version = set(), 0
         world.repeat(0.2, self._check)
 
     def forget_reports(self):
         """Be a scheduler that has just started."""
-        self.rules.membership = Membership(self.world.clock)
+        world = self.world
+        self.rules = Rules(DEADLINE_S, Limits(), world.clock, world.clock, world.random.random())
 
     def handle(self, event, *arguments):
         """Take an event, and then do what the dispatcher and the main loop do."""
@@ -80,8 +101,8 @@ class Scheduler:
             return None
         result, rules = event(*arguments), self.rules
         while rules.failures:
-            call, _, why = rules.failures.popleft()
-            self.world.answer(call, why)
+            call, context, why = rules.failures.popleft()
+            self.world.answer(call, why, context)
             rules.admission.end(call)
         while call := rules.admission.take_next():
             self._place(call)
@@ -94,14 +115,30 @@ class Scheduler:
             self.world.send(
                 self, (location, "heartbeat"), self.world.executors[location].recalls.add, recall
             )
+        questions = rules.rescue.roll_calls.questions
+        while questions:
+            self._ask(*questions.pop(0))
         if rules.admission.reservations.version != self._claims_version:
             self._send_claims()
+        if self.world.checks_states:
+            check_states(rules, [job for job in self.world.jobs if job.scheduler is self])
         return result
 
+    def _ask(self, socket, name, roll_call):
+        witness = self.world.witnesses[socket]
+        orders = [Order(*order) for order in roll_call.orders]
+        self.world.orders += len(orders)
+        self.world.send(self, (witness.location, socket), witness.answer, self, socket, name, orders)
+
+    def submit(self, job):
+        self.rules.admission.enter(job)
+
     def _check(self):
-        sockets = {executor.socket for executor in self.world.executors.values() if executor.is_alive}
+        world = self.world
         self.handle(
-            self.rules.check, sockets.__contains__, lambda one: self.world.executors[one].is_alive
+            self.rules.check,
+            lambda socket: world.witnesses[socket].is_connected(self, socket),
+            lambda one: world.executors[one].is_alive,
         )
         if self.is_alive and self.rules.admission.reservations.claims():
             self._send_claims()
@@ -116,159 +153,33 @@ class Scheduler:
 
     def _place(self, call):
         locations = {}
-        is_single = isinstance(call, SingleJob)
-        taken = self.taken if is_single else ()
+        taken = self.taken if call.is_single else ()
         for function, some in enumerate(call.functions):
-            for avoided in (self.rules.membership.away, taken, *self.rules.admission.avoided_by(call)):
+            cut_off = self.rules.rescue.cuts.unfit(call.replicas(), locations.values())
+            for avoided in (self.rules.membership.away, taken, cut_off, *self.rules.avoided_by(call)):
                 some = [one for one in some if one not in avoided] or some
-            locations[function] = self.world.random.choice(some)
-        if is_single:
-            self.taken.add(locations[0])
+            locations[str(function)] = self.world.random.choice(some)
+        if call.is_single:
+            self.taken.add(locations["0"])
         context = call.context.with_ids(try_name=f"try {next(self.world.numbers)}")
-        placed = Try(call, context, locations, len(locations) - 1)
-        placed.endpoint = locations[0]
+        placed = Try(call, context, locations, str(len(locations) - 1))
+        placed.endpoint = locations["0"]
         self.rules.place(placed, ())
-
-
-class Executor:
-    def __init__(self, world, location):
-        self.world, self.location, self.recalls = world, location, Recalls()
-        self.longest_queue = 0
-        self.start()
-        world.repeat(0.7, self._report)
-
-    def start(self):
-        self.is_alive, self.socket = True, f"socket {next(self.world.numbers)}"
-        self._queue, self._seen, self._is_busy = collections.deque(), set(), False
-        self._report()
-        self._report_free()
-
-    def kill(self):
-        self.is_alive, self.socket = False, None
-
-    def receive(self, message):
-        placed, function, _ = message
-        # Each function runs once in a try.
-        if self.is_alive and (placed.name, function) not in self._seen:
-            self._seen.add((placed.name, function))
-            self._queue.append(message)
-            self.longest_queue = max(self.longest_queue, len(self._queue))
-            if not self._is_busy:
-                self._next()
-
-    def _report(self):
-        if self.is_alive:
-            report = control.Report(self.location, has_sidecar=True, has_isolation=True)
-            for scheduler in self.world.schedulers:
-                self._tell(scheduler, "heartbeat", scheduler.rules.note_report, report, self.socket)
-
-    def _report_free(self):
-        for scheduler in self.world.schedulers:
-            self._tell(scheduler, "status", scheduler.taken.discard, self.location)
-
-    def _tell(self, scheduler, socket, *event):
-        return self.world.send((self.location, socket), scheduler, scheduler.handle, *event)
-
-    def _next(self):
-        self._is_busy = bool(self._queue)
-        if self._queue:
-            self._go_on(self._run(*self._queue.popleft()), self.socket)
-
-    def _go_on(self, steps, socket):
-        """Run a generator that yields the times at which it goes on, while the process lives."""
-        if socket == self.socket:
-            at = next(steps, None)
-            if at is None:
-                self.world.at(self.world.now, self._go_on_with_next, socket)
-            else:
-                self.world.at(at, self._go_on, steps, socket)
-
-    def _go_on_with_next(self, socket):
-        if socket == self.socket:
-            self._next()
-
-    def _run(self, placed, function, state):
-        """`state` has the versions that the first function has read, or an error."""
-        job, world = placed.call, self.world
-        try:
-            if isinstance(state, Exception):
-                raise state
-            if function == 0:
-                self.recalls.check_first(placed.name)
-                job.runs += 1
-                state = {key: world.store[key] for key in job.updates}
-            else:
-                self.recalls.check_later(placed.name, summary_of(job))
-            is_last = function == len(job.functions) - 1
-            yield world.now + (job.seconds if is_last else 0.002) * world.random.uniform(0.5, 1.5)
-            if is_last:
-                yield from self._commit(placed, state)
-                state = None
-        except TemporaryError as error:
-            state = error
-        if function + 1 in placed.locations:
-            follower = world.executors[placed.locations[function + 1]]
-            world.send(self, follower, follower.receive, (placed, function + 1, state))
-        elif state is not None:
-            self._hand_back(placed, state)
-        if isinstance(job, SingleJob):
-            self._report_free()
-
-    def _commit(self, placed, read):
-        job, world, name = placed.call, self.world, placed.name.encode()
-        commit_id = placed.context.ids.transaction_id or placed.name
-        written = sorted(summary_of(job).written)
-        intent = control.Intent(placed.name, commit_id, written, placed.context.retry.ticket)
-        decisions, ended_try = [], ""
-
-        def decide(rules):
-            decisions.append(rules.decide(name, intent))
-
-        yield max(self._tell(one, "link", decide, one.rules) for one in world.schedulers) + world.delay()
-        error = None
-        if conflict := control.Conflict.among(decisions):
-            error = Yielded(conflict.key)
-        elif control.ABANDONED not in decisions:
-            yield world.now + world.random.uniform(0.001, 0.01)
-            changed = [key for key in read if world.store[key] != read[key]]
-            if changed and commit_id not in world.commits:
-                error = TemporaryError("conflict", CONFLICT, changed[0])
-            else:
-                world.commit(commit_id, job)
-                ended_try = placed.name
-            yield world.now + world.delay()
-        for scheduler in world.schedulers:
-            self._tell(scheduler, "link", scheduler.rules.note_outcome, name, b"", ended_try)
-        if error:
-            raise error
-
-    def _hand_back(self, placed, error):
-        job, scheduler = placed.call, placed.call.scheduler
-        if isinstance(error, Recalled):
-            assert list(error.causes) == [RECALLED]
-            self._tell(scheduler, "retries", scheduler.rules.take_back, placed.name)
-            return
-        summary = summary_of(job)._replace(causes=error.causes)
-        try:
-            context = RetryPolicy(DEADLINE_S).next_try(placed.context, summary, "", "", self.world.now)
-        except Refused as last:
-            self.world.answer(job, str(last))
-            self._tell(scheduler, "link", scheduler.rules.end_try, placed.name)
-        else:
-            self._tell(scheduler, "retries", scheduler.rules.hand_back, context)
-
-
-def summary_of(job):
-    names = {digest_of(key): key for key in (*job.updates, *job.puts)}
-    return TrySummary(written=frozenset(names), read=frozenset(map(digest_of, job.updates)), names=names)
 
 
 class World:
     def __init__(self, seed, schedulers, executors):
         self.random, self.now, self.numbers = random.Random(seed), 1.0, itertools.count()
         self._events, self._arrivals, self._delay_max_s = [], {}, self.random.choice([0.0002, 0.002])
-        #: The number of writes of each key, the ids of all commits, and all calls.
-        self.store, self.commits, self.jobs = collections.Counter(), set(), []
+        #: The number of writes of each key, and all calls.
+        self.store, self.jobs = collections.Counter(), []
+        #: For the id of each commit: the id to which it forwards, or else the id itself.
+        self.commits = {}
+        #: The process behind each socket that reports, and the number of orders in all roll calls.
+        self.witnesses, self.orders = {}, 0
+        #: The share of the messages that is lost, and the pairs of parties that are cut off.
+        self.loss, self.cuts = 0.0, set()
+        self.checks_states = False
         self.schedulers = [Scheduler(self, f"scheduler {number}") for number in range(schedulers)]
         self.executors = {name: Executor(self, name) for name in executors}
         self.run_for(0.1)
@@ -289,23 +200,35 @@ class World:
         """Deliver a message after the earlier ones between these two, and return its time."""
         arrival = max(self.now + self.delay(), self._arrivals.get((sender, receiver), 0))
         self._arrivals[sender, receiver] = arrival
-        self.at(arrival, action, *arguments)
+        if self.connects(sender, receiver) and not (self.loss and self.random.random() < self.loss):
+            self.at(arrival, action, *arguments)
         return arrival
+
+    def connects(self, *parties):
+        """Whether there is no cut between two schedulers or executors, or sockets of these."""
+        if not self.cuts:
+            return True
+        machines = (one[0] if isinstance(one, tuple) else getattr(one, "name", one) for one in parties)
+        return frozenset(machines) not in self.cuts
+
+    def cut(self, one, other, after_s, for_s):
+        self.at(self.now + after_s, self.cuts.add, frozenset((one, other)))
+        self.at(self.now + after_s + for_s, self.cuts.discard, frozenset((one, other)))
 
     def submit(self, job, after_s=0.0):
         self.jobs.append(job)
-        self.at(self.now + after_s, job.scheduler.handle, job.scheduler.rules.admission.enter, job)
+        self.at(self.now + after_s, job.scheduler.handle, job.scheduler.submit, job)
         return job
 
     def commit(self, commit_id, job):
         if commit_id not in self.commits:
-            self.commits.add(commit_id)
+            self.commits[commit_id] = commit_id
             self.store.update([*job.updates, *job.puts])
             job.effects += 1
             job.answered_at = self.now
 
-    def answer(self, job, error):
-        job.errors.append(error)
+    def answer(self, job, error, context):
+        job.errors.append(error + "; may have taken effect" * context.retry.is_in_doubt)
         job.answered_at = job.answered_at or self.now
 
     def run_for(self, seconds):
@@ -321,9 +244,9 @@ class World:
         while self.now < end:
             self.run_for(0.1)
             living = [one.rules for one in self.schedulers if one.is_alive]
-            is_answered = all(job.answered_at for job in self.jobs if job.scheduler.is_alive)
-            if is_answered and not any(
-                one.tries.running or one.admission.waiting_calls for one in living
+            jobs = [job for job in self.jobs if job.scheduler.is_alive]
+            if not any(one.tries.running or one.admission.waiting_calls for one in living) and all(
+                job.answered_at and job.state is CallState.ENDED for job in jobs
             ):
                 return
         raise AssertionError(f"calls are left after {within_s} s")

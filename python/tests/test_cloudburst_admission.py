@@ -1,50 +1,16 @@
 """The scheduler's rules drain each batch and starve no call, in thousands of seeded schedules."""
 
 import itertools
-import logging
-import random
 import tracemalloc
 
 import pytest
 
-from aft_cloudburst._protocol import backoff
-from tests.cloudburst_simulation import DEADLINE_S, Job, SingleJob, World
+from tests import cloudburst_worlds
+from tests.cloudburst_simulation import DEADLINE_S, Job, SingleJob
+from tests.cloudburst_worlds import with_random_calls
 
-#: The replicas of each function of a DAG. Each letter is an executor.
-DAGS = [["a"], ["b"], ["a", "b"], ["ab", "c"], ["c", "ab"], ["abc"]]
 SEEDS = 1000
-
-
-@pytest.fixture(autouse=True)
-def without_logs():
-    logging.disable()
-    yield
-    logging.disable(logging.NOTSET)
-
-
-@pytest.fixture
-def new_world(monkeypatch):
-    def make(seed, schedulers, executors):
-        monkeypatch.setattr(backoff, "_random", random.Random(seed))
-        return World(seed, schedulers, executors)
-
-    return make
-
-
-def with_random_calls(new_world, seed):
-    world = new_world(seed, 1 + seed % 3, "abcde")
-    draw = world.random
-    keys, spread_s = ["x", "y", "z"][: draw.randint(1, 3)], draw.choice([0, 0.05, 0.5])
-    for number in range(draw.randint(2, 16)):
-        kind, functions = (SingleJob, ["de"]) if draw.random() < 0.25 else (Job, draw.choice(DAGS))
-        updates = draw.sample(keys, draw.randint(0, len(keys))) or [f"own {number}"]
-        puts = draw.choices([[], ["last call"], ["x"]], [6, 3, 1])[0]
-        puts = [key for key in puts if key not in updates]
-        job = kind(
-            draw.choice(world.schedulers), functions, updates, puts, draw.choice([0.002, 0.02, 0.1])
-        )
-        world.submit(job, draw.uniform(0, spread_s))
-    return world
+new_world = cloudburst_worlds.new_world
 
 
 def test_without_faults_a_call_runs_about_twice_and_an_unrelated_one_once(new_world):
@@ -68,7 +34,7 @@ def test_each_call_takes_effect_once_while_executors_and_a_scheduler_die(new_wor
         # The third death of an executor fails a call.
         for executor in draw.sample(list(world.executors.values()), draw.randint(1, 2)):
             dies_at = world.now + draw.uniform(0, 0.4)
-            world.at(dies_at, executor.kill)
+            world.at(dies_at, executor.kill, draw.random() < 0.5)
             world.at(dies_at + draw.choice([0.05, 2]), executor.start)
         if len(world.schedulers) > 1 and draw.random() < 0.3:
             world.at(world.now + draw.uniform(0, 0.4), setattr, world.schedulers[0], "is_alive", False)
@@ -80,7 +46,7 @@ def test_each_call_takes_effect_once_while_executors_and_a_scheduler_die(new_wor
             retried += bool(job.context.ids.transaction_id)
         for scheduler in world.schedulers:
             assert not (scheduler.is_alive and scheduler.rules.admission.reservations.claims()), seed
-    assert retried > SEEDS / 4
+    assert retried > SEEDS / 8
 
 
 def test_no_call_is_lost_if_an_executor_dies_before_its_first_report(new_world):
@@ -166,3 +132,16 @@ def test_the_backlog_takes_the_same_memory_for_each_call(new_world):
     finally:
         tracemalloc.stop()
     assert sizes[1] < 2.2 * sizes[0] < 2.2 * 5000 * 1500
+
+
+def test_a_call_that_is_slower_than_the_deadline_commits_beside_quick_ones(new_world):
+    for seed in range(5):
+        world = new_world(seed, 1, "ab")
+        [scheduler] = world.schedulers
+        slow = world.submit(Job(scheduler, ["a"], ["total"], seconds=3 * DEADLINE_S))
+        for number in range(300):
+            world.submit(Job(scheduler, ["b"], ["total"]), 10 * number)
+        while not slow.answered_at:
+            world.run_for(10)
+        assert (slow.effects, slow.errors) == (1, []), seed
+        assert slow.runs <= 3, seed

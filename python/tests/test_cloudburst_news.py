@@ -33,11 +33,11 @@ def test_a_successor_learns_of_a_member_that_an_abandoned_try_adds_late():
 
 def test_the_scheduler_knows_a_member_before_the_store_gets_it(monkeypatch):
     rules = Rules(60, Limits(), time.monotonic, time.time, 0.5)
-    dispatcher = Dispatcher("tcp://127.0.0.1:*", "127.0.0.1", rules, 60, None, None, None)
+    dispatcher = Dispatcher("tcp://127.0.0.1:*", "127.0.0.1", rules, 60, None, None)
     monkeypatch.setattr(control, "PORT", int(dispatcher._socket.last_endpoint.rpartition(b":")[2]))
     monkeypatch.setattr(scheduler_link, "_ANSWER_S", 60)
     placed = rules.tries.running["first"] = try_of("vote", "first")
-    link = scheduler_link.Link(["127.0.0.1"], "node:0")
+    link = scheduler_link.Link(["127.0.0.1"], "node:0", None)
 
     def known_at_merge():
         link.tell_merge("first", [("voters", 7)])

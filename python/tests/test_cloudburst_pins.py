@@ -11,6 +11,7 @@ import zmq
 
 from aft_cloudburst._executor.loading import surviving_errors
 from aft_cloudburst._executor.pins import Pinning
+from aft_cloudburst._protocol.control import Report
 from aft_cloudburst._protocol.pin_labels import LOADING, PIN, Label, label_of, new_pin_id
 from aft_cloudburst._scheduler.membership import Membership
 from aft_cloudburst._scheduler.pins.deployments import Deployments
@@ -42,10 +43,13 @@ def policy_with(membership, deployments, **members):
 def test_only_a_pin_that_stays_unreported_is_forgotten(monkeypatch, reports, locations):
     members = {
         "function_locations": {"pay": [EXECUTOR]},
+        "pending_dags": {"shop": [("pay", EXECUTOR)]},
+        "commit_dag": lambda _: None,
         "local": False,
         "process_status": lambda _: None,
     }
     policy = policy_with(Membership(time.monotonic), Deployments(None, None), **members)
+    policy.commit_dag("shop")
     for now, functions in reports:
         status = SimpleNamespace(ip=EXECUTOR[0], tid=EXECUTOR[1], running=True, functions=functions)
         with monkeypatch.context() as patch:
@@ -84,14 +88,18 @@ class Scheduler:
             local=False,
             function_locations={},
             unpinned_cpu_executors=set(executors),
-            pin_accept_socket=SimpleNamespace(recv=self._receive),
+            pin_accept_socket=SimpleNamespace(recv=self._receive, poll=lambda _: True),
             pusher_cache=SimpleNamespace(get=self._pusher),
             pin_function=self._pin,
             discard_dag=lambda *_: None,
         )
 
-    def kill(self, location):
-        self.membership.note_report(location, b"socket", True)
+    def start(self, location):
+        self.membership.note_report(Report(location, True, incarnation=str(self.now)), b"socket")
+
+    def kill(self, location, activity=""):
+        self.start(location)
+        self.membership.process_at(location).activity = activity
         self.now += 2
         self.membership.find_deaths(lambda _: False, lambda _: False)
 
@@ -135,8 +143,8 @@ def test_a_pin_is_sent_again_only_while_an_executor_lives(dies):
 
 def test_a_pin_fails_after_it_has_killed_three_executors():
     def restart(asked):
-        scheduler.kill(asked)
-        scheduler.membership.note_report(asked, b"socket", True)
+        scheduler.kill(asked, label_of(scheduler.pins["pin 0"][-1]).activity)
+        scheduler.start(asked)
 
     scheduler = Scheduler([EXECUTOR], 100, restart)
     assert (scheduler.pin(), len(scheduler.asked)) == (False, 3)
@@ -145,6 +153,15 @@ def test_a_pin_fails_after_it_has_killed_three_executors():
     )
     scheduler.policy.pin_elsewhere(dag)
     assert len(scheduler.asked) == 3
+
+
+def test_deaths_that_a_pin_has_not_caused_do_not_count_against_it():
+    def restart(asked):
+        scheduler.kill(asked)
+        scheduler.start(asked)
+
+    scheduler = Scheduler([EXECUTOR], 5, restart)
+    assert (scheduler.pin(), len(scheduler.asked)) == (True, 6)
 
 
 @pytest.mark.parametrize("request_text", ["shop", FORWARDED + "shop"])
@@ -185,7 +202,7 @@ def loading_into(loaded):
         pushers.get("inproc://answers").send(b"ok")
         return batching
 
-    return Pinning(pin)
+    return Pinning(pin, lambda _: None)
 
 
 def test_a_busy_executor_loads_no_pin_that_has_gone_elsewhere():
@@ -218,7 +235,7 @@ def test_an_executor_reports_while_it_loads(monkeypatch):
             pushers.get(address)
             heard.extend(label_of(scheduler.recv()) for _ in range(2))
 
-        handle_all([label.on(b"pay")], Pinning(pin), [])
+        handle_all([label.on(b"pay")], Pinning(pin, lambda _: None), [])
     assert heard == [label._replace(kind=LOADING)] * 2
 
 

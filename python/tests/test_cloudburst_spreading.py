@@ -3,9 +3,12 @@
 import time
 from types import SimpleNamespace
 
+from aft_cloudburst._protocol.control import Report
 from aft_cloudburst._scheduler.membership import Membership
 from aft_cloudburst._scheduler.pins.deployments import Deployments
 from aft_cloudburst._scheduler.pins.spreading import SpreadingPolicy
+
+SERVER = SimpleNamespace(sched_utils=SimpleNamespace(get_pin_address=lambda *executor: executor))
 
 
 class CloudburstsPolicy:
@@ -35,12 +38,12 @@ class Scheduler:
         self.busy = set()
         self.membership = Membership(lambda: 0)
         kind = type("Policy", (SpreadingPolicy, CloudburstsPolicy), {"busy_executors": self.busy.copy})
-        self.policy = kind(self.membership, Deployments(None, None))
+        self.policy = kind(self.membership, Deployments(SERVER, None))
         for node in nodes:
             self.join(node)
 
     def join(self, node, socket=b"first"):
-        self.membership.note_report(f"{node}:0", socket, True)
+        self.membership.note_report(Report(f"{node}:0", True, incarnation=f"{node} {socket}"), socket)
         self.policy.unpinned_cpu_executors.add((node, 0))
 
     def register(self, name, batching=False):

@@ -3,6 +3,7 @@
 import pytest
 
 from aft_cloudburst._protocol.call_context import CallContext, CallId, RetryState
+from aft_cloudburst._protocol.control import Report
 from aft_cloudburst._scheduler.admission.admission import Admission, Limits
 from aft_cloudburst._scheduler.admission.call import Call
 from aft_cloudburst._scheduler.admission.key_reservations import CLAIMS_KEPT_S
@@ -56,7 +57,9 @@ class Scheduler:
         for _ in range(int(seconds * 4)):
             self.now += 1 / 4
             for executor in reporting:
-                self.membership.note_report(executor, executor.encode(), True)
+                report = Report(executor, True, incarnation=executor)
+                self.membership.note_report(report, executor.encode())
+                self.membership.note_report(report._replace(is_committer=True), b"committer")
             self.membership.find_deaths(lambda _: True, lambda _: True)
             self.admission.expire()
             self.admission.release_duplicates(self.membership.silent)
@@ -110,8 +113,14 @@ def test_a_restart_counts_as_one_death(scheduler, is_found_dead):
     scheduler.now += 2
     if is_found_dead:
         assert membership.find_deaths(lambda socket: socket != b"a", bool) == {"a"} == membership.dead
-    assert membership.note_report("a", b"another socket", True) != is_found_dead
+    died = membership.note_report(Report("a", True, incarnation="next"), b"another socket")
+    assert bool(died) != is_found_dead
     assert (membership.count_deaths()["a"], membership.dead, membership.away) == (1, set(), {})
+
+
+def test_a_new_connection_is_no_restart(scheduler):
+    assert scheduler.membership.note_report(Report("a", True, incarnation="a"), b"another socket") == []
+    assert scheduler.membership.count_deaths()["a"] == 0
 
 
 def test_no_call_overtakes_an_older_one_that_waits_for_its_key(scheduler):

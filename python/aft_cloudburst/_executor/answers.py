@@ -2,17 +2,16 @@
 
 import logging
 import time
-from typing import Callable, NamedTuple, Optional, Sequence
+from typing import Callable, NamedTuple, Sequence
 
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
 from .._protocol.control import ABANDONED, PUT, PUT_IF_MISSING, Intent, pack
-from .._protocol.errors import Refused, TemporaryError, as_plain_errors
+from .._protocol.errors import Abandoned, Refused, TemporaryError, as_plain_errors
 from .._protocol.retry_policy import RetryPolicy
 from .._protocol.try_summary import TrySummary, digest_of
 from .._sidecar.requests import Sidecar
 from .._transaction.transaction import Transaction
-from .._upstream.variants import Cloudburst, error_tuple
 from .scheduler_link import Link
 
 _log = logging.getLogger("aft_cloudburst")
@@ -31,54 +30,58 @@ class Answers:
     """The executor and its committer each have their own."""
 
     def __init__(
-        self,
-        cloudburst: Cloudburst,
-        sidecar: Sidecar,
-        link: Link,
-        deadline_s: float,
-        send: Callable[[Answer], None],
+        self, sidecar: Sidecar, link: Link, deadline_s: float, send: Callable[[Answer], None]
     ) -> None:
         self._policy = RetryPolicy(deadline_s)
-        self._cloudburst = cloudburst
         self._sidecar = sidecar
         self.link = link
-        #: Lets the committer send an answer, and tell the schedulers that its try has ended.
+        #: Lets the committer pass the gate, send an answer, and tell the schedulers of the end.
         self.send = send
 
+    def pass_gate(self, context: CallContext) -> None:
+        """Before an answer that needs no commit: raise ``Abandoned`` if the try was withdrawn."""
+        if not self.link.ledger.pass_gate(context.ids.try_name):
+            raise Abandoned
+
     def put_alone(self, context: CallContext, key: str, result: bytes) -> None:
-        """Write the future of a call without writes. A new try could give it a second value."""
+        """End a call without writes with its future. A new try could give that a second value."""
+        self.pass_gate(context)
         try:
             self.link.tell_commit(self._sidecar.put_future(key, result))
         except TemporaryError as error:
             self._put_elsewhere(context, key, result, error)
-
-    def _put_elsewhere(
-        self, context: CallContext, key: str, value: bytes, error: Exception, kind: bytes = PUT
-    ) -> None:
-        if isinstance(error, Refused) or not self.link.put_elsewhere(
-            context.ids.scheduler, key, value, kind
-        ):
-            _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
+        else:
+            self.tell_end(context)
 
     def put(self, context: CallContext, key: str, value: bytes, replaces: bool = True) -> None:
-        """Write the value of a future on its own. Without a sidecar, another executor does that."""
+        """End a call with a value that is no part of a commit, such as an error."""
+        self.pass_gate(context)
         try:
             after = self.link.ask_for_session([digest_of(key)])
             self.link.tell_commit(self._sidecar.put(key, value, after, replaces).token)
         except (TemporaryError, Refused) as error:
             self._put_elsewhere(context, key, value, error, PUT if replaces else PUT_IF_MISSING)
+        else:
+            self.tell_end(context)
 
-    def error(self, context: CallContext, text: str, code: Optional[int] = None) -> Optional[bytes]:
-        """Keep the call from running again, and give its error tuple. ``None`` if that is too late."""
+    def _put_elsewhere(
+        self, context: CallContext, key: str, value: bytes, error: Exception, kind: bytes = PUT
+    ) -> None:
+        if isinstance(error, Refused) or not self.link.put_elsewhere(context, key, value, kind):
+            _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
+            self.tell_end(context)
+
+    def before_error(self, context: CallContext) -> CallContext:
+        """Keep the call from running again. Raises ``Abandoned`` if it is too late for that."""
+        self.pass_gate(context)
         name = self.link.announce(pack(Intent(context.ids.try_name)))
         decisions = self.link.wait_until_noted(name)
         self.link.tell_outcome(name, b"")
         if ABANDONED in decisions:
-            return None
+            raise Abandoned
         # A scheduler that this executor cannot reach may give the call to another one.
-        if self.link.is_silent(context.ids.scheduler):
-            context = context.with_retry(is_in_doubt=True)
-        return error_tuple(self._cloudburst, context, text, code)
+        is_silent = self.link.is_silent(context.ids.scheduler)
+        return context.with_retry(is_in_doubt=True) if is_silent else context
 
     def next_try(self, failed: CallContext, summary: TrySummary, label: str, why: str) -> CallContext:
         """See `RetryPolicy.next_try`."""

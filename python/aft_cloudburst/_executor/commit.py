@@ -16,19 +16,11 @@ from .._transaction.prepared_commit import PreparedCommit
 from .._transaction.transaction import Transaction, forward_successor
 from .answers import Answer, Answers
 from .committer import Committer
+from .invocation import Origin
 from .scheduler_link import Link
 
 #: The largest direct response that an announcement has, for the case that this machine dies.
 _RESPONSE_BYTES_MAX = 1 << 10
-
-
-class Origin(NamedTuple):
-    """The call of a commit as it has reached the executor."""
-
-    #: A ``DagSchedule``, or a ``FunctionCall`` with its note.
-    message: bytes
-    #: For a single function: the executor's port for such calls.
-    endpoint: str = ""
 
 
 class Commit(NamedTuple):
@@ -106,7 +98,6 @@ class Commits:
             transaction.merge_members()
             self._answers.put_alone(transaction.context, key, result)
             transaction.end("commit")
-            self._answers.tell_end(transaction.context)
             return
         # The call may have read a key that its caller has chosen for the result.
         is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
@@ -176,6 +167,7 @@ class Commits:
     def _merge_members(self, transaction: Transaction, commit: Commit) -> bytes:
         """Get the permission here, because members reach the store between it and the commit."""
         link = self._answers.link
+        self._answers.pass_gate(transaction.context)
         name = link.announce(commit.intent)
         try:
             _wait_for_permission(commit, name, self._sidecar, link)
@@ -209,12 +201,15 @@ def carry_out(
         on_started()
 
     try:
+        if not link.ledger.pass_gate(commit.try_name):
+            raise Abandoned
         if commit.needs_permission:
             name = link.announce(commit.intent)
             _wait_for_permission(commit, name, sidecar, link)
         is_sent = True
         token = commit.prepared.send(sidecar, meanwhile)
-        if ABANDONED in decisions:
+        # The next try finds this commit, and answers for it.
+        if ABANDONED in decisions or link.ledger.is_withdrawn(commit.try_name):
             raise Abandoned
         # The answer may overtake the token, since new calls on these keys wait for that.
         if commit.answer:

@@ -9,22 +9,22 @@ import pickle
 import signal
 import socket
 import threading
+import time
 from typing import Any, Iterator, Sequence
 
-import zmq
-
-from .._protocol.control import Pushers
+from .._protocol import control
+from .._protocol.pushers import CLIENT_IDLE_S, Pushers
 from .._sidecar.requests import Sidecar
-from .._upstream.variants import EXECUTOR_LOG, Cloudburst
+from .._upstream.variants import Cloudburst
 from .answers import Answer, Answers
 from .commit import Commit, CommitFailed, Details, carry_out
 from .committer import STARTED
+from .committer_reports import CommitterReports
 from .scheduler_link import Link
-from .single_calls import SingleEnds
 from .sink import Sink
 
 #: At its exit, the committer waits this long for a caller or a scheduler to take its last messages.
-_LINGER_MS = 3000
+_LINGER_S = 3
 _BUFFER_BYTES = 64 << 10
 _log = logging.getLogger("aft_cloudburst")
 
@@ -45,26 +45,36 @@ class CommitterProcess:
         self._link = link
         self._deadline_s = deadline_s
         self._lifeline = lifeline
-        self._pushers = Pushers()
+        # A response waits for its client for as long as a call would wait for a partition to heal.
+        self._pushers = Pushers(CLIENT_IDLE_S, max(deadline_s, _LINGER_S))
         #: Guards the pushers.
         self._lock = threading.Lock()
 
-    def serve(self, channels: Sequence[socket.socket]) -> None:
+    def serve(self, channels: Sequence[socket.socket], reports: CommitterReports) -> None:
         """Work until the executor has exited or says so, and then finish all commits and sends."""
-        # A signal to the whole process group ends the executor, and so this process, too.
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_IGN)
-        logging.basicConfig(**EXECUTOR_LOG)
         threads = [threading.Thread(target=self._work, args=(one,), daemon=True) for one in channels]
         for thread in threads:
             thread.start()
+        threading.Thread(target=self._close_idle_sockets, daemon=True).start()
         for answer in _received(self._lifeline):
             self._answer(Answer(*answer))
             # The message may be large, and the next one may not come for a long time.
             del answer
+        reports.note_exit()
         for thread in threads:
             thread.join()
-        zmq.Context.instance().destroy(linger=_LINGER_MS)
+        reports.finish()
+        # Sockets that were closed earlier would keep their messages for longer.
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.alarm(_LINGER_S)
+        with self._lock:
+            control.shared_context().destroy(linger=1000 * _LINGER_S)
+
+    def _close_idle_sockets(self) -> None:
+        while True:
+            time.sleep(CLIENT_IDLE_S / 2)
+            with self._lock:
+                self._pushers.close_idle()
 
     def _work(self, channel: socket.socket) -> None:
         sidecar = self._sidecar.another()
@@ -82,20 +92,13 @@ class CommitterProcess:
 
     def _conclude(self, sidecar: Sidecar, details: Details, error: Exception) -> None:
         """Ask for a retry, or answer with an error or with the result of an earlier try."""
-        answers = Answers(self._cloudburst, sidecar, self._link, self._deadline_s, self._answer)
-        context, summary, origin, _ = details
-        try:
-            if origin.endpoint:
-                SingleEnds(self._cloudburst, answers).conclude(origin, context, summary, error)
-            else:
-                sink = Sink(self._cloudburst, sidecar, answers)
-                sink.conclude_commit(details, self._link.schedulers, error)
-        except Exception:
-            _log.exception("the attempt %r cannot send its answer", context.ids.try_name)
+        answers = Answers(sidecar, self._link, self._deadline_s, self._answer)
+        Sink(self._cloudburst, sidecar, answers).conclude_commit(details, self._link.schedulers, error)
 
     def _answer(self, answer: Answer) -> None:
-        self._send(answer)
-        self._link.tell_end(answer.try_name)
+        if self._link.ledger.pass_gate(answer.try_name):
+            self._send(answer)
+            self._link.tell_end(answer.try_name)
 
     def _send(self, answer: Answer) -> None:
         try:

@@ -6,7 +6,7 @@ A run has only the token of its own predecessor. So a branch whose result is not
 from typing import Any, List, Optional, Sequence, Set
 
 from .._protocol.call_context import SKIPPED, STATES, Handover
-from .sink import Invocation
+from .invocation import Invocation
 
 
 def is_invalid(invocation: Invocation, dumped_result: bytes) -> bool:

@@ -1,7 +1,7 @@
 """A thread of the executor for all that must go on while a function runs.
 
-It keeps the attempt of a long function alive, tells the schedulers whether there is a sidecar, commits
-values for them, and takes their recalls.
+It keeps the attempt of a long function alive, reports to the schedulers, commits values for them, and
+takes their roll calls and recalls.
 """
 
 import logging
@@ -15,7 +15,9 @@ from .._protocol import control, wire
 from .._protocol.errors import Refused, TemporaryError
 from .._sidecar.requests import Sidecar
 from .kvs_client import Store
+from .ledger import Ledger
 from .recalls import Recalls
+from .witness import Witness
 
 #: The time between two looks at the sidecar: while it is there, and while it is away.
 _PRESENT_S, _AWAY_S = 0.7, 0.1
@@ -27,13 +29,10 @@ _log = logging.getLogger("aft_cloudburst")
 class Watcher:
     """Has a connection to the sidecar and sockets of its own."""
 
-    def __init__(
-        self, sidecar: Sidecar, store: Store, schedulers: Sequence[str], location: str, recalls: Recalls
-    ) -> None:
+    def __init__(self, sidecar: Sidecar, store: Store, ledger: Ledger, recalls: Recalls) -> None:
         self._recalls = recalls
         self._sidecar, self._store = sidecar, store
-        self._schedulers = schedulers
-        self._location = location
+        self._ledger = ledger
         #: May be set by any thread.
         self.is_away = False
         self._has_isolation = False
@@ -41,9 +40,8 @@ class Watcher:
         self._keep_alive_s = _PRESENT_S
         #: The transactions that ran at the last look.
         self._seen: Sequence[Any] = ()
-        self._thread = threading.Thread(target=self._run, name="aft watcher", daemon=True)
 
-    def starting_after(self, bind: Callable[..., None]) -> Callable[..., None]:
+    def starting_after(self, bind: Callable[..., None], witness: Witness) -> Callable[..., None]:
         """Wrap the library's constructor, which binds the last of the executor's ports.
 
         A report tells the schedulers that this process has replaced any earlier one at its location.
@@ -52,14 +50,17 @@ class Watcher:
 
         def bind_and_start(*given: Any, **named: Any) -> None:
             bind(*given, **named)
-            if self._thread.ident is None:
-                self._thread.start()
+            if not self._ledger.is_serving:
+                self._ledger.note_serving()
+                threading.Thread(
+                    target=self._run, args=(witness,), name="aft watcher", daemon=True
+                ).start()
 
         return bind_and_start
 
-    def _run(self) -> None:
+    def _run(self, witness: Witness) -> None:
         poller = zmq.Poller()
-        sockets = [control.connect(zmq.Context.instance(), ip) for ip in self._schedulers]
+        sockets = witness.sockets
         for socket in sockets:
             poller.register(socket, zmq.POLLIN)
         due = 0.0
@@ -70,23 +71,20 @@ class Watcher:
                         _AWAY_S if self.is_away else min(_PRESENT_S, self._keep_alive_s)
                     )
                     self._look()
-                    self._report(sockets)
+                    witness.report(has_sidecar=not self.is_away, has_isolation=self._has_isolation)
                     self._keep_alive()
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
                     kind, *frames = socket.recv_multipart()
                     if kind == control.OFFER:
                         control.send(socket, control.TAKEN, *frames)
+                    elif kind == control.ROLL_CALL:
+                        witness.answer(socket, *frames)
                     elif kind == control.RECALL:
                         self._recalls.add(control.Recall(*control.unpack(frames[0])))
                     elif kind in (control.PUT, control.PUT_IF_MISSING):
                         self._put(socket, sockets, kind == control.PUT, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")
-
-    def _report(self, schedulers: Sequence[Any]) -> None:
-        report = control.Report(self._location, not self.is_away, self._has_isolation, self._schedulers)
-        for scheduler in schedulers:
-            control.send(scheduler, control.REPORT, control.pack(report))
 
     def _look(self) -> None:
         was_away, request = self.is_away, wire.TransactRequest(wants_limits=True)
@@ -100,6 +98,7 @@ class Watcher:
             if not was_away:
                 _log.warning("this executor takes no work until it has a sidecar: %s", error)
             self.is_away = True
+            self._ledger.note_unready()
         else:
             self._keep_alive_s = limits.idle_ms / 1000 / _SIGNS_OF_LIFE
             self._has_isolation = limits.isolation >= wire.ISOLATION_UPDATE_ATOMIC

@@ -8,6 +8,7 @@ from typing import Any, Callable, Iterator, List, Tuple
 
 import zmq
 
+from .._protocol import control
 from .._protocol.pin_labels import LOADING, WITHDRAWN, Label, label_of
 
 _PAUSE_S = 3.0
@@ -18,8 +19,10 @@ _REPORTS_S = 60.0
 class Pinning:
     """Wraps the function with which Cloudburst's main loop handles a pin."""
 
-    def __init__(self, pin: Callable[..., Any]) -> None:
+    def __init__(self, pin: Callable[..., Any], tell_running: Callable[[str], None]) -> None:
         self._pin = pin
+        #: Lets the schedulers know what would be the cause if the executor died now.
+        self._tell_running = tell_running
         #: The id of the last pin, the address for its answer, and that answer.
         self._last: Tuple[bytes, str, bytes] = (b"", "", b"")
 
@@ -43,6 +46,8 @@ class Pinning:
         def get_pusher(address: str) -> Any:
             # Cloudburst takes the socket for its answer before it loads the function.
             if label.pin_id:
+                self._tell_running(label.activity)
+                reports.callback(self._tell_running, "")
                 reports.enter_context(_reporting(address, Label(LOADING, label.pin_id).on(b"")))
             return types.SimpleNamespace(send=lambda answer: answer_to(address, answer))
 
@@ -78,7 +83,7 @@ def _reporting(address: str, report: bytes) -> Iterator[None]:
 
 def _report(address: str, report: bytes, ended: threading.Event) -> None:
     until = time.monotonic() + _REPORTS_S
-    socket: Any = zmq.Context.instance().socket(zmq.PUSH)
+    socket: Any = control.shared_context().socket(zmq.PUSH)
     with socket:
         socket.linger = 0
         socket.connect(address)

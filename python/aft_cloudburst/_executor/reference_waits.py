@@ -11,8 +11,8 @@ import time
 from typing import List, Optional, Sequence
 
 from .._protocol.backoff import POLL_S
-from .._protocol.control import Pushers
 from .._protocol.errors import Refused, TemporaryError
+from .._protocol.pushers import Pushers
 from .._sidecar.requests import Sidecar, has_value
 from .polling import EAGER_S
 from .scheduler_link import Link
@@ -38,6 +38,8 @@ class Wait:
         #: Until when this wait and all later ones go on, because the one before it has got its keys.
         self.chain_until = self.since
         self.is_expired = False
+        #: Whether the scheduler has taken the call away.
+        self.is_cancelled = False
         #: Whether the wait goes on only because a scheduler has not said which calls it has.
         self.is_in_doubt = False
 
@@ -82,6 +84,8 @@ class Waiting:
         if now < self._expire_at:
             return
         self._expire_at = now + _EXPIRY_S
+        for wait in [wait for wait in self._waits if wait.is_cancelled]:
+            self._waits.remove(wait)
         unchained = itertools.takewhile(lambda wait: wait.chain_until <= now, self._waits)
         overdue = [wait for wait in unchained if wait.until <= now]
         if not overdue:

@@ -12,9 +12,11 @@ import zmq
 from .._protocol import control
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
+from .._protocol.roll_call import ANSWERED, RETURNED
 from .._protocol.session_tokens import UNTOLD, united
 from .._protocol.try_summary import MemberDigest
 from .._transaction.sets.sets import BranchLink
+from .ledger import Ledger
 
 #: How long an executor waits for a scheduler.
 _ANSWER_S = 1.0
@@ -48,7 +50,7 @@ class _Sockets:
                 control.send(socket, *frames)
 
     def hand_back(self, scheduler: str, *frames: bytes) -> None:
-        """Send a message that is never dropped, because its call would be lost with it."""
+        """Send a message for which the queue always has room. Only a roll call makes up for its loss."""
         with self.lock:
             if scheduler not in self._for_retries:
                 self._for_retries[scheduler] = control.connect(self._context, scheduler, sndhwm=0)
@@ -101,10 +103,12 @@ class _Sockets:
 class Link(BranchLink):
     """How the calls of an executor reach the schedulers. The forked child of a function may use it."""
 
-    def __init__(self, schedulers: Sequence[str], location: str) -> None:
+    def __init__(self, schedulers: Sequence[str], location: str, ledger: Ledger) -> None:
         self.schedulers = schedulers
+        #: Has the end of each try, too, because any message to a scheduler can be lost.
+        self.ledger = ledger
         self._location = location.encode()
-        self._by_pid = {os.getpid(): _Sockets(schedulers, zmq.Context.instance())}
+        self._by_pid = {os.getpid(): _Sockets(schedulers, control.shared_context())}
 
     @property
     def _sockets(self) -> _Sockets:
@@ -132,6 +136,8 @@ class Link(BranchLink):
         sockets = self._sockets
         sockets.tell(control.COMMITTED, name, token, ended_try.encode())
         sockets.forget(name)
+        if ended_try:
+            self.ledger.note_outcome(ended_try, ANSWERED)
 
     def is_silent(self, scheduler: str) -> bool:
         """Whether a scheduler has missed its last answer."""
@@ -163,14 +169,17 @@ class Link(BranchLink):
     def tell_end(self, try_name: str) -> None:
         """Tell the schedulers that a try has answered its caller."""
         self._sockets.tell(control.ENDED, try_name.encode())
+        self.ledger.note_outcome(try_name, ANSWERED)
 
     def ask_for_retry(self, kind: bytes, context: CallContext, call: bytes) -> None:
         """Ask for the next try, without a wait. Only a restarted scheduler needs the call itself."""
         self._sockets.hand_back(context.ids.scheduler, kind, context.encode().encode(), call)
+        self.ledger.note_outcome(context.ids.try_name, RETURNED)
 
     def tell_returned(self, context: CallContext) -> None:
         """Give a recalled try back to its scheduler."""
         self._sockets.hand_back(context.ids.scheduler, control.RETURNED, context.ids.try_name.encode())
+        self.ledger.note_outcome(context.ids.try_name, RETURNED)
 
     def tell_suspended(self, try_name: str, keys: Sequence[str]) -> None:
         """Tell the schedulers which references a try waits for. Without any, it goes on."""
@@ -195,19 +204,17 @@ class Link(BranchLink):
         self._sockets.tell(control.BLOCKED, self._location)
 
     def tell_running(self, try_name: str) -> None:
-        """Return when the schedulers know which try runs here. A crash would drop an unsent message."""
+        """Return when the schedulers know which try or pin runs here. A crash would drop the message."""
         self._sockets.ask(control.RUNS, self._location, try_name.encode())
 
     def tell_away(self) -> None:
         """Tell the schedulers that this executor has no sidecar."""
         self._sockets.tell(control.AWAY, self._location)
 
-    def put_elsewhere(self, scheduler: str, key: str, value: bytes, kind: bytes) -> bool:
-        """Ask a scheduler to commit a value through another executor. ``False`` if none can be asked."""
-        sockets = self._sockets
-        with sockets.lock:
-            known = sockets.by_scheduler
-            socket = known.get(scheduler) or next(iter(known.values()), None)
-            return socket is not None and control.send(
-                socket, kind, sockets.next_name(), key.encode(), value
-            )
+    def put_elsewhere(self, context: CallContext, key: str, value: bytes, kind: bytes) -> bool:
+        """Let a scheduler store the answer of a try, and end the try. ``False`` if none can be asked."""
+        scheduler = context.ids.scheduler or next(iter(self.schedulers), "")
+        if scheduler:
+            self._sockets.hand_back(scheduler, kind, context.ids.try_name.encode(), key.encode(), value)
+            self.ledger.note_outcome(context.ids.try_name, RETURNED)
+        return bool(scheduler)

@@ -1,27 +1,32 @@
 """The executor: Cloudburst's own main loop, with calls that run as transactions."""
 
+import logging
 import signal
 from argparse import Namespace
 from typing import Any, Sequence
 
+from .._protocol.pushers import allow_many_files
 from .._sidecar.read_cache import Copies
 from .._upstream import patches
 from .._upstream.compat import repair_empty_receives, sparing_empty_inboxes
-from .._upstream.patches import by
-from .._upstream.variants import Cloudburst
+from .._upstream.patches import by, zmq_with
+from .._upstream.variants import EXECUTOR_LOG, Cloudburst
 from .answers import Answers
 from .committer import Committer
 from .committer_process import CommitterProcess
+from .committer_reports import CommitterReports, SidecarProbe
 from .dag_calls import DagCalls
 from .functions import Functions
 from .heartbeat import Watcher
 from .kvs_client import Store
+from .ledger import Ledger
 from .loading import surviving_errors
+from .main_loop import MainLoop
 from .pins import Pinning
 from .recalls import Recalls
 from .reference_waits import Waiting
 from .scheduler_link import Link
-from .single_calls import SingleCalls
+from .witness import Witness
 
 #: How long an executor may take to end after the deletion of its DAG.
 _EXIT_S = 3
@@ -34,16 +39,24 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     thread = int(conf["executor"]["thread_id"])
     location = f"{conf['ip']}:{thread}"
     sidecar = store.sidecar
+    ledger = Ledger()
 
     def serve_commits(lifeline: Any, channels: Sequence[Any]) -> None:
-        own_link = Link(schedulers, location)
-        CommitterProcess(cloudburst, sidecar, own_link, store.deadline_s, lifeline).serve(channels)
+        # A signal to the whole process group ends the executor, and so this process, too.
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            signal.signal(number, signal.SIG_IGN)
+        logging.basicConfig(**EXECUTOR_LOG)
+        allow_many_files()
+        own_link = Link(schedulers, location, ledger)
+        reports = CommitterReports(ledger, location, schedulers, SidecarProbe(sidecar.another()))
+        process = CommitterProcess(cloudburst, sidecar, own_link, store.deadline_s, lifeline)
+        process.serve(channels, reports)
 
     # This forks, so it comes before all threads and sockets.
     committer = Committer(sidecar, serve_commits)
-    link = Link(schedulers, location)
+    link = Link(schedulers, location, ledger)
     recalls = Recalls()
-    watcher = Watcher(sidecar.another(), store, schedulers, location, recalls)
+    watcher = Watcher(sidecar.another(), store, ledger, recalls)
 
     def on_away() -> None:
         if not watcher.is_away:
@@ -56,35 +69,41 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     store.session = link.ask_for_session
     store.is_coming = link.is_polled_future_coming
     functions = Functions(cloudburst, store, committer.wait_until_started)
-    answers = Answers(cloudburst, sidecar, link, store.deadline_s, committer.answer)
-    waiting = Waiting(sidecar.another(), Link(schedulers, location), store.deadline_s)
+    answers = Answers(sidecar, link, store.deadline_s, committer.answer)
+    waiting = Waiting(sidecar.another(), Link(schedulers, location, ledger), store.deadline_s)
     copies = Copies(sidecar, options.ipc_dir)
-    singles = SingleCalls(
-        cloudburst, sidecar, copies, functions, committer, answers, waiting, recalls, conf["ip"]
+    loop = MainLoop(cloudburst, thread, ledger)
+    dags = DagCalls(
+        cloudburst, sidecar, copies, functions, committer, answers, waiting, recalls, loop, location
     )
-    dags = DagCalls(cloudburst, sidecar, copies, functions, committer, answers, waiting, recalls)
+    loop.is_obsolete = dags.is_obsolete
+    loop.on_sweep = dags.drop_withdrawn
+    witness = Witness(ledger, location, schedulers, dags)
     patches.apply(
         patches.EXECUTOR,
         {
             "AnnaTcpClient": by(lambda *_, **__: store),
             "BATCH_SIZE_MAX": by(1),
-            "CloudburstUserLibrary.__init__": watcher.starting_after,
+            "CloudburstUserLibrary.__init__": lambda bind: watcher.starting_after(bind, witness),
             "CloudburstUserLibrary.close": sparing_empty_inboxes,
             "CloudburstUserLibrary.recv": store.noting_waits,
             "CloudburstUserLibrary.send": store.noting_sends,
             "DagSchedule": dags.batches.checking,
+            "SocketCache": by(lambda *_: loop),
             "_resolve_ref_normal": by(functions.references.resolve),
             "exec_dag_function": by(dags.execute),
-            "exec_function": by(singles.execute),
+            "exec_function": by(dags.execute_single),
             "fork": store.sharing_transactions,
             "generate_error_response": by(lambda schedule, *_: dags.decline(schedule, schedulers)),
-            "pin": lambda pin: Pinning(pin).handle,
+            "pin": lambda pin: Pinning(pin, link.tell_running).handle,
             "retrieve_function": by(surviving_errors(functions.find_for_pin)),
+            "zmq": by(zmq_with(lambda: loop)),
         },
     )
     try:
         cloudburst.server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)
     except SystemExit as end:
+        ledger.note_leaving()
         committer.close()
         # ZeroMQ waits for ever with a message to a missing peer. Meanwhile, the calls of this executor
         # would keep their keys. The status 1 must stay, since it keeps the start script from a restart.

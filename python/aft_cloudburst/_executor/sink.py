@@ -1,81 +1,40 @@
-"""The end of a DAG: the last sink commits, answers the caller, or lets the DAG run again.
+"""The end of a call: the last sink commits, answers the caller, or lets the call run again.
 
 Each failure travels to the last sink. So one executor decides, after the whole try has ended.
 """
 
 import copy
 import logging
-from typing import Any, NamedTuple, Sequence, Set
+import time
+from typing import Any, Optional, Sequence, Set
 
-from .._protocol import wire
-from .._protocol.call_context import COMMITTED, FAILED, RETRY, SKIPPED, CallContext, Handover
-from .._protocol.control import RETRY_DAG
-from .._protocol.errors import Abandoned, AlreadyCommitted, Expired, Refused, TemporaryError
-from .._protocol.retry_policy import GaveUp, label_of
+from .._protocol.call_context import COMMITTED, FAILED, RETRY, SKIPPED, CallContext, Handover, Note
+from .._protocol.control import RETRY_DAG, RETRY_FUNCTION
+from .._protocol.errors import (
+    Abandoned,
+    AlreadyCommitted,
+    Expired,
+    FunctionNotFound,
+    Refused,
+    TemporaryError,
+)
+from .._protocol.retry_policy import GaveUp
+from .._protocol.roll_call import RETURNED
 from .._protocol.session_tokens import decode, encode
-from .._protocol.try_summary import CONFLICT, EXPIRED_IN_QUEUE, RECALLED, TrySummary
+from .._protocol.try_summary import CONFLICT, EXPIRED_IN_QUEUE, NOT_FOUND, RECALLED, TrySummary
 from .._sidecar.requests import ID_REUSED, Sidecar, has_value
 from .._transaction.sets.members import members_in
 from .._transaction.transaction import Transaction, large_result
 from .._upstream.anna_failover import FILL_LIST
-from .._upstream.variants import Cloudburst
+from .._upstream.variants import Cloudburst, error_tuple
 from .answers import Answer, Answers
-from .commit import Commits, Details, Origin
+from .commit import Commits, Details
 from .functions import describe, log_failure
+from .invocation import Invocation
 
 #: Each function passes the text of an error on, so the text has a limit.
 _ERROR_CHARACTERS_MAX = 10_000
 _log = logging.getLogger("aft_cloudburst")
-
-
-class Invocation(NamedTuple):
-    """One function in one try of a DAG, with what it needs to send its result."""
-
-    schedule: Any
-    context: CallContext
-    schedulers: Sequence[str]
-
-    @property
-    def call_id(self) -> str:
-        """The schedule id of the first try."""
-        return self.context.ids.call_id or self.schedule.id
-
-    @property
-    def label(self) -> str:
-        """The name of the try in the logs."""
-        return label_of(self.context, self.call_id, self.schedule.dag.name, self.schedule.output_key)
-
-    @property
-    def output_key(self) -> str:
-        """The key of the caller's future."""
-        return self.schedule.output_key or self.call_id
-
-    @property
-    def has_future(self) -> bool:
-        """Whether the result belongs under the output key, and not into a message."""
-        return not (self.schedule.continuation.name or self.schedule.response_address)
-
-    @property
-    def has_chosen_key(self) -> bool:
-        """Whether the result belongs under a key that other calls may use, too."""
-        return self.has_future and self.output_key != self.call_id
-
-    @property
-    def may_have_result(self) -> bool:
-        """Whether a value under the output key counts as the result of a commit that is in doubt."""
-        if self.context.ids.fingerprint:
-            # A refused call has not asked for its id.
-            return self.context.retry.is_in_doubt or bool(self.context.refusal)
-        return self.context.retry.is_in_doubt and not self.has_chosen_key
-
-    def answer(self, endpoint: str, message: bytes) -> Answer:
-        """Make the message that ends this try."""
-        return Answer(self.context.ids.try_name, self.call_id, endpoint, message)
-
-    def response(self, result: bytes) -> Answer:
-        """Make a direct response. It names the call in a field that Cloudburst's own client skips."""
-        note = wire.Note(text=self.call_id).SerializeToString()
-        return self.answer(self.schedule.response_address, result + note)
 
 
 def failure_of(invocation: Invocation, summary: TrySummary, error: BaseException) -> Handover:
@@ -84,7 +43,11 @@ def failure_of(invocation: Invocation, summary: TrySummary, error: BaseException
     # Behind a shorter queue, the call may well end within its lifetime.
     if isinstance(error, Expired) and summary.has_queued_long:
         error = TemporaryError(f"after a long wait for an executor, {error}", EXPIRED_IN_QUEUE)
-    text = f"{name}: {describe(error)}"[:_ERROR_CHARACTERS_MAX]
+    text = describe(error)
+    if not invocation.is_single:
+        text = f"{name}: {text}"[:_ERROR_CHARACTERS_MAX]
+    if isinstance(error, FunctionNotFound):
+        return Handover(FAILED, text=text, summary=summary._replace(causes={NOT_FOUND: name}))
     if isinstance(error, AlreadyCommitted):
         result = None if error.result is None else encode(error.result)
         return Handover(COMMITTED, [encode(error.token)], text=result)
@@ -135,11 +98,11 @@ class Sink:
     ) -> None:
         """Let the committer commit the call, and answer it."""
         transaction.check_members()
-        origin = Origin(invocation.schedule.SerializeToString())
+        origin = invocation.origin()
         try:
             if invocation.has_future:
                 key = invocation.output_key
-                commits.end_with_future(transaction, key, result, key == invocation.call_id, origin)
+                commits.end_with_future(transaction, key, result, not invocation.has_chosen_key, origin)
             else:
                 commits.end_with_message(transaction, result, self._answer(invocation, result), origin)
         except Abandoned as error:
@@ -148,8 +111,8 @@ class Sink:
 
     def conclude_commit(self, details: Details, schedulers: Sequence[str], error: Exception) -> None:
         """In the committer: end a try whose commit has failed."""
-        schedule = self._cloudburst.messages.DagSchedule.FromString(details.origin.message)
-        invocation = Invocation(schedule, details.context, schedulers)
+        invocation = Invocation.of(self._cloudburst.messages, details.origin, schedulers)
+        invocation = invocation._replace(context=details.context)
         if isinstance(error, Abandoned):
             _log.warning("%s gives no answer: %s", invocation.label, error)
         else:
@@ -161,6 +124,16 @@ class Sink:
             context=invocation.context.with_orphaned(handover.summary.merged_members)
         )
         try:
+            self._conclude(invocation, handover)
+        except Abandoned as error:
+            _log.warning("%s gives no answer: %s", invocation.label, error)
+        except Exception:
+            _log.exception("%s cannot send its answer", invocation.label)
+            # The scheduler's next roll call then takes the call over.
+            self._answers.link.ledger.note_outcome(invocation.context.ids.try_name, RETURNED)
+
+    def _conclude(self, invocation: Invocation, handover: Handover) -> None:
+        try:
             if handover.state == COMMITTED:
                 self._replay(invocation, handover)
             elif handover.state == RETRY and list(handover.summary.causes) == [RECALLED]:
@@ -169,6 +142,8 @@ class Sink:
                 self._retry(invocation, str(handover.text), handover.summary)
             elif handover.state == SKIPPED:
                 self._fail(invocation, "no branch has led to a valid result")
+            elif NOT_FOUND in handover.summary.causes:
+                self._fail(invocation, str(handover.text), self._cloudburst.messages.FUNC_NOT_FOUND)
             else:
                 self._fail(invocation, str(handover.text))
         except TemporaryError as error:
@@ -196,6 +171,7 @@ class Sink:
     def _replay(self, invocation: Invocation, handover: Handover) -> None:
         """Answer with the result of the try that has committed."""
         sidecar, context = self._sidecar, invocation.context
+        _log.warning("%s finds that an earlier one has taken effect", invocation.label)
         for token in handover.after:
             self._answers.tell_replay(decode(token))
         # Without a caller's id, the commit has written this very future. With one, a value under the
@@ -218,23 +194,41 @@ class Sink:
             raise Refused(f"the call has taken effect before, and its result {fate}")
         if invocation.has_future:
             self._answers.put(context, invocation.output_key, result)
-            self._answers.tell_end(context)
         else:
             self._answers.send(self._answer(invocation, result))
 
     def _retry(self, invocation: Invocation, why: str, summary: TrySummary) -> None:
         failed = invocation.context
         try:
-            if not failed.ids.scheduler:
+            if not (failed.ids.scheduler or invocation.is_single):
                 raise Refused(why)
             context = self._answers.next_try(failed, summary, invocation.label, why)
+        except GaveUp as error:
+            # Only a conflict shows that no earlier try or call has committed under the id.
+            may_have_committed = failed.ids.transaction_id and CONFLICT not in summary.causes
+            last = error.context.with_retry(is_in_doubt=True) if may_have_committed else error.context
+            self._fail(invocation._replace(context=last), str(error))
         except Refused as error:
-            # Only a conflict shows that no earlier call has committed under the caller's id.
-            if isinstance(error, GaveUp) and failed.ids.fingerprint and CONFLICT not in summary.causes:
-                invocation = invocation._replace(context=failed.with_retry(is_in_doubt=True))
             self._fail(invocation, str(error))
-            return
-        schedule = invocation.schedule
+        else:
+            self._ask_for_retry(invocation, context)
+
+    def _ask_for_retry(self, invocation: Invocation, context: CallContext) -> None:
+        single = invocation.single
+        if not invocation.is_single:
+            functions = [function.name for function in invocation.schedule.dag.functions]
+            context = context.with_ids(call_id=invocation.call_id).with_shape(functions=functions)
+            self._answers.link.ask_for_retry(RETRY_DAG, context, self._request_of(invocation.schedule))
+        elif context.ids.scheduler:
+            self._answers.link.ask_for_retry(RETRY_FUNCTION, context, single.message)
+        else:
+            # A scheduler without the adapter takes no call back, so this executor keeps it.
+            time.sleep(context.retry.pause_s)
+            message = single.message + Note(context).encode()
+            self._answers.send(invocation.answer(single.endpoint, message))
+
+    def _request_of(self, schedule: Any) -> bytes:
+        """Make the call of a DAG again, for a scheduler that has restarted."""
         call = self._cloudburst.messages.DagCall(
             name=schedule.dag.name,
             response_address=schedule.response_address,
@@ -243,23 +237,18 @@ class Sink:
         )
         for name in schedule.arguments:
             call.function_args[name].CopyFrom(schedule.arguments[name])
-        functions = [function.name for function in schedule.dag.functions]
-        context = context.with_ids(call_id=invocation.call_id).with_shape(functions=functions)
-        self._answers.link.ask_for_retry(RETRY_DAG, context, call.SerializeToString())
+        request: bytes = call.SerializeToString()
+        return request
 
-    def _fail(self, invocation: Invocation, why: str) -> None:
+    def _fail(self, invocation: Invocation, why: str, code: Optional[int] = None) -> None:
+        invocation = invocation._replace(context=self._answers.before_error(invocation.context))
         _log.error("%s has failed, and the caller gets an error: %s", invocation.label, why)
-        result = self._answers.error(invocation.context, why)
-        if result is None:
-            return
+        context = invocation.context
+        result = error_tuple(self._cloudburst, context, why, code)
         if invocation.schedule.response_address:
             self._answers.send(invocation.response(result))
-            return
-        try:
-            if not self._would_hide_set(invocation):
-                may_have_result = invocation.may_have_result or ID_REUSED in why
-                self._answers.put(
-                    invocation.context, invocation.output_key, result, replaces=not may_have_result
-                )
-        finally:
-            self._answers.tell_end(invocation.context)
+        elif self._would_hide_set(invocation):
+            self._answers.tell_end(context)
+        else:
+            may_have_result = invocation.may_have_result or ID_REUSED in why
+            self._answers.put(context, invocation.output_key, result, replaces=not may_have_result)

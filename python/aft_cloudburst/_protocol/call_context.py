@@ -38,6 +38,16 @@ def transaction_id(*parts: str) -> str:
     return f"cloudburst-{hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]}-0"
 
 
+def try_name_of(schedule_id: str) -> str:
+    """Give the name of a DAG's try. The schedule id of a later try has it after the id of the call."""
+    return schedule_id.rpartition("#")[2]
+
+
+def addressee_key(location: str) -> str:
+    """Name the entry among a schedule's locations that has the incarnation of an executor."""
+    return "_aft.at " + location
+
+
 class Shape(NamedTuple):
     """How the functions of a DAG are connected in one try."""
 
@@ -88,6 +98,8 @@ class RetryState(NamedTuple):
 
     #: The number of tries that have failed.
     failures: int = 0
+    #: The number of tries that the scheduler has taken away. They count as no failure.
+    moves: int = 0
     #: When the first try failed, and when this try began, on the wall clock: tries change machines.
     first_failed_at: float = 0.0
     began_at: float = 0.0
@@ -160,7 +172,7 @@ class CallContext(NamedTuple):
     @property
     def may_follow_a_try(self) -> bool:
         """Whether another try of the call, or a call with the same id, may have run."""
-        return bool(self.retry.failures or self.ids.fingerprint)
+        return bool(self.retry.failures or self.retry.moves or self.ids.fingerprint)
 
     def encode(self) -> str:
         return _CONTEXT_PREFIX + json.dumps(self.set_fields())
@@ -253,19 +265,21 @@ class Note(NamedTuple):
 
     context: CallContext = CallContext()
     after: Sequence[str] = ()
+    #: What a schedule has in its ``locations`` and its ``start_time``.
+    addressees: Mapping[str, str] = {}
+    placed_at: float = 0.0
 
     def encode(self) -> bytes:
         """Give the bytes to append to a ``FunctionCall``. They replace an earlier note."""
-        encoded: bytes = wire.Note(
-            text=json.dumps([self.context.set_fields(), self.after])
-        ).SerializeToString()
+        text = json.dumps([self.context.set_fields(), *self[1:]])
+        encoded: bytes = wire.Note(text=text).SerializeToString()
         return encoded
 
     @staticmethod
     def of(call: bytes) -> "Note":
         """Read the note of a serialized ``FunctionCall``. A call without one gives an empty note."""
         try:
-            context, after = json.loads(wire.Note.FromString(call).text)
-            return Note(_context_of(context), after)
+            context, *others = json.loads(wire.Note.FromString(call).text)
+            return Note(_context_of(context), *others)
         except (ValueError, TypeError):
             return Note()

@@ -4,12 +4,19 @@ Each message is a list of frames. The first frame is its kind.
 """
 
 import json
-from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, Iterable, Iterator, List, NamedTuple, Optional, Sequence
 
 import zmq
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
+#: The oldest release whose executors and schedulers understand these messages.
+RELEASE = "0.9.0"
+#: A dead machine closes no connection. So ZeroMQ closes it if heartbeats get no answer for this long.
+HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS = 1000, 5000
+CONNECT_TIMEOUT_MS = 2000
+#: A closed socket counts until it has delivered its messages, or has given them up.
+_SOCKETS_MAX = 16_384
 
 #: On Cloudburst's port: the function whose call is a put. It takes the key and the value.
 PUT_OBJECT = "_aft.put_object"
@@ -51,14 +58,19 @@ SUSPENDED = b"aside"
 BLOCKED = b"blocked"
 #: To a scheduler, with a name, ``ip:thread``, and the try that runs there now or an empty frame.
 RUNS = b"runs"
-#: To a scheduler, with the regular `Report` of an executor's heartbeat.
+#: To a scheduler, with the regular `Report` of an executor or of its committer.
 REPORT = b"report"
+#: To one of these two, with a name and a `RollCall`. To a scheduler, with that name and the sightings.
+ROLL_CALL, SIGHTINGS = b"roll call", b"sightings"
+#: To the committer of an executor that has exited: the scheduler has no further question.
+DISMISSED = b"dismissed"
 #: To a scheduler, with ``ip:thread``: a function has just found that the executor has no sidecar.
 AWAY = b"away"
 #: To an executor, with the name of a put, and its answer: it lives, and can take the put.
 OFFER, TAKEN = b"offer", b"taken"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
-#: An executor gets the session tokens in a further frame.
+#: An executor gets the session tokens in a further frame. For a scheduler, the name is that of a try,
+#: and the value is its answer.
 PUT = b"put"
 #: The same, but a value that the key has stays.
 PUT_IF_MISSING = b"put if missing"
@@ -108,7 +120,7 @@ class Conflict(NamedTuple):
 
 
 class Report(NamedTuple):
-    """An executor's sign of life."""
+    """The sign of life of an executor or of its committer."""
 
     location: str
     has_sidecar: bool
@@ -116,6 +128,19 @@ class Report(NamedTuple):
     has_isolation: bool = False
     #: The addresses of all schedulers that the executor knows. So these find each other.
     schedulers: Sequence[str] = ()
+    #: The sender's `RELEASE`, and the name that an executor keeps from its start to its exit.
+    release: str = ""
+    incarnation: str = ""
+    #: For how long the executor has been running one function, and its oldest message has waited.
+    busy_s: float = 0.0
+    queued_s: float = 0.0
+    #: Only a committer sets the fields from here on.
+    is_committer: bool = False
+    #: Why the sidecar cannot serve calls, although it runs.
+    obstacle: str = ""
+    #: Whether the executor begins no further function, and whether it has left by itself.
+    has_exited: bool = False
+    is_orderly: bool = False
 
 
 class Recall(NamedTuple):
@@ -144,25 +169,20 @@ def unpack(frame: bytes) -> Any:
     return json.loads(frame.decode())
 
 
-class Pushers:
-    """A cache of PUSH sockets, like Cloudburst's own. But no send waits, not even for a dead peer."""
-
-    def __init__(self) -> None:
-        self._context: Any = zmq.Context.instance()
-        self._sockets: Dict[str, Any] = {}
-
-    def get(self, endpoint: str) -> Any:
-        if endpoint not in self._sockets:
-            socket = self._context.socket(zmq.PUSH)
-            socket.linger = socket.sndhwm = 0
-            socket.connect(endpoint)
-            self._sockets[endpoint] = socket
-        return self._sockets[endpoint]
+def shared_context() -> Any:
+    """Give the context of this process. Its limit on sockets can only be set before the first one."""
+    context: Any = zmq.Context.instance()
+    context.set(zmq.MAX_SOCKETS, _SOCKETS_MAX)
+    return context
 
 
 def connect(context: Any, ip: str, **options: int) -> Any:
     """Make a socket to a scheduler, with further options of ZeroMQ."""
     socket = context.socket(zmq.DEALER)
+    # Without these, TCP's backoff would keep the socket silent for long after a partition has healed.
+    socket.heartbeat_ivl = HEARTBEAT_MS
+    socket.heartbeat_timeout = HEARTBEAT_TIMEOUT_MS
+    socket.connect_timeout = CONNECT_TIMEOUT_MS
     for name, value in {"linger": 0, **options}.items():
         setattr(socket, name, value)
     socket.connect(f"tcp://{ip}:{PORT}")

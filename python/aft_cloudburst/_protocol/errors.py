@@ -38,7 +38,7 @@ class Abandoned(Exception):
     """The scheduler has given the call to another try, and ignores this one."""
 
     def __init__(self) -> None:
-        super().__init__("the scheduler has taken an executor of this try for dead")
+        super().__init__("the scheduler has given the call to another attempt")
 
 
 class SidecarAway(TemporaryError):
@@ -55,6 +55,10 @@ class Expired(Refused):
 
 class OtherLattice(Refused):
     """A key has a set, or another value that no transaction can read. The attempt goes on."""
+
+
+class FunctionNotFound(Refused):
+    """A call names a function that nobody has registered."""
 
 
 class MissingReferences(Exception):

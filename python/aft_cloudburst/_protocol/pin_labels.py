@@ -19,6 +19,11 @@ class Label(NamedTuple):
     kind: bytes
     pin_id: bytes
 
+    @property
+    def activity(self) -> str:
+        """The name under which an executor tells that it loads the function of this pin."""
+        return "pin " + self.pin_id.hex()
+
     def on(self, message: bytes) -> bytes:
         """Add this label to a message."""
         return message + _HEAD + self.kind + self.pin_id if self.pin_id else message

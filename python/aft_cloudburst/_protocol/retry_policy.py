@@ -7,7 +7,6 @@ from .call_context import CallContext
 from .errors import Refused
 from .try_summary import (
     CONFLICT,
-    EXECUTOR_DIED,
     EXPIRED_IN_QUEUE,
     FOREIGN_CHANGED,
     FRACTURED,
@@ -30,6 +29,11 @@ _log = logging.getLogger("aft_cloudburst")
 
 class GaveUp(Refused):
     """The last try of a call has failed."""
+
+    def __init__(self, text: str, context: CallContext) -> None:
+        super().__init__(text)
+        #: What the call has learned from that try, such as that it may have taken effect.
+        self.context = context
 
 
 def label_of(context: CallContext, call_id: str, name: str, output_key: str = "") -> str:
@@ -67,7 +71,7 @@ class RetryPolicy:
             earlier = (
                 f"; its last conflict was on the key {key!r}" if key and repr(key) not in why else ""
             )
-            raise GaveUp(f"gave up after {failed.retry.failures + 1} tries: {why}{earlier}")
+            raise GaveUp(f"gave up after {failed.retry.failures + 1} tries: {why}{earlier}", context)
         elif CONFLICT in summary.causes:
             context = _after_conflict(context, summary, now)
         else:
@@ -77,6 +81,9 @@ class RetryPolicy:
 
     def _must_give_up(self, context: CallContext, summary: TrySummary, now: float) -> bool:
         retry = context.retry
+        # That is no failure: the next try finds the result of the earlier one, or replaces it.
+        if OTHER_ID in summary.causes:
+            return False
         if CONFLICT in summary.causes:
             is_late = now >= (retry.first_conflict_at or now) + self._deadline_s
             return is_late and retry.conflicts + 1 >= _CONFLICTS_MIN
@@ -87,18 +94,24 @@ class RetryPolicy:
         first_failed_at = retry.first_failed_at or now
         # Only calls with a caller's id have duplicates, which the length of the pause must let pass.
         last_try_s = now - retry.began_at if retry.began_at and context.ids.fingerprint else 0.0
-        left_s = first_failed_at + self._deadline_s - now
+        left_s = max(0.0, first_failed_at + self._deadline_s - now)
         pause = min(pause_s(retry.failures + 1 - retry.conflicts, last_try_s), left_s)
         return context.with_retry(first_failed_at=first_failed_at, began_at=now + pause, pause_s=pause)
+
+
+def without_wait(context: CallContext, waited_s: float) -> CallContext:
+    """Keep a wait that is not the call's own fault from using up its deadline."""
+    first_failed_at = context.retry.first_failed_at
+    if not (first_failed_at and waited_s):
+        return context
+    return context.with_retry(first_failed_at=first_failed_at + waited_s, began_at=0.0)
 
 
 def _with_causes(failed: CallContext, summary: TrySummary) -> CallContext:
     """Record what the causes of a failure mean for all later tries."""
     causes = summary.causes
-    context = failed.with_orphaned(summary.merged_members)
+    context = without_wait(failed.with_orphaned(summary.merged_members), summary.queued_s)
     context = context.with_retry(needs_window=EXPIRED_IN_QUEUE in causes)
-    if EXECUTOR_DIED in causes:
-        context = context.with_retry(deaths=failed.retry.deaths + 1)
     if OTHER_ID in causes:
         context = context.with_ids(transaction_id=causes[OTHER_ID]).with_retry(is_in_doubt=True)
     if causes.get(CONFLICT):

@@ -3,6 +3,7 @@
 import binascii
 import functools
 import time
+import uuid
 from collections import OrderedDict
 from typing import Callable, Dict, FrozenSet, Iterable, List, Tuple
 
@@ -10,8 +11,14 @@ from . import wire
 
 #: The timestamp of a token that stands for all commits of an incarnation up to its own.
 _CUMULATIVE = 2
-#: A ready sidecar has found a commit in the store's log after this time.
-_KEPT_S = 10.0
+#: A scheduler keeps the token of a commit for this long. Each request tells the sidecar that it must
+#: have read the store's log within a shorter time, so it knows the commits whose tokens are gone.
+KEPT_S = 10.0
+_LAG_MAX_MS = 8000
+#: In a list of tokens, this begins the name of a scheduler that has started within that time, and so
+#: lacks the tokens of earlier commits. It has been without calls for longer than `_START_MS`.
+_NEW_SCHEDULER = "since:"
+_START_MS = 50
 _TOKENS_MAX = 256
 #: In a list of tokens, this stands for commits that may be visible, and whose tokens are still missing.
 UNTOLD = "untold"
@@ -45,7 +52,28 @@ def digests_in(token: str) -> FrozenSet[int]:
 
 def for_sidecar(tokens: Iterable[str]) -> List[bytes]:
     """Decode the real session tokens of a list."""
-    return [decode(token) for token in tokens if token != UNTOLD and not token.startswith(_MARKER)]
+    others = _MARKER, _NEW_SCHEDULER
+    return [decode(token) for token in tokens if token != UNTOLD and not token.startswith(others)]
+
+
+def new_scheduler_token() -> str:
+    """Make the token with which a scheduler starts its tries during its first `KEPT_S`."""
+    return _NEW_SCHEDULER + uuid.uuid4().hex[:8]
+
+
+def lag_max_ms(tokens: Iterable[str]) -> int:
+    """Say how recently a sidecar must have read the store's log to serve a call with these tokens."""
+    lag_ms = _LAG_MAX_MS
+    for token in tokens:
+        if token.startswith(_NEW_SCHEDULER):
+            lag_ms = min(lag_ms, _START_MS + int(1000 * (time.monotonic() - _first_seen_at(token))))
+    return lag_ms
+
+
+@functools.lru_cache(maxsize=64)
+def _first_seen_at(_token: str) -> float:
+    """Give a time after the start of a scheduler. No clock of another machine is involved."""
+    return time.monotonic()
 
 
 def united(tokens: Iterable[str]) -> List[str]:
@@ -74,7 +102,7 @@ class Session:
             parsed.timestamp = _CUMULATIVE
         new = parsed.number, encode(parsed.SerializeToString())
         number, text = max(new, self._tokens.pop(name, new)[:2])
-        self._tokens[name] = number, text, self._clock() + _KEPT_S
+        self._tokens[name] = number, text, self._clock() + KEPT_S
 
     def tokens(self) -> List[str]:
         """List the tokens, as text."""

@@ -14,10 +14,10 @@ OTHER_ID = "other_id"
 YIELDED = "yielded"
 #: The scheduler has taken the call back before its first function has run. That is no failure.
 RECALLED = "recalled"
+#: The single function of the call is not registered.
+NOT_FOUND = "not_found"
 #: The transaction has reached its lifetime, and has spent a long part of it in an executor's queue.
 EXPIRED_IN_QUEUE = "expired_in_queue"
-#: The scheduler's reason: an executor has died, and this try may be the cause.
-EXECUTOR_DIED = "executor_died"
 #: Among digests, this stands for further keys, such as those that the child of a fork has put.
 UNKNOWN_KEYS = -1
 
@@ -56,6 +56,8 @@ class TrySummary(NamedTuple):
     handed_over_at: float = 0.0
     #: Whether the transaction has waited for an executor for longer than the sidecars' idle timeout.
     has_queued_long: bool = False
+    #: For how long the functions have waited behind other calls.
+    queued_s: float = 0.0
 
     @property
     def has_sets(self) -> bool:
@@ -86,6 +88,7 @@ def merged(branches: Sequence[TrySummary]) -> TrySummary:
         set_updates=tuple({update for branch in branches for update in branch.set_updates}),
         handed_over_at=max(branch.handed_over_at for branch in branches),
         has_queued_long=any(branch.has_queued_long for branch in branches),
+        queued_s=max(branch.queued_s for branch in branches),
     )
 
 

@@ -33,6 +33,7 @@ SCHEMA: Schema = {
         ("seal", 25, "Seal"),
         ("keep_open", 26, "bool"),
         ("function", 27, "Function"),
+        ("lag_max_ms", 30, "uint32"),
     ],
     "Function": [("name", 1, "string"), ("has_siblings", 3, "bool")],
     "Resume": [("tokens", 1, "*string"), ("is_alone", 2, "bool")],
@@ -73,7 +74,7 @@ SCHEMA: Schema = {
         ("expires_ms", 4, "uint64"),
         ("lattice", 6, "uint32"),
     ],
-    "LimitsResponse": [("isolation", 4, "int32"), ("idle_ms", 11, "uint64")],
+    "LimitsResponse": [("isolation", 4, "int32"), ("idle_ms", 11, "uint64"), ("unready", 15, "string")],
     "CommitToken": [
         ("id", 1, "string"),
         ("node", 2, "string"),

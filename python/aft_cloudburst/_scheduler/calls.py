@@ -1,18 +1,19 @@
 """Cloudburst's two kinds of call. Each places its tries with Cloudburst's own function."""
 
 import functools
+import time
 import types
 import uuid
-from typing import Any, Collection, Dict, List, NamedTuple, Optional, Sequence, Set
+from typing import Any, Collection, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
-from .._protocol.call_context import BEGIN, RETRY, CallContext, Handover, Note
+from .._protocol.call_context import CallContext, Handover, Note, addressee_key
 from .._protocol.future_keys import is_generated
 from .._protocol.retry_policy import label_of
-from .._protocol.try_summary import EXECUTOR_DIED, TrySummary
 from .._upstream.variants import Cloudburst
 from .admission.call import Call
 from .dag_rewrite import RewrittenDag, serial
-from .tries import Message, Try
+from .tries import Message, Step, Try
+from .whereabouts.cuts import Cuts
 
 
 class PlacementContext(NamedTuple):
@@ -25,6 +26,7 @@ class PlacementContext(NamedTuple):
     #: The ``SidecarAwarePolicy``, and the main loop's own table of DAGs.
     policy: Any
     dags: Dict[str, Any]
+    cuts: Cuts
 
 
 class Placement(NamedTuple):
@@ -40,8 +42,10 @@ class Placement(NamedTuple):
 class _Recorder:
     """Stands in for Cloudburst's sockets and its policy, and notes the messages and the executors."""
 
-    def __init__(self, policy: Any, avoided: Sequence[Collection[str]]) -> None:
-        self._policy = policy
+    def __init__(self, shared: PlacementContext, call: Call, avoided: Sequence[Collection[str]]) -> None:
+        self._policy = shared.policy
+        self._cuts = shared.cuts
+        self._call = call
         self._avoided = avoided
         self._endpoint = ""
         self.messages: List[Message] = []
@@ -52,7 +56,10 @@ class _Recorder:
         return getattr(self._policy, name)
 
     def pick_executor(self, references: Any, name: Optional[str] = None, *more: Any) -> Any:
-        executor = self._policy.pick_avoiding(self._avoided, references, name, *more)
+        avoided = self._avoided
+        if self._cuts:
+            avoided = [self._cuts.unfit(self._call.replicas(), self.locations.values()), *avoided]
+        executor = self._policy.pick_avoiding(avoided, references, name, *more)
         if executor is not None:
             self.locations[name or ""] = "{}:{}".format(*executor)
         return executor
@@ -112,18 +119,23 @@ class SingleCall(Call):
         """Choose the executor of a try."""
         responses: List[bytes] = []
         socket = types.SimpleNamespace(recv=lambda: self._request, send=responses.append)
-        recorder = _Recorder(self._shared.policy, avoided)
+        recorder = _Recorder(self._shared, self, avoided)
         self._shared.call_function(socket, recorder, recorder)
         response = self._shared.cloudburst.messages.GenericResponse.FromString(responses[0])
         return recorder.placement(response, self, context.with_ids(try_name=uuid.uuid4().hex), "")
 
     def start_message(self, placed: Try, after: Sequence[str]) -> bytes:
         """Give the message that starts a try with these session tokens."""
-        return placed.message + Note(placed.context, after).encode()
+        note = Note(placed.context, after, dict(_addressees(placed)), time.time())
+        return placed.message + note.encode()
 
-    def bypass(self, placed: Try, dead: Set[str]) -> List[Message]:
-        """Give no messages, since no other function waits for this one."""
-        return []
+    def addressed(self, placed: Try, schedules: Sequence[Message]) -> Sequence[Message]:
+        """Give no schedules, since the first message has all that the executor needs."""
+        return schedules
+
+    def steps(self, placed: Try) -> Dict[str, Step]:
+        """Give the only function of a try."""
+        return {"": Step(placed.sink_location)}
 
 
 class DagCall(Call):
@@ -163,7 +175,13 @@ class DagCall(Call):
         return label_of(context, self.call_id, self._dag.dag.name, self.output_key)
 
     def replicas(self) -> Sequence[Collection[str]]:
-        return [self._shared.policy.replicas_of(function.name) for function in self._dag.dag.functions]
+        return [self._shared.policy.replicas_of(name) for name in self.pinned_functions()]
+
+    def possible_executors(self) -> Sequence[Collection[str]]:
+        return [self._shared.policy.possible_executors(function) for function in self._dag.dag.functions]
+
+    def pinned_functions(self) -> List[str]:
+        return [function.name for function in self._dag.dag.functions]
 
     def obstacle(self) -> str:
         """Say why the call cannot run any more. A new DAG of its name may take other arguments."""
@@ -189,7 +207,7 @@ class DagCall(Call):
         request = shared.cloudburst.messages.DagCall.FromString(self._request)
         request.client_id = dag.encoded_context if context is dag.context else context.encode()
         shared.policy.pin_elsewhere(dag.dag)
-        recorder = _Recorder(shared.policy, avoided)
+        recorder = _Recorder(shared, self, avoided)
         schedule_id = self._schedule_id(context)
         dags = {request.name: (dag.dag, [dag.first_source])}
         response = shared.call_dag(request, recorder, dags, recorder, schedule_id)
@@ -199,37 +217,38 @@ class DagCall(Call):
         """Give the message that starts a try with these session tokens."""
         return placed.message + _first_handover(self._shared.cloudburst.messages.DagTrigger, *after)
 
-    def bypass(self, placed: Try, dead: Set[str]) -> List[Message]:
-        """Make the triggers by which the functions of dead executors would report a failure.
+    def addressed(self, placed: Try, schedules: Sequence[Message]) -> Sequence[Message]:
+        """Name the process of each executor in the schedules, so that no later one runs the try."""
+        added = _as_locations(self._shared.cloudburst.messages.DagSchedule, _addressees(placed))
+        return [(endpoint, schedule + added) for endpoint, schedule in schedules]
 
-        Each function runs once in a try. So it takes either this trigger, or the real one.
-        """
+    def steps(self, placed: Try) -> Dict[str, Step]:
+        """Give the functions of a try."""
         dag = serial(self._dag, placed.context)[0] if placed.context.retry.is_serial else self._dag
-        lost = {name for name, location in placed.locations.items() if location in dead}
-        links = [(link.source, link.sink) for link in dag.dag.connections if link.source in lost]
-        if dag.first_source in lost:
-            links += [(BEGIN, source) for source in placed.context.shape.later_sources]
-        elif not placed.is_started:
-            links.append((BEGIN, dag.first_source))
-        failure = Handover(
-            RETRY,
-            text=f"{min(lost)}: its executor has died",
-            summary=TrySummary(causes={EXECUTOR_DIED: min(lost)} if placed.is_suspect else {}),
-        )
-        return [self._trigger(placed, *link, failure) for link in links if link[1] not in lost]
-
-    def _trigger(self, placed: Try, source: str, target: str, handover: Handover) -> Message:
-        cloudburst = self._shared.cloudburst
-        trigger = cloudburst.messages.DagTrigger(
-            id=self._schedule_id(placed.context), source=source, target_function=target
-        )
-        handover.append_to(trigger)
-        endpoint = cloudburst.utils.get_dag_trigger_address(placed.locations[target])
-        return endpoint, trigger.SerializeToString()
+        return {
+            name: Step(
+                location,
+                [link.source for link in dag.dag.connections if link.sink == name],
+                [dag.first_source] if name in placed.context.shape.later_sources else [],
+            )
+            for name, location in placed.locations.items()
+        }
 
     def _schedule_id(self, context: CallContext) -> str:
         # Executors match triggers by the schedule id, so each try needs its own.
         return f"{self.call_id}#{context.ids.try_name}" if context.ids.call_id else self.call_id
+
+
+def _addressees(placed: Try) -> Tuple[Tuple[str, str], ...]:
+    processes = filter(None, placed.processes.values())
+    return tuple((addressee_key(process.location), process.incarnation) for process in processes)
+
+
+@functools.lru_cache(maxsize=1024)
+def _as_locations(schedule_class: Any, addressees: Tuple[Tuple[str, str], ...]) -> bytes:
+    """Give the bytes that add entries to the locations of a serialized schedule."""
+    encoded: bytes = schedule_class(locations=dict(addressees)).SerializeToString()
+    return encoded
 
 
 @functools.lru_cache(maxsize=1)

@@ -8,7 +8,7 @@ ask for the token, so a slow commit holds up no call on other keys.
 from collections import OrderedDict
 from typing import Any, Callable, Dict, FrozenSet, List, NamedTuple, Sequence
 
-from .._protocol.session_tokens import UNTOLD, Session, marker_of
+from .._protocol.session_tokens import KEPT_S, UNTOLD, Session, marker_of, new_scheduler_token
 from .._protocol.try_summary import may_overlap
 
 #: The executor of a commit may be dead. After this time, all sidecars know the commit anyway.
@@ -38,6 +38,9 @@ class CommitBarrier:
         #: The commits without an outcome, oldest first.
         self._commits: Dict[bytes, _Commit] = OrderedDict()
         self._held: List[Held] = []
+        #: Stands for the commits that have answered before this scheduler's start.
+        self._earlier = [new_scheduler_token()]
+        self._earlier_until = clock() + KEPT_S
 
     @property
     def is_open(self) -> bool:
@@ -78,6 +81,8 @@ class CommitBarrier:
 
     def expire(self) -> None:
         """Forget the commits whose outcome will not come."""
+        if self._clock() >= self._earlier_until:
+            self._earlier = []
         since = self._clock() - _UNTOLD_S
         while self._commits and next(iter(self._commits.values())).announced_at <= since:
             del self._commits[next(iter(self._commits))]
@@ -85,7 +90,7 @@ class CommitBarrier:
     def tokens_for_start(self) -> List[str]:
         """Give the session tokens for a new try, and the markers of the commits without an outcome."""
         markers = [commit.marker for commit in self._commits.values() if commit.written]
-        return self._session.tokens() + markers
+        return self._session.tokens() + markers + self._earlier
 
     def tokens_after(self, names: Sequence[bytes]) -> List[str]:
         """Give the session tokens for a request that must follow these commits."""

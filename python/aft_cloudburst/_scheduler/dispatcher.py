@@ -7,16 +7,20 @@ import os
 import select
 import threading
 import time
-from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Sequence, Set
+from typing import Callable, Collection, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set
 
 import zmq
 
 from .._protocol import control
 from .._protocol.call_context import CallContext
+from .._protocol.future_keys import may_be_plain
+from .._protocol.pushers import CLIENT_IDLE_S, Pushers
+from .._protocol.roll_call import Sighting
 from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import digest_of
+from .._upstream.ports import endpoints_of
 from .claims import ClaimSender
-from .probes import HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS, Probes
+from .probes import Probes
 from .put_relay import Relay
 from .roster import Roster
 from .rules import Question, Rules
@@ -50,6 +54,20 @@ class Wakeup:
         os.read(self.fd, 4096)
 
 
+class MainLoopHooks(NamedTuple):
+    """What the dispatcher's thread leaves to Cloudburst's main loop."""
+
+    wake: Callable[[], None]
+    #: Gets the request for the retry of a call from before this scheduler's start.
+    adopt: Callable[[bytes, CallContext, bytes], None]
+    #: Gets the key and the value of a future that an executor could not write.
+    write_future: Callable[[str, bytes], None]
+    #: Gets the executors whose connections may be broken.
+    disconnect: Callable[[Collection[str]], None]
+    #: Names the executors that Cloudburst's policy can choose.
+    known_executors: Callable[[], Collection[str]]
+
+
 class Dispatcher:
     """Has a thread of its own. No send waits, so neither it nor the main loop stalls for an executor."""
 
@@ -59,31 +77,26 @@ class Dispatcher:
         ip: str,
         rules: Rules,
         deadline_s: float,
-        wake_main_loop: Callable[[], None],
-        adopt: Callable[[bytes, CallContext, bytes], None],
+        hooks: MainLoopHooks,
         probes: Probes,
-        known_executors: Callable[[], Collection[str]] = set,
     ) -> None:
         self._rules = rules
         self._probes = probes
-        self._known_executors = known_executors
-        self._wake_main_loop = wake_main_loop
-        #: Gets the request for the retry of a call from before this scheduler's start.
-        self._adopt = adopt
-        context: Any = zmq.Context.instance()
-        self._socket = context.socket(zmq.ROUTER)
+        self._hooks = hooks
+        self._socket = control.shared_context().socket(zmq.ROUTER)
         # A message to an executor that has ended must fail.
         self._socket.router_mandatory = 1
-        self._socket.heartbeat_ivl = HEARTBEAT_MS
-        self._socket.heartbeat_timeout = HEARTBEAT_TIMEOUT_MS
+        self._socket.heartbeat_ivl = control.HEARTBEAT_MS
+        self._socket.heartbeat_timeout = control.HEARTBEAT_TIMEOUT_MS
         self._socket.bind(address)
         self._wakeup = Wakeup()
         self._check_at = 0.0
         #: Guards the rules, and all fields below.
         self._lock = threading.Lock()
-        self._pushers = control.Pushers()
+        self._pushers = Pushers()
+        self._to_clients = Pushers(CLIENT_IDLE_S, deadline_s)
         self._claims = ClaimSender(ip, rules.admission.reservations)
-        self._relay = Relay(self._socket, rules.membership, deadline_s)
+        self._relay = Relay(self._socket, rules.membership)
         self._roster = Roster(rules)
         self._handlers = self._make_handlers()
 
@@ -98,11 +111,19 @@ class Dispatcher:
             yield self._rules
             outbox, self._rules.outbox = self._rules.outbox, []
             for endpoint, message in outbox:
-                try:
-                    self._pushers.get(endpoint).send(message, zmq.DONTWAIT)
-                except zmq.ZMQError as error:
-                    _log.error("cannot send to %r: %s", endpoint, error)
+                _push(self._pushers, endpoint, message)
             self._claims.send_changes()
+
+    def respond(self, address: str, response: bytes) -> None:
+        """Send a direct response."""
+        with self._lock:
+            _push(self._to_clients, address, response)
+
+    def put_eventually(self, key: str, value: bytes) -> None:
+        """Give a future its value through the sidecar of any executor, unless it has one."""
+        with self._lock:
+            self._relay.add(key, value, is_awaited=False, kind=control.PUT_IF_MISSING)
+        self._wakeup.set()
 
     def put(self, key: str, value: bytes) -> int:
         """Commit a value through the sidecar of any executor, and return the timestamp."""
@@ -143,7 +164,7 @@ class Dispatcher:
             except Exception:
                 _log.exception("cannot handle a message on the port %d", control.PORT)
             if self._rules.failures or (admission.waiting_calls and admission.version != version):
-                self._wake_main_loop()
+                self._hooks.wake()
 
     def _timeout_s(self) -> float:
         if self._relay.has_jobs():
@@ -166,9 +187,12 @@ class Dispatcher:
                 rules.check(self._may_be_connected, self._probes.is_reachable)
                 self._probes.keep_only(rules.membership.unreported.locations())
                 self._claims.repeat()
+                self._pushers.close_idle()
+                self._to_clients.close_idle()
             if self._relay.has_jobs():
                 self._relay.send_due()
             rules.start_due()
+            self._send_roll_calls()
             while rules.sessions:
                 question, tokens = rules.sessions.pop()
                 control.send(self._socket, question.socket, control.NOTED, question.name, _frame(tokens))
@@ -177,6 +201,17 @@ class Dispatcher:
                 socket = rules.membership.socket_of(location)
                 if socket is not None:
                     control.send(self._socket, socket, control.RECALL, control.pack(recall))
+
+    def _send_roll_calls(self) -> None:
+        rescue = self._rules.rescue
+        questions, rescue.roll_calls.questions = rescue.roll_calls.questions, []
+        for socket, name, question in questions:
+            control.send(self._socket, socket, control.ROLL_CALL, name, control.pack(question))
+        if rescue.unreached:
+            unreached, rescue.unreached = rescue.unreached, set()
+            for location in unreached:
+                self._pushers.disconnect(endpoints_of(location))
+            self._hooks.disconnect(unreached)
 
     def _may_be_connected(self, socket: bytes) -> bool:
         # The last messages of a process must be handled before its death is.
@@ -194,23 +229,24 @@ class Dispatcher:
             ),
             control.CLAIMS: self._on_claims,
             control.COMMITTED: self._on_outcome,
-            control.COMMITTING: lambda sender, name, intent: rules.decide(
-                name, control.Intent(*unpack(intent)), sender
+            control.COMMITTING: lambda _, name, intent: rules.decide(
+                name, control.Intent(*unpack(intent))
             ),
             control.DRAIN: self._on_drain,
             control.ENDED: lambda _, name: rules.end_try(name.decode()),
             control.MERGING: self._on_merge,
             control.NOT_STORED: lambda _, *frames: relay.answered(control.NOT_STORED, *frames),
-            control.PUT: lambda _, *frames: relay.add_for_executor(control.PUT, *frames),
-            control.PUT_IF_MISSING: lambda _, *frames: relay.add_for_executor(
-                control.PUT_IF_MISSING, *frames
-            ),
+            control.PUT: lambda _, *frames: self._on_answer(control.PUT, *frames),
+            control.PUT_IF_MISSING: lambda _, *frames: self._on_answer(control.PUT_IF_MISSING, *frames),
             control.REFUSED: lambda _, *frames: relay.answered(control.REFUSED, *frames),
             control.REPORT: self._on_report,
             control.RETRY_DAG: lambda _, *frames: self._on_retry(control.RETRY_DAG, *frames),
             control.RETRY_FUNCTION: lambda _, *frames: self._on_retry(control.RETRY_FUNCTION, *frames),
             control.RETURNED: lambda _, name: rules.take_back(name.decode()),
             control.RUNS: self._on_run,
+            control.SIGHTINGS: lambda _, name, sightings: rules.rescue.roll_calls.note_answer(
+                name, [Sighting(*one) for one in unpack(sightings)]
+            ),
             control.STORED: lambda _, *frames: relay.answered(control.STORED, *frames),
             control.SUSPENDED: lambda _, name, keys: rules.suspend(name.decode(), unpack(keys)),
             control.TAKEN: lambda sender, name: relay.taken(name, sender, self._session_frame),
@@ -235,7 +271,7 @@ class Dispatcher:
 
     def _executors_frame(self) -> bytes:
         states = self._roster.states(
-            lambda socket: control.is_connected(self._socket, socket), self._known_executors()
+            lambda socket: control.is_connected(self._socket, socket), self._hooks.known_executors()
         )
         return control.pack(states)
 
@@ -266,7 +302,19 @@ class Dispatcher:
         report = control.Report(*control.unpack(frame))
         self._claims.meet(report.schedulers)
         self._roster.note_report(report)
-        self._rules.note_report(report, sender)
+        if self._rules.note_report(report, sender):
+            control.send(self._socket, sender, control.DISMISSED)
+
+    def _on_answer(self, kind: bytes, try_name: bytes, key: bytes, value: bytes) -> None:
+        """Take the answer of a try whose executor has no sidecar, or whose sidecar has no store."""
+        if self._rules.tries.is_abandoned(try_name.decode()):
+            return
+        # Nothing else writes such a key, so the answer need not wait for a sidecar.
+        if may_be_plain(key.decode()):
+            self._hooks.write_future(key.decode(), value)
+        else:
+            self._relay.add(key.decode(), value, is_awaited=False, kind=kind)
+        self._rules.end_try(try_name.decode())
 
     def _on_retry(self, kind: bytes, encoded: bytes, call: bytes) -> None:
         asked = CallContext.decode(encoded.decode())
@@ -274,7 +322,14 @@ class Dispatcher:
             raise ValueError("start all executors and schedulers with the same release")
         unknown = self._rules.hand_back(asked)
         if unknown is not None:
-            self._adopt(kind, unknown, call)
+            self._hooks.adopt(kind, unknown, call)
+
+
+def _push(pushers: Pushers, endpoint: str, message: bytes) -> None:
+    try:
+        pushers.get(endpoint).send(message, zmq.DONTWAIT)
+    except zmq.ZMQError as error:
+        _log.error("cannot send to %r: %s", endpoint, error)
 
 
 def _frame(tokens: Sequence[str]) -> bytes:

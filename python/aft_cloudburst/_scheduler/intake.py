@@ -84,8 +84,6 @@ class Intake:
             call.is_id_used = True
             self._placer.accept(call)
             return None
-        if context.ids.fingerprint and self._has_too_many_duplicates(context):
-            return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR)
         # A direct response names its call by the id. An output key may serve many calls.
         return self._placer.enter(call) or self._accepted(
             call_id if call.response_address else call.output_key
@@ -150,10 +148,6 @@ class Intake:
 
     def _accepted(self, response_id: str) -> Any:
         return self._messages.GenericResponse(success=True, response_id=response_id)
-
-    def _has_too_many_duplicates(self, context: CallContext) -> bool:
-        with self._dispatcher.rules() as rules:
-            return rules.admission.duplicates.is_full(context.ids.transaction_id)
 
     def _first_context(self, request: Any, context: CallContext) -> CallContext:
         if request.consistency != self._messages.NORMAL:

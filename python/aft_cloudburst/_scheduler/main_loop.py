@@ -9,11 +9,11 @@ import logging
 import math
 import threading
 import time
-import types
 from typing import Any, Callable, Collection, List, Optional, Tuple
 
 import zmq
 
+from .._upstream.patches import zmq_with
 from .dispatcher import Wakeup
 
 _log = logging.getLogger("aft_cloudburst")
@@ -42,7 +42,7 @@ class DeferredJobs:
             try:
                 job()
             except Exception:
-                _log.exception("a call that has waited for its DAG gets no answer")
+                _log.exception("the scheduler's background work has failed")
         return self._jobs[0][0] if self._jobs else math.inf
 
 
@@ -91,6 +91,4 @@ def zmq_for_main_loop(
     call_ports: Collection[int],
 ) -> Any:
     """Give the module ``zmq`` with another poller. ``work`` returns when it is due again."""
-    members = {name: member for name, member in vars(zmq).items() if not name.startswith("_")}
-    members["Poller"] = lambda: _Poller(wakeup, work, takes_calls, call_ports)
-    return types.SimpleNamespace(**members)
+    return zmq_with(lambda: _Poller(wakeup, work, takes_calls, call_ports))

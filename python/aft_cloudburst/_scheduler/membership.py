@@ -1,33 +1,19 @@
 """The scheduler's failure detector: one record for each executor, from which all else is derived.
 
 Silence is no death: a function in C can keep all threads of Python from running. But ZeroMQ's own thread
-still answers heartbeats then. So only a closed connection or a new one counts.
+still answers heartbeats then. So only a closed connection, the committer's word or a new process counts.
 """
 
 import collections
-from typing import Callable, Collection, Counter, Dict, FrozenSet, List, Optional, Set
+from typing import Callable, Collection, Counter, Deque, Dict, FrozenSet, List, Optional, Set
 
+from .._protocol.control import Report
+from .process import OBSTACLE_AGE_S, Process
 from .unreported import Unreported
 
 #: An executor reports more than once in a second. After this time without a sidecar, it is silent.
 SILENT_S = 3.0
-#: The connection of an executor is tested when a report is overdue.
-_OVERDUE_S = 1.0
-
-
-class _Executor:
-    def __init__(self, now: float) -> None:
-        #: The socket of its reports, which a restart changes. ``None`` before the first one.
-        self.socket: Optional[bytes] = None
-        self.reported_at = now
-        #: When it has last reported a sidecar, and since when it has none.
-        self.present_at = now
-        self.away_since: Optional[float] = None
-        self.is_dead = False
-        #: Whether an operator is about to stop this process.
-        self.is_draining = False
-        #: How many of its processes have ended.
-        self.incarnation = 0
+_CAUSES_MAX = 100
 
 
 class Membership:
@@ -35,57 +21,84 @@ class Membership:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._executors: Dict[str, _Executor] = {}
+        #: The latest process at each location.
+        self._executors: Dict[str, Process] = {}
+        #: By their incarnations: these, and the earlier ones whose committers are still connected.
+        self._processes: Dict[str, Process] = {}
+        #: How many processes have died at each location.
+        self._deaths: Counter[str] = collections.Counter()
+        #: The `Process.activity` at each of the latest deaths.
+        self.causes: Deque[str] = collections.deque(maxlen=_CAUSES_MAX)
+        self._forgotten: Deque[str] = collections.deque()
         self.unreported = Unreported(clock)
-        #: The executors without a sidecar, among them the dead and the draining ones, and since when.
+        #: The executors that cannot serve calls, such as the dead and the draining ones, and since when.
         self.away: Dict[str, float] = {}
         self.dead: FrozenSet[str] = frozenset()
         #: The executors that have reported no sidecar for `SILENT_S`, and when they last did.
         self.silent: Dict[str, float] = {}
+        #: The executors that one function occupies, and those with a long queue.
+        self.slow: FrozenSet[str] = frozenset()
+        self.with_queues: FrozenSet[str] = frozenset()
 
     def expect(self, location: str) -> None:
         """In any thread: take note of an executor that Cloudburst knows."""
-        if self.socket_of(location) is None:
+        if location not in self._executors:
             self.unreported.add(location)
 
     def awaits_report(self, locations: Collection[str]) -> bool:
         """Whether the first report of one of these executors may still come."""
-        return any(
-            self.socket_of(one) is None and self.unreported.is_undecided(one) for one in locations
-        )
+        return any(one not in self._executors and self.unreported.is_undecided(one) for one in locations)
 
-    def note_report(self, location: str, socket: bytes, has_sidecar: bool) -> bool:
-        """Take note of a report. Returns whether the executor has restarted without a known death."""
-        now = self._clock()
-        executor = self._executors.setdefault(location, _Executor(now))
-        has_restarted = executor.socket not in (None, socket) and not executor.is_dead
-        executor.incarnation += has_restarted
-        executor.is_draining = executor.is_draining and executor.socket == socket
-        executor.socket = socket
-        executor.reported_at = now
-        executor.is_dead = False
-        self.unreported.remove(location)
-        if has_sidecar:
-            executor.present_at = now
-            executor.away_since = None
-        elif executor.away_since is None:
-            executor.away_since = now
-        if not has_sidecar or location in self.away or location in self.silent:
+    def note_report(self, report: Report, socket: bytes) -> List[Process]:
+        """Take note of a report. Returns the processes that it shows to have died."""
+        process = self._processes.get(report.incarnation)
+        # The committer of an earlier process must not displace the executor's successor.
+        if process is None and report.is_committer:
+            return []
+        died = []
+        if process is None:
+            earlier = self._executors.get(report.location)
+            if earlier is not None:
+                earlier.has_ended = True
+                died += self._note_death(earlier)
+            process = self._add(report)
+        process.note_report(report, socket, self._clock())
+        if process.has_ended:
+            died += self._note_death(process)
+        elif not report.is_committer:
+            process.is_dead = False
+        # `find_deaths` brings all else up to date in a moment.
+        is_unwell = process.away_since is not None or process.obstacle or process.is_slow(self._clock())
+        if died or is_unwell or any(report.location in some for some in (self.away, self.slow)):
             self._derive()
-        return has_restarted
+        return died
+
+    def _add(self, report: Report) -> Process:
+        process = Process(report, self._clock())
+        self._processes[report.incarnation] = self._executors[report.location] = process
+        self.unreported.remove(report.location)
+        return process
+
+    def _note_death(self, process: Process) -> List[Process]:
+        if process.is_dead:
+            return []
+        process.is_dead = True
+        self._deaths[process.location] += 1
+        self.causes.append(process.activity)
+        return [process]
 
     def note_away(self, location: str) -> None:
         """Take note that an executor has just lost its sidecar."""
-        executor = self._executors.setdefault(location, _Executor(self._clock()))
-        if executor.away_since is None:
-            executor.away_since = self._clock()
+        process = self._executors.get(location)
+        if process is not None and process.away_since is None:
+            process.away_since = self._clock()
             self._derive()
 
     def drain(self, ip: str) -> None:
         """Treat the executors of a node as away, until new processes take their places."""
-        for location, executor in self._executors.items():
+        for location, process in self._executors.items():
             if location.rpartition(":")[0] == ip:
-                executor.is_draining = True
+                process.is_draining = True
         self._derive()
 
     def draining(self) -> List[str]:
@@ -96,51 +109,98 @@ class Membership:
         self, is_connected: Callable[[bytes], bool], is_reachable: Callable[[str], bool]
     ) -> Set[str]:
         """Name the executors that have died since the last call of this method."""
+        self._forget_now()
         # `expect` may have run concurrently with the first report.
-        for location in filter(self.socket_of, self.unreported.locations()):
+        for location in self._executors.keys() & self.unreported.locations():
             self.unreported.remove(location)
         self.unreported.check(is_reachable)
         died = self.unreported.dead().keys() - self.dead
-        overdue_before = self._clock() - _OVERDUE_S
-        for location, executor in self._executors.items():
-            if executor.is_dead or executor.socket is None or executor.reported_at >= overdue_before:
-                continue
-            if not is_connected(executor.socket):
-                died.add(location)
-                executor.is_dead = True
-                executor.incarnation += 1
-                if executor.away_since is None:
-                    executor.away_since = executor.reported_at
+        for process in list(self._processes.values()):
+            process.check_connections(is_connected, self._clock())
+            if process.socket is None:
+                died.update(one.location for one in self._note_death(process))
+            is_replaced = self._executors.get(process.location) is not process
+            # An exiting executor may send one more report, which must not pass for that of a new one.
+            if is_replaced and process.is_gone and process.socket is None:
+                del self._processes[process.incarnation]
         self._derive()
         return died
 
-    def socket_of(self, location: str) -> Optional[bytes]:
-        """Give the socket of an executor's reports. ``None`` if it has never reached this scheduler."""
-        executor = self._executors.get(location)
-        return executor.socket if executor else None
+    def dead_for(self, seconds: float) -> List[str]:
+        """List the executors of which nothing has been heard for this long."""
+        since = self._clock() - seconds
+        executors = list(self._executors.items())
+        dead = [name for name, one in executors if one.is_gone and one.reported_at < since]
+        return dead + [name for name, died_at in self.unreported.dead().items() if died_at < since]
 
-    def present(self) -> List[str]:
+    def forget(self, location: str) -> None:
+        """In any thread: drop the record of a dead executor that Cloudburst no longer knows."""
+        self._forgotten.append(location)
+
+    def _forget_now(self) -> None:
+        while self._forgotten:
+            location = self._forgotten.popleft()
+            self.unreported.remove(location)
+            process = self._executors.get(location)
+            if process is not None and process.is_gone:
+                del self._executors[location], self._deaths[location]
+
+    def process_at(self, location: str) -> Optional[Process]:
+        """Give the latest process of an executor. ``None`` if it has never reached this scheduler."""
+        return self._executors.get(location)
+
+    def process_named(self, incarnation: str) -> Optional[Process]:
+        """Give a process that may have been replaced already."""
+        return self._processes.get(incarnation)
+
+    def socket_of(self, location: str) -> Optional[bytes]:
+        """Give the socket of an executor's reports, if it has one."""
+        process = self._executors.get(location)
+        return process.socket if process else None
+
+    def with_sidecars(self) -> List[Process]:
         """List the executors that have just reported a sidecar, latest first."""
         since = self._clock() - SILENT_S
-        reports = [
-            (executor.present_at, location)
-            for location, executor in list(self._executors.items())
-            if executor.away_since is None and executor.present_at >= since and not executor.is_draining
+        found = [
+            one
+            for one in list(self._executors.values())
+            if one.away_since is None
+            and one.present_at >= since
+            and not (one.is_draining or one.is_dead)
         ]
-        return [location for _, location in sorted(reports, reverse=True)]
+        return sorted(found, key=lambda one: one.present_at, reverse=True)
+
+    def ready(self) -> List[str]:
+        """List the executors that can serve calls."""
+        return [one.location for one in self.with_sidecars() if not one.obstacle]
+
+    def present(self) -> List[str]:
+        """List the ready executors, or else those that will be ready when their store is."""
+        return self.ready() or [one.location for one in self.with_sidecars()]
 
     def count_deaths(self) -> Counter[str]:
         """Say how often each executor has died. It may have started again."""
-        executors = list(self._executors.items())
-        return collections.Counter({location: one.incarnation for location, one in executors})
+        return collections.Counter(dict(self._deaths))
 
     def _derive(self) -> None:
         """Replace the summaries, which each placement reads."""
-        since = self._clock() - SILENT_S
+        now = self._clock()
         executors = self._executors.items()
         unreachable = self.unreported.dead()
+        dead = {name: one.away_since or one.reported_at for name, one in executors if one.is_dead}
         away = {name: one.away_since for name, one in executors if one.away_since is not None}
+        hindered = {
+            name: one.obstacle_since - OBSTACLE_AGE_S for name, one in executors if one.obstacle_since
+        }
+        # If no executor is ready, the store is the cause, and moving calls or functions would not help.
+        if hindered and not self.ready():
+            hindered = {}
         # A draining executor will not come back soon, so its functions move without a delay.
-        self.away = {**unreachable, **away, **dict.fromkeys(self.draining(), float("-inf"))}
-        self.dead = frozenset(name for name, one in executors if one.is_dead).union(unreachable)
-        self.silent = {name: one.present_at for name, one in executors if one.present_at <= since}
+        draining = dict.fromkeys(self.draining(), float("-inf"))
+        self.away = {**unreachable, **hindered, **away, **dead, **draining}
+        self.dead = frozenset(dead).union(unreachable)
+        self.silent = {
+            name: one.present_at for name, one in executors if one.present_at <= now - SILENT_S
+        }
+        self.slow = frozenset(name for name, one in executors if one.is_slow(now))
+        self.with_queues = frozenset(name for name, one in executors if one.has_queue())

@@ -3,14 +3,13 @@
 import logging
 import math
 import time
-from importlib import import_module
 from typing import Any, Collection, NamedTuple, Optional, Sequence
 
 from .._protocol import wire
 from .._protocol.call_context import CallContext
-from .._upstream.anna_failover import SchedulersAnna, Unanswered
 from .._upstream.variants import Cloudburst, error_tuple
 from .dispatcher import Dispatcher
+from .future_writer import FutureWriter
 from .rules import Rules
 
 #: The main loop serves its sockets after this many placements or errors.
@@ -33,13 +32,13 @@ class Placer:
     """Only Cloudburst's main loop uses this object."""
 
     def __init__(
-        self, cloudburst: Cloudburst, dispatcher: Dispatcher, rules: Rules, anna: SchedulersAnna
+        self, cloudburst: Cloudburst, dispatcher: Dispatcher, rules: Rules, futures: FutureWriter
     ) -> None:
         self._cloudburst = cloudburst
         self._dispatcher = dispatcher
         #: Without the dispatcher's lock, only single values may be read here.
         self._rules = rules
-        self._anna = anna
+        self._futures = futures
         self._duplicates_at = 0.0
         self._full_logged_at = -math.inf
 
@@ -103,23 +102,15 @@ class Placer:
         _log.error("%s has failed, and the caller gets an error: %s", label, why)
         error = error_tuple(self._cloudburst, context, why)
         if call.response_address:
-            with self._dispatcher.rules() as rules:
-                rules.outbox.append(
-                    (call.response_address, error + wire.Note(text=call_id).SerializeToString())
-                )
-            return
-        try:
-            # No executor may be left. And with the lowest timestamp, the error replaces no result.
-            self._anna.put(
-                call.output_key or call_id, import_module("anna.lattices").LWWPairLattice(0, error)
-            )
-        except Unanswered as silence:
-            _log.error("%s cannot write its error: %s", label, silence)
+            note = wire.Note(text=call_id).SerializeToString()
+            self._dispatcher.respond(call.response_address, error + note)
+        else:
+            self._futures.write(call.output_key or call_id, error)
 
     def _take_next(self) -> Optional[_Due]:
         with self._dispatcher.rules() as rules:
             call = rules.admission.take_next()
-            return None if call is None else _Due(call, rules.admission.avoided_by(call))
+            return None if call is None else _Due(call, rules.avoided_by(call))
 
     def _place(self, due: _Due, may_refuse: bool) -> Any:
         """Start a try. The lock is free while Cloudburst chooses executors, since a pin takes long."""

@@ -4,8 +4,7 @@ from typing import Any, Callable, Collection, Dict
 
 import zmq
 
-#: A dead machine closes no connection. So ZeroMQ closes it if heartbeats get no answer for this long.
-HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS = 1000, 5000
+from .._protocol import control
 
 
 class Probes:
@@ -27,12 +26,11 @@ class Probes:
             self._sockets.pop(location).close()
 
     def _connect(self, location: str) -> Any:
-        context: Any = zmq.Context.instance()
-        socket = context.socket(zmq.PUSH)
+        socket = control.shared_context().socket(zmq.PUSH)
         socket.linger = 0
         # With this option, the socket is writable only while it has a connection.
         socket.immediate = 1
-        socket.heartbeat_ivl = HEARTBEAT_MS
-        socket.heartbeat_timeout = HEARTBEAT_TIMEOUT_MS
+        socket.heartbeat_ivl = control.HEARTBEAT_MS
+        socket.heartbeat_timeout = control.HEARTBEAT_TIMEOUT_MS
         socket.connect(self._endpoint_of(location))
         return socket

@@ -4,21 +4,24 @@ An executor may have ended or stalled since its last report. So the executors ge
 only the first one that answers gets the value. A stalled one could write it again much later.
 """
 
+import itertools
 import logging
 import threading
 import time
 import uuid
-from typing import Any, Callable, Dict, Optional
+from collections import OrderedDict
+from typing import Any, Callable, Optional
 
 from .._protocol import control
 from .._protocol.backoff import OUTCOME_S
 from .._protocol.errors import Refused
 from .membership import Membership
 
-#: How long a value waits for a sidecar: if the scheduler's main loop waits, too, and if it does not.
-_AWAITED_S, _UNAWAITED_S = 10.0, 60.0
+#: How long a value waits for a sidecar if the scheduler's main loop waits, too.
+_AWAITED_S = 10.0
 _PAUSE_S = 0.1
-_JOBS_MAX = 10_000
+#: Of the answers of calls, only this many are on their way at a time.
+_ANSWERS_AT_ONCE = 64
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -50,33 +53,28 @@ class Job:
 class Relay:
     """The values that are on their way."""
 
-    def __init__(self, socket: Any, membership: Membership, deadline_s: float) -> None:
-        self._unawaited_s = max(_UNAWAITED_S, deadline_s)
+    def __init__(self, socket: Any, membership: Membership) -> None:
         self._socket = socket
         self._membership = membership
-        self._jobs: Dict[bytes, Job] = {}
+        #: The values of ``put_object`` come first.
+        self._jobs: "OrderedDict[bytes, Job]" = OrderedDict()
 
     def has_jobs(self) -> bool:
         """Whether `send_due` has something to do later."""
         return bool(self._jobs)
 
     def add(self, key: str, value: bytes, is_awaited: bool, kind: bytes = control.PUT) -> Job:
-        """Add a value."""
+        """Add a value. One that nobody waits for is a call's only answer, so it is never given up."""
         name = uuid.uuid4().bytes
-        job = Job(key, value, _AWAITED_S if is_awaited else self._unawaited_s, kind)
-        self._jobs[name] = job
-        if len(self._jobs) > _JOBS_MAX:
-            self._end(name)
+        job = self._jobs[name] = Job(key, value, _AWAITED_S if is_awaited else float("inf"), kind)
+        self._jobs.move_to_end(name, last=not is_awaited)
         return job
-
-    def add_for_executor(self, kind: bytes, _name: bytes, key: bytes, value: bytes) -> None:
-        """Add the value of an executor that has no sidecar."""
-        self.add(key.decode(), value, is_awaited=False, kind=kind)
 
     def send_due(self) -> None:
         """Offer the values that no executor works on."""
         now = time.monotonic()
-        for name, job in [(name, job) for name, job in self._jobs.items() if job.due <= now]:
+        first = itertools.islice(self._jobs.items(), _ANSWERS_AT_ONCE)
+        for name, job in [(name, job) for name, job in first if job.due <= now]:
             job.due = now + _PAUSE_S
             if now >= job.until:
                 self._end(name)
@@ -120,6 +118,9 @@ class Relay:
         job.due, job.why = time.monotonic() + _PAUSE_S, text.decode()
         if kind != control.NOT_STORED:
             self._end(name)
+        elif job.until == float("inf"):
+            # The store may refuse only this key, which must not hold up the other answers.
+            self._jobs.move_to_end(name)
 
     def _end(self, name: bytes) -> None:
         job = self._jobs.pop(name)

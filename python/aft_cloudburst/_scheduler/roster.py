@@ -22,7 +22,7 @@ class Roster:
 
     def note_report(self, report: control.Report) -> None:
         """Warn of a store without isolation levels. Only executors are sure to have a sidecar to ask."""
-        if report.has_sidecar and not self._knows_store:
+        if report.has_sidecar and not (report.is_committer or self._knows_store):
             self._knows_store = True
             if not report.has_isolation:
                 sys.stderr.write(_NO_ISOLATION)
@@ -41,7 +41,7 @@ class Roster:
             location: control.DRAINING if location in busy else control.DRAINED
             for location in membership.draining()
         }
-        for location in membership.present():
+        for location in membership.ready():
             socket = membership.socket_of(location)
             # The last report may be from a process that has just been killed.
             if location in known and socket is not None and is_connected(socket):

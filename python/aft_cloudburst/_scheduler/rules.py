@@ -2,7 +2,7 @@
 
 import logging
 from collections import deque
-from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Sequence, Set, Tuple
+from typing import Any, Callable, Collection, Deque, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._protocol import control
 from .._protocol.call_context import CallContext
@@ -11,11 +11,13 @@ from .._protocol.retry_policy import RetryPolicy
 from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary
 from .admission.admission import Admission, Limits
-from .admission.call import Call, Clock
+from .admission.call import Call, CallState, Clock
 from .commit_barrier import CommitBarrier, Held
 from .membership import Membership
+from .process import Process
 from .recent_writes import RecentWrites
 from .tries import Message, Tries, Try
+from .whereabouts.rescue import Endings, Rescue
 
 #: A try counts as ended after this time if its sink does not know this scheduler.
 _UNTOLD_END_S = 10.0
@@ -54,16 +56,14 @@ class Rules:
         self.membership = Membership(clock)
         self.recent_writes = RecentWrites(clock)
         self.tries = Tries()
+        endings = Endings(self.end_try, self._retry, self.give_up)
+        self.rescue = Rescue(self.tries, self.membership, self.admission, clock, deadline_s, endings)
         #: Whether the store has update-atomic, by the last report of an executor.
         self.has_isolation = False
-        #: The try that runs on each executor, if its call has met a death before.
-        self._watched: Dict[str, str] = {}
         #: The tries that wait for the first report of an executor, with their schedules.
         self._held: List[Tuple[Try, Sequence[Message]]] = []
         #: The tries whose sink does not know this scheduler, each with the time of its assumed end.
         self._unreported: Deque[Tuple[float, Try]] = deque()
-        #: The tries whose last executor has died, and whose committer may still end them.
-        self._with_committer: Dict[str, Try] = {}
         #: What to send: to Cloudburst's ports, to the heartbeats of executors, and to their links.
         self.outbox: List[Message] = []
         self.recalls: List[Tuple[str, control.Recall]] = []
@@ -80,14 +80,16 @@ class Rules:
             self.membership.expect(location)
         # Before an executor's first report, its death or restart would lose the try unnoticed.
         if self.membership.awaits_report(executors):
+            placed.call.move_to(CallState.HELD)
             self._held.append((placed, schedules))
             return
-        tells_end = self.membership.socket_of(placed.sink_location) is not None
+        placed.processes = {location: self.membership.process_at(location) for location in executors}
+        tells_end = placed.processes[placed.sink_location] is not None
         if not tells_end:
             self._unreported.append((self._clock() + _UNTOLD_END_S, placed))
         self.tries.running[placed.name] = placed
         self.admission.place(placed.call, placed.name, executors, tells_end)
-        self.outbox += schedules
+        self.outbox += placed.call.addressed(placed, schedules)
         # Branches agree most easily if no commit has to be added to the versions from their start.
         if placed.context.shape.has_branches:
             held = Held(placed, self.barrier.writers_of([UNKNOWN_KEYS]), HELD_S)
@@ -96,6 +98,14 @@ class Rules:
                 return
         self._start(placed)
 
+    def avoided_by(self, call: Call) -> List[Collection[str]]:
+        """List the executors that a call should not get if it has a choice, the worst ones first."""
+        membership = self.membership
+        # A call that has moved must not land behind the next long queue.
+        with_queues = membership.with_queues if call.context.retry.moves else ()
+        groups = (membership.slow, call.avoided, *self.admission.avoided_by(call), with_queues)
+        return [some for some in groups if some]
+
     def retry_unplaced(self, call: Any) -> None:
         """Count it as a failed try that a call has found no executors."""
         self._retry(call, call.context, "no living executor can take the call")
@@ -103,25 +113,27 @@ class Rules:
     def give_up(self, call: Any, context: CallContext, why: str) -> None:
         """Let the main loop answer a call with an error."""
         # An executor that only seems dead can commit for as long as the id has no outcome.
-        may_commit = context.retry.failures and context.ids.transaction_id
+        may_commit = (context.retry.failures or context.retry.moves) and context.ids.transaction_id
+        call.move_to(CallState.FAILED)
         self.failures.append(
             Failure(call, context.with_retry(is_in_doubt=True) if may_commit else context, why)
         )
 
     def start_due(self) -> None:
-        """Start the tries and answer the questions that have waited for commits."""
+        """Start the tries and answer the questions that have waited for commits, and ask new ones."""
         for subject, names, _ in self.barrier.take_due():
             if isinstance(subject, Question):
                 self.sessions.append((subject, self.barrier.tokens_after(names)))
-            elif not subject.is_abandoned:
+            elif subject.name in self.tries.running:
                 self._start(subject)
+        self.rescue.roll_calls.advance()
 
     def ask_for_session(self, question: Question, digests: Sequence[int]) -> None:
         """Let `start_due` answer with the tokens of the commits that write these keys."""
         self.barrier.hold(Held(question, self.barrier.writers_of(digests), _AWAITED_S))
 
-    def decide(self, name: bytes, intent: control.Intent, socket: Optional[bytes] = None) -> bytes:
-        """Answer a sink that is about to end its call. ``socket`` is that of the announcement."""
+    def decide(self, name: bytes, intent: control.Intent) -> bytes:
+        """Answer a sink that is about to end its call."""
         self.barrier.announce(name, intent.written)
         if self.tries.is_abandoned(intent.try_name):
             return control.ABANDONED
@@ -137,7 +149,7 @@ class Rules:
             return b""
         placed.commit_id = intent.commit_id
         placed.response = intent.response
-        placed.committer = socket
+        placed.call.move_to(CallState.COMMITTING)
         return control.GRANTED
 
     def note_outcome(self, name: bytes, token: bytes, ended_try: str) -> bool:
@@ -160,6 +172,7 @@ class Rules:
         context = self.tries.hand_back(asked)
         if placed is None or context is None:
             return context
+        placed.call.note_progress()
         self._recall(self.admission.retry(placed.call, context), context.retry.reserved)
         return None
 
@@ -167,7 +180,7 @@ class Rules:
         """Take a recalled try, of which no function has run."""
         placed = self.tries.running.pop(try_name, None)
         if placed is not None:
-            self.admission.take_back(placed.call)
+            self.admission.take_back(placed.call, placed.call.context)
 
     def suspend(self, try_name: str, keys: Sequence[str]) -> None:
         """Take note of the references that a try waits for. Without any, it goes on."""
@@ -179,34 +192,46 @@ class Rules:
         """Take note that a function occupies an executor while it waits for another one."""
         self.admission.note_blocked(location, [placed.call for placed in self.tries.on({location})])
 
-    def note_running(self, location: str, try_name: str) -> None:
-        """Take note of the try that would be the cause if an executor died now."""
-        self._watched[location] = try_name
+    def note_running(self, location: str, activity: str) -> None:
+        """Take note of the try or the pin that would be the cause if an executor died now."""
+        process = self.membership.process_at(location)
+        if process is not None:
+            process.activity = activity
 
-    def note_report(self, report: control.Report, socket: bytes) -> None:
-        """Take an executor's sign of life."""
-        if report.has_sidecar:
+    def note_report(self, report: control.Report, socket: bytes) -> bool:
+        """Take a sign of life. Returns whether the committer of an exited executor may exit, too."""
+        if report.has_sidecar and not report.is_committer:
             self.has_isolation = report.has_isolation
-        if self.membership.note_report(report.location, socket, report.has_sidecar):
-            self._rescue_calls({report.location})
+        self._note_deaths(self.membership.note_report(report, socket))
         self._place_held()
+        if not report.has_exited:
+            return False
+        process = self.membership.process_named(report.incarnation)
+        return not any(process in one.processes.values() for one in self.tries.on({report.location}))
 
     def check(self, is_connected: Callable[[bytes], bool], is_reachable: Callable[[str], bool]) -> None:
         """Look for dead executors, and apply all time-outs."""
-        died = self.membership.find_deaths(is_connected, is_reachable)
-        for location in sorted(died):
-            _log.warning("the executor %s is dead", location)
-        if died:
-            self._rescue_calls(died)
-        self._follow_committers(is_connected)
+        for location in sorted(self.membership.find_deaths(is_connected, is_reachable)):
+            process = self.membership.process_at(location)
+            if process is None:
+                _log.warning("the executor %s is dead", location)
+            else:
+                self._note_deaths([process])
+        self.rescue.check()
         self._place_held()
         while self._unreported and self._unreported[0][0] <= self._clock():
             placed = self._unreported.popleft()[1]
             # Such a sink never tells the end of a call.
-            if self.membership.socket_of(placed.sink_location) is None:
+            if self.membership.process_at(placed.sink_location) is None:
                 self.end_try(placed.name)
         self.admission.expire()
         self.barrier.expire()
+
+    def _note_deaths(self, processes: List[Process]) -> None:
+        for process in processes:
+            fate = "has exited" if process.is_orderly else "is dead"
+            _log.warning("the executor %s %s", process.location, fate)
+        self.rescue.note_deaths(processes)
 
     def _place_held(self) -> None:
         held, self._held = self._held, []
@@ -217,6 +242,7 @@ class Rules:
         placed.started_at = self._clock()
         after = self.barrier.tokens_for_start()
         self.outbox.append((placed.endpoint, placed.call.start_message(placed, after)))
+        self.rescue.roll_calls.add(placed)
 
     def _recall(self, calls: Sequence[Call], reserved: Sequence[int]) -> None:
         by_executor: Dict[str, List[str]] = {}
@@ -226,44 +252,6 @@ class Rules:
         self.recalls += [
             (where, control.Recall(names, reserved)) for where, names in by_executor.items()
         ]
-
-    def _rescue_calls(self, died: Set[str]) -> None:
-        """End the tries of executors that have died or restarted."""
-        were_running = {self._watched.pop(location, "") for location in died}
-        for placed in self.tries.on(died):
-            # Before a call's first death, nothing tells whether it runs or stands in a queue.
-            may_have_run = not placed.context.retry.deaths or placed.name in were_running
-            placed.is_suspect = placed.is_started and may_have_run
-            placed.status.has_failed = True
-            self.outbox += placed.call.bypass(placed, died)
-            # A living sink decides about a running try itself. One that does not know this scheduler
-            # may have answered the caller long ago.
-            is_sink_known = self.membership.socket_of(placed.sink_location) is not None
-            if placed.sink_location in died and placed.committer is not None:
-                self._with_committer[placed.name] = placed
-            elif (placed.sink_location in died and is_sink_known) or not placed.is_started:
-                self._take_over(placed)
-
-    def _follow_committers(self, is_connected: Callable[[bytes], bool]) -> None:
-        """Take over a try only when its committer has gone, too. Otherwise both would answer."""
-        for name, placed in list(self._with_committer.items()):
-            if name not in self.tries.running:
-                del self._with_committer[name]
-            elif not (placed.committer and is_connected(placed.committer)):
-                del self._with_committer[name]
-                self._take_over(placed)
-
-    def _take_over(self, abandoned: Try) -> None:
-        """Run the call of a dead executor again if that is safe, or else answer it."""
-        self.tries.abandon(abandoned)
-        why = "an executor of the call has died"
-        context = abandoned.context_of_successor()
-        if context is None:
-            self.failures.append(
-                Failure(abandoned.call, abandoned.context.with_retry(is_in_doubt=True), why)
-            )
-        else:
-            self._retry(abandoned.call, context, why)
 
     def _retry(self, call: Any, failed: CallContext, why: str) -> None:
         try:

@@ -1,22 +1,27 @@
 """The scheduler: Cloudburst's own main loop, with admission control in front of its placement."""
 
+import collections
 import functools
 import random
 import time
 from argparse import Namespace
-from typing import Any
+from typing import Any, Collection, Counter
 
 from .._protocol.call_context import CallContext
 from .._protocol.control import PORT
+from .._protocol.pushers import Pushers, allow_many_files
 from .._upstream import patches
 from .._upstream.anna_failover import SchedulersAnna, refusing_without_anna
 from .._upstream.compat import SetSampler
 from .._upstream.continuations import checking_continuations
+from .._upstream.loop_tables import raise_call_counts
 from .._upstream.patches import by
+from .._upstream.ports import endpoints_of
 from .._upstream.variants import Cloudburst
 from .admission.admission import Limits
 from .calls import PlacementContext
-from .dispatcher import Dispatcher
+from .dispatcher import Dispatcher, MainLoopHooks
+from .future_writer import FutureWriter
 from .intake import Intake
 from .main_loop import DeferredJobs, zmq_for_main_loop
 from .pins.deployments import Deployments
@@ -26,9 +31,13 @@ from .placer import Placer
 from .probes import Probes
 from .rules import Rules
 
+#: A dead executor is forgotten this long after the deadline of its calls.
+_DEAD_KEPT_S = 30.0
+
 
 def serve(cloudburst: Cloudburst, store: Any, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's scheduler. Only the branch aft-support uses ``store``."""
+    allow_many_files()
     _Scheduler(cloudburst, store, conf["ip"], options).patch()
     own = conf["scheduler"]
     cloudburst.server.scheduler(conf["ip"], conf["mgmt_ip"], own["routing_address"], own["policy"])
@@ -51,17 +60,18 @@ class _Scheduler:
         self._rules = Rules(options.deadline, limits, time.monotonic, time.time, random.random())
         address = cloudburst.utils.BIND_ADDR_TEMPLATE % PORT
         probes = Probes(cloudburst.utils.get_dag_trigger_address)
-        self._dispatcher = Dispatcher(
-            address,
-            ip,
-            self._rules,
-            options.deadline,
+        hooks = MainLoopHooks(
             self._jobs.wakeup.set,
             self._adopt,
-            probes,
+            lambda key, value: self._jobs.add(lambda: futures.write(key, value)),
+            lambda locations: self._jobs.add(lambda: self._disconnect(locations)),
             self._deployments.reporters,
         )
-        self._placer = Placer(cloudburst, self._dispatcher, self._rules, self._anna)
+        self._dispatcher = Dispatcher(address, ip, self._rules, options.deadline, hooks, probes)
+        futures = FutureWriter(self._anna, self._dispatcher)
+        self._placer = Placer(cloudburst, self._dispatcher, self._rules, futures)
+        #: The main loop's own sockets, such as those for pins.
+        self._pushers = Pushers()
         #: Both exist once the main loop has made its policy, which it does before it takes a message.
         self._shared: PlacementContext
         self._intake: Intake
@@ -82,6 +92,7 @@ class _Scheduler:
                 "DefaultCloudburstSchedulerPolicy": lambda base: functools.partial(
                     self._make_policy, base
                 ),
+                "SocketCache": by(lambda *_: self._pushers),
                 "call_dag": by(self._call_dag),
                 "call_function": by(lambda socket, *_: self._intake.call_function(socket)),
                 "create_dag": lambda create: refusing_without_anna(create, messages),
@@ -103,12 +114,14 @@ class _Scheduler:
         self, base: type, pin_socket: Any, pushers: Any, _anna: Any, *given: Any, **named: Any
     ) -> Any:
         own = SpreadingPolicy if self._options.pin_everywhere else SidecarAwarePolicy
-        subclass = type(own.__name__, (own, base), {"busy_executors": self._dispatcher.busy_executors})
+        members = {"busy_executors": self._dispatcher.busy_executors, "after_update": self._tidy}
+        subclass = type(own.__name__, (own, base), members)
         policy = subclass(
             self._rules.membership, self._deployments, pin_socket, pushers, self._anna, *given, **named
         )
+        dags = patches.dags_of_main_loop()
         self._shared = PlacementContext(
-            self._cloudburst, *self._originals, policy, patches.dags_of_main_loop()
+            self._cloudburst, *self._originals, policy, dags, self._rules.rescue.cuts
         )
         self._intake = Intake(
             self._shared,
@@ -128,6 +141,21 @@ class _Scheduler:
 
     def _adopt(self, kind: bytes, context: CallContext, call: bytes) -> None:
         self._jobs.add(lambda: self._intake.adopt(kind, context, call))
+
+    def _disconnect(self, locations: Collection[str]) -> None:
+        for location in locations:
+            self._pushers.disconnect(endpoints_of(location))
+
+    def _tidy(self) -> None:
+        """Do the regular work, just before Cloudburst sends its statistics to the management server."""
+        self._pushers.close_idle()
+        self._shared.policy.forget_dead(self._options.deadline + _DEAD_KEPT_S)
+        # Cloudburst counts only the calls that have arrived, so a burst would seem to be over at once.
+        unfinished: Counter[str] = collections.Counter()
+        with self._dispatcher.rules() as rules:
+            for call, count in rules.admission.demand():
+                unfinished.update(dict.fromkeys(call.pinned_functions(), count))
+        raise_call_counts(unfinished)
 
     def _work(self) -> float:
         return min(self._jobs.run_due(), self._placer.work())

@@ -4,11 +4,12 @@ ALGORITHM.md has the argument in "Calls of Cloudburst".
 """
 
 from collections import OrderedDict
-from typing import Any, Dict, List, Mapping, Optional, Set, Tuple
+from typing import Any, Dict, List, Mapping, NamedTuple, Optional, Sequence, Set, Tuple
 
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
 from .._protocol.try_summary import MemberDigest
+from .process import Process
 
 #: An endpoint, and what is sent to it.
 Message = Tuple[str, bytes]
@@ -17,6 +18,15 @@ Message = Tuple[str, bytes]
 _ABANDONED_MAX = 100_000
 #: Most calls and ids without a commit whose members are remembered.
 _UNFINISHED_MAX = 10_000
+
+
+class Step(NamedTuple):
+    """One function of a try."""
+
+    location: str
+    #: The functions whose results it needs, and for a later source the one that starts it.
+    predecessors: Sequence[str] = ()
+    starters: Sequence[str] = ()
 
 
 class Try:
@@ -31,21 +41,22 @@ class Try:
         self.name = context.ids.try_name
         #: The executor of each function, and that of the function which commits.
         self.locations = locations
+        self.sink = last_sink
         self.sink_location = locations[last_sink]
+        #: The process to which the try was sent on each executor. ``None`` if it sends no reports here.
+        self.processes: Mapping[str, Optional[Process]] = {}
         #: The message that starts the try, without its session tokens.
         self.endpoint = ""
         self.message = b""
         #: When the try has got its session tokens.
         self.started_at = float("inf")
-        #: Whether the try may be the cause of the last death among its executors.
-        self.is_suspect = False
-        self.is_abandoned = False
+        #: From the first roll call on: the ``Search``, and when the last one was sent.
+        self.search: Any = None
+        self.asked_at = 0.0
         #: The id of the commit that the sink has announced. Empty if the sink has announced an error.
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
-        #: The socket of the process that has made the announcement, and that will answer the caller.
-        self.committer: Optional[bytes] = None
         self.status = BranchStatus()
 
     @property
@@ -60,11 +71,18 @@ class Try:
         """Whether the first function may have begun."""
         return self.started_at != float("inf")
 
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether another try can give the caller its result, whatever this one has done."""
+        context = self.context
+        has_copy = self.response is not None or context.retry.unsent_result is not None
+        # The store keeps the result of a call without an id only in its future.
+        is_kept = context.ids.transaction_id or self.call.has_future or has_copy or not self.commit_id
+        return bool(is_kept) and self.context_of_successor() is not None
+
     def context_of_successor(self) -> Optional[CallContext]:
         """Plan a try that cannot take effect beside this one. ``None`` if there is none."""
         context = self.context
-        if not self.is_started:
-            return context
         # The caller may have got an error, which says that the call has no effect.
         if self.commit_id == "":
             return None
@@ -76,10 +94,12 @@ class Try:
         if not (commit_id or self.call.has_future or context.needs_commit_permission):
             return None
         context = context.with_ids(transaction_id=commit_id or context.ids.successor_id)
-        return context.with_orphaned(self.status.merged).with_retry(
-            is_in_doubt=context.retry.is_in_doubt or bool(commit_id),
+        # A sink that lives behind a partition commits without permission, unless the successor is first.
+        sink = self.processes.get(self.sink_location)
+        may_commit = sink is None or not sink.is_gone or sink.has_timed_out
+        return context.with_retry(
+            is_in_doubt=context.retry.is_in_doubt or bool(commit_id) or may_commit,
             unsent_result=context.retry.unsent_result or self.response,
-            deaths=context.retry.deaths + int(self.is_suspect),
             doubted_future=self.call.own_future,
         )
 
@@ -100,7 +120,6 @@ class Tries:
 
     def abandon(self, placed: Try) -> None:
         """Take the call away from a try. The try may still be alive, behind a broken network."""
-        placed.is_abandoned = True
         del self.running[placed.name]
         self._abandoned[placed.name] = placed.work
         if len(self._abandoned) > _ABANDONED_MAX:

@@ -13,8 +13,8 @@ from .._protocol.errors import (
     SidecarAway,
     TemporaryError,
 )
-from .._protocol.future_keys import add_change
-from .._protocol.session_tokens import UNTOLD, for_sidecar
+from .._protocol.future_keys import add_change, may_be_plain
+from .._protocol.session_tokens import UNTOLD, for_sidecar, lag_max_ms
 from .connection import PUT, TRANSACT, CallStream, Connection, Meanwhile
 from .zeromq import ZeromqStream
 
@@ -139,6 +139,9 @@ class Sidecar:
         """Write a key in a transaction of its own that follows ``after``. Returns the response."""
         if not replaces and has_value(self.get([key], is_fresh=True)[0]):
             return wire.TransactResponse()
+        # A commit of the result may land just now. Any commit is newer than the write of a future.
+        if not replaces and may_be_plain(key):
+            return wire.TransactResponse(token=self.put_future(key, value))
         # A node with a slow clock would date the write below a commit that it has not heard of.
         request = request_after(after)
         add_change(request.steps.add().put.changes, key, value)
@@ -163,7 +166,7 @@ class Sidecar:
 
 def request_after(after: Sequence[str]) -> Any:
     """Make a request whose reads see the commits of these session tokens."""
-    request = wire.TransactRequest(after=for_sidecar(after))
+    request = wire.TransactRequest(after=for_sidecar(after), lag_max_ms=lag_max_ms(after))
     if UNTOLD in after:
         request.fresh = True
     return request

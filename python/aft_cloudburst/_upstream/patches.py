@@ -35,6 +35,8 @@ class Target(NamedTuple):
     reason: str = ""
     #: The only branch that has it in this form.
     variant: str = ""
+    #: Whether a Cloudburst without it runs, too.
+    is_optional: bool = False
 
 
 # A main loop imports the functions that it calls, so these are replaced in the module of the loop.
@@ -72,6 +74,8 @@ TABLE: Dict[str, List[Target]] = {
         ),
         Target(_EXECUTOR, "exec_dag_function", _RUN_DAG, "the functions of a DAG share one transaction"),
         Target(_EXECUTOR, "AnnaTcpClient", None, "local mode would bypass the sidecar"),
+        Target(_EXECUTOR, "zmq", None, "the loop's poller looks at the queues, and clears its tables"),
+        Target(_EXECUTOR, "SocketCache", None, "its sockets block, and never close", is_optional=True),
         Target(_EXECUTOR, "pin", None, "a pin that is sent again must run no second constructor"),
         Target(_EXECUTOR, "BATCH_SIZE_MAX", None, "the loop mixes up joins and conditions in a batch"),
         Target(_EXECUTOR, "DagSchedule", None, "such a call must end the batches when it arrives"),
@@ -113,6 +117,7 @@ TABLE: Dict[str, List[Target]] = {
         ),
         Target(_SCHEDULER, "create_dag", None, "Anna may be silent"),
         Target(_SCHEDULER, "delete_dag", None, "other schedulers would bring the DAG back"),
+        Target(_SCHEDULER, "SocketCache", None, "its sockets block, and never close", is_optional=True),
         Target(_SCHEDULER, "Continuation", None, "the loop ends at the name of an unknown DAG"),
         Target(_SCHEDULER, "AnnaTcpClient", None, "it waits for ever for a dead storage node"),
         Target(_SCHEDULER_UTILS, "get_ip_set", None, "only its result names the other schedulers"),
@@ -146,7 +151,7 @@ TABLE: Dict[str, List[Target]] = {
 #: The modules that the adapter supplies as a whole, before Cloudburst imports them.
 IPC_CLIENT = "cloudburst.shared.anna_ipc_client"
 AFT_MESSAGES = "cloudburst.shared.proto.aft_pb2"
-#: The one local variable that the adapter reads: the scheduler's loop hands it to no hook at its start.
+#: The one local variable that the adapter needs: the scheduler's loop hands it to no hook at its start.
 _DAGS = "dags"
 
 
@@ -191,19 +196,31 @@ def supply_module(name: str, **members: Any) -> None:
     vars(module).update(members)
 
 
-def dags_of_main_loop() -> Dict[str, Any]:
-    """Give the scheduler's table of DAGs. Only code that its main loop has called may ask."""
-    loop = import_module(_SCHEDULER).scheduler.__code__
+def zmq_with(make_poller: Callable[[], Any]) -> Any:
+    """Give the module ``zmq`` with another poller, for a main loop."""
+    members = {name: one for name, one in vars(import_module("zmq")).items() if not name.startswith("_")}
+    return types.SimpleNamespace(**{**members, "Poller": make_poller})
+
+
+def variables_of_main_loop(role: str) -> Mapping[str, Any]:
+    """Give the local variables of a main loop. Only code that this loop has called may ask."""
+    loop = getattr(import_module(_EXECUTOR if role == EXECUTOR else _SCHEDULER), role).__code__
     frame: Any = inspect.currentframe()
     while frame.f_code is not loop:
         frame = frame.f_back
-    dags: Dict[str, Any] = frame.f_locals[_DAGS]
+    return dict(frame.f_locals)
+
+
+def dags_of_main_loop() -> Dict[str, Any]:
+    """Give the scheduler's table of DAGs."""
+    dags: Dict[str, Any] = variables_of_main_loop(SCHEDULER)[_DAGS]
     return dags
 
 
 def _targets(role: str) -> List[Target]:
     variant = variant_of(role)
-    return [target for target in TABLE[role] if target.variant in ("", variant)]
+    targets = [target for target in TABLE[role] if target.variant in ("", variant)]
+    return [target for target in targets if not target.is_optional or hasattr(*_owner_of(target))]
 
 
 def _owner_of(target: Target) -> Tuple[Any, str]:

@@ -130,9 +130,26 @@ def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, pr
     process = process_of(cloudburst, dag, "a")
     cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
     wait_at_gate(tmp_path)
+    # Without the committer, nothing can say how far the call has come.
+    committer = cloudburst.committer_of(process)
+    os.kill(committer, signal.SIGSTOP)
     cloudburst.kill_executor(process)
+    os.kill(committer, signal.SIGKILL)
     assert "may have taken effect" in error_of(cloudburst.response())
     assert runs(tmp_path / "arrived") == 1
+
+
+def test_a_direct_call_runs_again_if_the_committer_says_that_it_has_not_committed(
+    cloudburst, prefix, tmp_path
+):
+    dag = cloudburst.dag("a")
+    process = process_of(cloudburst, dag, "a")
+    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
+    wait_at_gate(tmp_path)
+    cloudburst.kill_executor(process)
+    (tmp_path / "open").touch()
+    assert cloudburst.response()["process"] != process
+    assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 2)
 
 
 @in_all_setups

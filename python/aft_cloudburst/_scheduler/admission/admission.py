@@ -10,7 +10,7 @@ import itertools
 from typing import Collection, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
 from ..._protocol.call_context import CallContext
-from .call import Call, Clock
+from .call import Call, CallState, Clock
 from .duplicates import Duplicates
 from .futures import Futures
 from .key_reservations import Claims, KeyReservations
@@ -62,14 +62,20 @@ class Admission:
         self._set_waiting(call, True)
         if self.duplicates.admit(call):
             self._queue(call)
+        else:
+            call.move_to(CallState.DUPLICATE)
 
     def take_next(self) -> Optional[Call]:
         """Give a call that may be placed now."""
         self._end_pauses()
         # Retries and new calls take turns, which matters when there is only one free executor.
         if self._is_turn_of_new_call:
-            return self._take_new_call() or self._take_retry()
-        return self._take_retry() or self._take_new_call()
+            call = self._take_new_call() or self._take_retry()
+        else:
+            call = self._take_retry() or self._take_new_call()
+        if call is not None:
+            call.move_to(CallState.PLACING)
+        return call
 
     def avoided_by(self, call: Call) -> List[Collection[str]]:
         """List the executors that a call should not get if it has a choice, the worst ones first."""
@@ -78,12 +84,17 @@ class Admission:
             some for some in (set(self._blocked_at), in_turn, self._windows.full_executors(call)) if some
         ]
 
+    def demand(self) -> List[Tuple[Call, int]]:
+        """Give a call of each DAG or function that more replicas would help, and the number of calls."""
+        return self._windows.demand()
+
     def next_pause_ends(self) -> float:
         """Give the time at which `take_next` has a call without any further event."""
         return self._paused[0][0] if self._paused else float("inf")
 
     def place(self, call: Call, try_name: str, executors: Collection[str], tells_end: bool) -> None:
         """Take note of a try. ``tells_end``: its last executor is known to reach this scheduler."""
+        call.move_to(CallState.RUNNING)
         call.try_name = try_name
         call.executors = executors
         call.placed_at = self._clock()
@@ -103,8 +114,9 @@ class Admission:
         self._queue(call)
         return recalled
 
-    def take_back(self, call: Call) -> None:
-        """Put a recalled call into the backlog again."""
+    def take_back(self, call: Call, context: CallContext) -> None:
+        """Let a call that was recalled or moved wait in its old place. Its try has not failed."""
+        call.context = context.with_retry(pause_s=0.0)
         self._end_try(call)
         self._windows.leave(call)
         self._set_waiting(call, True)
@@ -112,6 +124,7 @@ class Admission:
 
     def end(self, call: Call) -> None:
         """Forget a call that has its answer."""
+        call.move_to(CallState.ENDED)
         self._end_try(call)
         self._windows.end(call)
         self.futures.end(call)
@@ -124,6 +137,8 @@ class Admission:
     def suspend(self, call: Call, keys: Sequence[str]) -> None:
         """Take note of the references that a try waits for. Without any, it goes on."""
         self.futures.suspend(call, keys)
+        if call.state is not CallState.COMMITTING:
+            call.move_to(CallState.SUSPENDED if self.futures.is_suspended(call) else CallState.RUNNING)
         if keys:
             # The call that it waits for may not have arrived yet, so it must not fill the backlog.
             self._set_waiting(call, False)
@@ -163,13 +178,18 @@ class Admission:
         retry = call.context.retry
         if _follows_conflict(call.context):
             call.context = call.context.with_retry(ticket=retry.ticket or self.reservations.new_ticket())
-            self.reservations.add(call)
+            self._join_line(call)
         elif retry.needs_window or not retry.failures:
+            call.move_to(CallState.BACKLOG)
             self._windows.add(call)
         else:
             # A call without a sidecar must not keep its keys from the others. It keeps its ticket.
             self._pause(call)
         self._give_turns()
+
+    def _join_line(self, call: Call) -> None:
+        call.move_to(CallState.IN_LINE)
+        self.reservations.add(call)
 
     def _give_turns(self) -> None:
         self.version += 1
@@ -177,6 +197,7 @@ class Admission:
             self._pause(call)
 
     def _pause(self, call: Call) -> None:
+        call.move_to(CallState.PAUSED)
         heapq.heappush(self._paused, (self._clock() + call.context.retry.pause_s, call.number, call))
         call.context = call.context.with_retry(pause_s=0.0)
 
@@ -184,9 +205,10 @@ class Admission:
         while self._paused and self._paused[0][0] <= self._clock():
             call = heapq.heappop(self._paused)[2]
             if call.context.retry.ticket and not self.reservations.has_turn(call):
-                self.reservations.add(call)
+                self._join_line(call)
                 self._give_turns()
             else:
+                call.move_to(CallState.READY)
                 self._ready[call] = None
 
     def _take_retry(self) -> Optional[Call]:
@@ -210,6 +232,8 @@ class Admission:
         self.reservations.release(call)
 
     def _end_try(self, call: Call) -> None:
+        if call.executors:
+            call.longest_try_s = max(call.longest_try_s, self._clock() - call.placed_at)
         call.executors = ()
         self._windows.follow(call)
         self.futures.end_try(call)

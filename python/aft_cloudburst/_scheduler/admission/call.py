@@ -1,6 +1,7 @@
 """A call as its scheduler keeps it, from its arrival to its answer."""
 
-from typing import Callable, Collection, Sequence
+import enum
+from typing import Callable, Collection, Dict, FrozenSet, Sequence
 
 from ..._protocol.call_context import CallContext
 
@@ -8,10 +9,66 @@ from ..._protocol.call_context import CallContext
 Clock = Callable[[], float]
 
 
+class CallState(enum.Enum):
+    """Where a call stands."""
+
+    NEW = "new"
+    #: It waits for a call with the same ``client_id``.
+    DUPLICATE = "duplicate"
+    #: It waits for room in the window of its DAG.
+    BACKLOG = "backlog"
+    #: It waits for its turn on a hot key.
+    IN_LINE = "in line"
+    #: It waits for the end of its backoff.
+    PAUSED = "paused"
+    #: It waits only for a free executor.
+    READY = "ready"
+    #: Cloudburst chooses its executors.
+    PLACING = "placing"
+    #: It waits for the first report of one of them.
+    HELD = "held"
+    #: Its functions run, or are queued at their executors.
+    RUNNING = "running"
+    #: One of its functions waits for references.
+    SUSPENDED = "suspended"
+    #: Its sink has announced the commit, or an error.
+    COMMITTING = "committing"
+    #: The scheduler is about to answer it with an error.
+    FAILED = "failed"
+    ENDED = "ended"
+
+    # Python's own hash of a member is a function in Python, and each call changes its state often.
+    __hash__ = object.__hash__
+
+
+_QUEUED = frozenset({CallState.BACKLOG, CallState.IN_LINE, CallState.PAUSED})
+#: The states in which a try of the call has executors.
+PLACED = frozenset({CallState.RUNNING, CallState.SUSPENDED, CallState.COMMITTING})
+_AFTER_TRY = _QUEUED | {CallState.FAILED, CallState.ENDED}
+#: The states that can follow each state.
+_NEXT: Dict[CallState, FrozenSet[CallState]] = {
+    CallState.NEW: _QUEUED | {CallState.DUPLICATE},
+    CallState.DUPLICATE: _QUEUED,
+    CallState.BACKLOG: frozenset({CallState.PLACING}),
+    CallState.IN_LINE: frozenset({CallState.PAUSED}),
+    CallState.PAUSED: frozenset({CallState.IN_LINE, CallState.READY}),
+    CallState.READY: frozenset({CallState.PLACING}),
+    CallState.PLACING: _AFTER_TRY | {CallState.HELD, CallState.RUNNING},
+    CallState.HELD: _QUEUED | {CallState.HELD, CallState.RUNNING, CallState.FAILED},
+    CallState.RUNNING: _AFTER_TRY | PLACED,
+    CallState.SUSPENDED: _AFTER_TRY | PLACED,
+    CallState.COMMITTING: _AFTER_TRY | PLACED,
+    CallState.FAILED: frozenset({CallState.ENDED}),
+    CallState.ENDED: frozenset(),
+}
+
+
 class Call:
-    """A subclass knows Cloudburst's request. Only the main loop may call the methods."""
+    """A subclass knows Cloudburst's request."""
 
     # A backlog has very many calls, so these stay on the class until a call needs them.
+    #: Only `move_to` changes this.
+    state = CallState.NEW
     #: The address that waits for a direct response.
     response_address = ""
     has_continuation = False
@@ -23,6 +80,13 @@ class Call:
     try_name = ""
     executors: Collection[str] = ()
     placed_at = 0.0
+    #: For how long the longest try was placed.
+    longest_try_s = 0.0
+    #: Since when the scheduler has had to take each try away, and how many of these were lost.
+    stranded_since = 0.0
+    losses = 0
+    #: The executors at which the last try was lost.
+    avoided: Collection[str] = ()
 
     def __init__(
         self, call_id: str, group: str, context: CallContext, output_key: str, size: int
@@ -37,14 +101,35 @@ class Call:
         #: The bytes of the request.
         self.size = size
 
+    def move_to(self, state: CallState) -> None:
+        """Change the state."""
+        assert state in _NEXT[self.state], f"a call cannot be {state.value} after {self.state.value}"
+        self.state = state
+
+    def note_progress(self) -> None:
+        """Take note that a try has reached its executors, and so was not stranded."""
+        if self.stranded_since:
+            self.stranded_since, self.losses, self.avoided = 0.0, 0, ()
+
     def replicas(self) -> Sequence[Collection[str]]:
-        """List the executors that could run each function."""
+        """List the executors that could run each function.
+
+        During a placement, another thread may miss some of them.
+        """
         raise NotImplementedError
+
+    def pinned_functions(self) -> Sequence[str]:
+        """List the functions for which the management server can add replicas."""
+        return ()
+
+    def possible_executors(self) -> Sequence[Collection[str]]:
+        """List the `replicas` of each function, and the executors on which it could be pinned."""
+        return self.replicas()
 
     def awaited_executors(self) -> Collection[str]:
         """Name the busy executors of which the call needs one. Any thread may call this method."""
         return ()
 
     def must_wait_for_executor(self) -> bool:
-        """Whether each executor that could take the call is busy, and takes one call at a time."""
+        """In the main loop: whether each executor that could take the call is busy with another one."""
         return False

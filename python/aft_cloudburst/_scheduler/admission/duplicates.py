@@ -11,9 +11,6 @@ from typing import Deque, Dict, List, Mapping, Optional
 from ..membership import SILENT_S
 from .call import Call, Clock
 
-#: Most duplicates that wait for one call.
-_WAITING_MAX = 1000
-
 
 class _Line:
     """The duplicates of one running call."""
@@ -34,11 +31,6 @@ class Duplicates:
         #: Both are by the transaction id.
         self._running: Dict[str, Call] = {}
         self._lines: Dict[str, _Line] = {}
-
-    def is_full(self, transaction_id: str) -> bool:
-        """Whether a further duplicate must be refused."""
-        line = self._lines.get(transaction_id)
-        return line is not None and len(line.waiting) >= _WAITING_MAX
 
     def admit(self, call: Call) -> bool:
         """Whether a call may go on now. Otherwise `end` or `take_overdue` returns it later."""

@@ -40,7 +40,7 @@ class KeyReservations:
     """`take_due` must follow each change, since only it gives turns."""
 
     def __init__(self, turn_s: float, clock: Clock, tie_breaker: float) -> None:
-        #: A hung function keeps its keys for this long.
+        #: A hung function keeps its keys for this long, unless an earlier try of its call was slow.
         self._turn_s = turn_s
         self._clock = clock
         #: A fraction that tells this scheduler's tickets from those of others.
@@ -141,7 +141,9 @@ class KeyReservations:
             if self._has_older_claim(entry):
                 self._deferred.append(entry)
             else:
-                self._ends[entry.call] = self._clock() + self._turn_s
+                # With a shorter turn, a slow call would lose to quick ones in each try.
+                turn_s = max(self._turn_s, 2 * entry.call.longest_try_s)
+                self._ends[entry.call] = self._clock() + turn_s
                 due.append(entry.call)
         return due
 

@@ -75,6 +75,8 @@ class _Window:
     def set_executors(self, call: Call, executors: Collection[str]) -> None:
         for location in self.slots[call]:
             self.load[location] -= 1
+            if not self.load[location]:
+                del self.load[location]
         for location in executors:
             self.load[location] += 1
         self.slots[call] = executors
@@ -115,6 +117,14 @@ class Windows:
         if len(window.slots) < window.share:
             return []
         return [location for location, count in window.load.items() if count >= window.share]
+
+    def demand(self) -> List[Tuple[Call, int]]:
+        """Count the calls of each window, unless they all conflict. No replica helps a hot key."""
+        return [
+            (next(iter(window.slots)), len(window.slots) + sum(map(len, window.backlog.values())))
+            for window in self._windows.values()
+            if window.slots and window.conflicts_in_row < _ALL_HOT
+        ]
 
     def follow(self, call: Call) -> None:
         """Take note that a call has got or lost its executors."""

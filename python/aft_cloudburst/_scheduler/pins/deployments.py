@@ -65,6 +65,15 @@ class Deployments:
         """In any thread: name the executors of which Cloudburst's policy has had a report."""
         return set(map(location_of, list(self._reported)))
 
+    def functions_of(self, executor: Tuple[str, int]) -> Set[str]:
+        """Name the functions in the last report of an executor."""
+        return self._reported.get(executor, set())
+
+    def forget(self, executor: Tuple[str, int]) -> None:
+        """Forget an executor that has been dead for long."""
+        self._reported.pop(executor, None)
+        self.slow_pins.forget(executor)
+
     def note_report(self, status: Any) -> None:
         """Follow the pins of an executor."""
         functions = set(status.functions)

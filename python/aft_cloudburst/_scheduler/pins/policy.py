@@ -1,9 +1,10 @@
 """Keeps Cloudburst's policy from choosing executors without a sidecar, and replaces lost pins."""
 
+import collections
 import contextlib
 import logging
 import time
-from typing import Any, Collection, Dict, Iterator, List, Optional, Sequence, Set
+from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Sequence, Set
 
 from ..membership import Membership
 from .deployments import Deployments
@@ -13,6 +14,8 @@ from .slow_pins import Executor, NoExecutor, location_of
 _PINNED_ELSEWHERE_AFTER_S = 3.0
 #: A report may be older than a pin. So a pin is lost only if reports lack it for this long.
 _UNREPORTED_S = 3.0
+#: Other schedulers may still list a forgotten executor, so this many of them are remembered.
+_FORGOTTEN_MAX = 1000
 #: Cloudburst's number for an executor without a GPU.
 _CPU = 0
 #: Cloudburst's policy, which is known only at run time, follows this class among the bases.
@@ -23,6 +26,9 @@ _log = logging.getLogger("aft_cloudburst")
 class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
     """Picks and pins on executors with a sidecar, as long as there are some."""
 
+    #: The adapter's own regular work. The scheduler sets this before the first `update`.
+    after_update: Callable[[], None]
+
     def __init__(
         self, membership: Membership, deployments: Deployments, *given: Any, **named: Any
     ) -> None:
@@ -31,8 +37,10 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         self._deployments = deployments
         deployments.pins = self.function_locations
         self._pinned_here: Set[str] = set()
-        #: For each executor, since when its reports lack each of its pins.
-        self._unreported: Dict[Executor, Dict[str, float]] = {}
+        #: For each executor: the pins that no report has confirmed, and since when reports lack them.
+        self._unreported: Dict[Executor, Dict[str, Optional[float]]] = {}
+        self._statuses: Dict[Executor, Any] = {}
+        self._forgotten: Dict[Executor, None] = collections.OrderedDict()
         #: In cluster mode, an executor with a single function is not free until its next report.
         self._taken: Set[Executor] = set()
         #: The executors that single functions had to wait for at the last look. Any thread may read it.
@@ -44,6 +52,11 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
             self.function_locations.get(name, ()) if name else self.unpinned_cpu_executors | self._taken
         )
         return [one for one in map(location_of, set(executors)) if one not in self._membership.away]
+
+    def possible_executors(self, function: Any) -> List[str]:
+        """List the replicas of a function, and the executors on which `pin_elsewhere` could pin it."""
+        free = set(self._free_for(function)) if self._may_pin_again(function) else set()
+        return [*self.replicas_of(function.name), *map(location_of, free)]
 
     def are_all_taken(self) -> bool:
         """Whether a single function must wait for an executor that will be free again."""
@@ -77,7 +90,7 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         self._pinned_here.add(function.name)
         watching = self._deployments.slow_pins.watching(self, membership, function.name, free)
         try:
-            with _without(free, membership.dead, membership.away), watching:
+            with _without(free, membership.dead, membership.away, membership.slow), watching:
                 return super().pin_function(dag_name, function, *more)
         except NoExecutor:
             return False
@@ -91,25 +104,71 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
             self._deployments.slow_pins.unpin(self, function.name)
         super().discard_dag(dag, *more)
 
+    def commit_dag(self, dag_name: str) -> None:
+        pins = list(self.pending_dags[dag_name])
+        super().commit_dag(dag_name)
+        for name, executor in pins:
+            self._note_pin(name, executor)
+
     def process_status(self, status: Any) -> None:
         executor = status.ip, status.tid
         self._taken.discard(executor)
+        self._forgotten.pop(executor, None)
         # A pin would wait for ever for an executor that dies between this status and its first report.
         if status.running:
             self._membership.expect(location_of(executor))
-        # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
-        for locations in self.function_locations.values():
-            locations[:] = dict.fromkeys(locations)
-        self._deployments.note_report(status)
-        super().process_status(status)
-        self._forget_lost_pins(executor, status.functions)
+        # An executor sends all its functions after each single call, and they rarely change.
+        if not status.functions or status != self._statuses.get(executor):
+            self._statuses[executor] = status
+            self._deployments.note_report(status)
+            super().process_status(status)
+        if executor in self._unreported:
+            self._forget_lost_pins(executor)
         # In local mode, an executor with functions is free. A restarted scheduler would not know that.
         if self.local and status.running and status.type == _CPU:
             self.unpinned_cpu_executors.add(executor)
 
+    def update(self) -> None:
+        super().update()
+        self.after_update()
+
     def update_function_locations(self, locations: Any) -> None:
         self._deployments.undo_stale_report()
-        super().update_function_locations(locations)
+        new = [
+            one
+            for one in locations
+            if (one.ip, one.tid) not in self.function_locations.get(one.name, ())
+            and (one.ip, one.tid) not in self._forgotten
+        ]
+        super().update_function_locations(new)
+        for one in new:
+            self._note_pin(one.name, (one.ip, one.tid))
+
+    def forget_dead(self, dead_s: float) -> None:
+        """Remove all traces of the executors that have been dead for this long."""
+        if not self._membership.present():
+            return
+        for location in self._membership.dead_for(dead_s):
+            ip, _, thread = location.rpartition(":")
+            executor = ip, int(thread)
+            pins = [one for one in self.function_locations.values() if executor in one]
+            # Without any executor for a function, Cloudburst would refuse its calls without a reason.
+            if all(len(one) > 1 for one in pins):
+                self._forget(executor, pins)
+                self._membership.forget(location)
+
+    def _forget(self, executor: Executor, pins: List[List[Executor]]) -> None:
+        for locations in pins:
+            locations.remove(executor)
+        for executors in (self.unpinned_cpu_executors, self.unpinned_gpu_executors, self._taken):
+            executors.discard(executor)
+        tables = [vars(self).get(name, {}) for name in ("thread_statuses", "running_counts")]
+        for table in (*tables, self._statuses, self._unreported):
+            table.pop(executor, None)
+        self._deployments.forget(executor)
+        self._forgotten[executor] = None
+        if len(self._forgotten) > _FORGOTTEN_MAX:
+            del self._forgotten[next(iter(self._forgotten))]
 
     def pin_elsewhere(self, dag: Any) -> None:
         """Give each function that has no executor with a sidecar a free executor that has one.
@@ -119,24 +178,28 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         away = self._membership.away
         for function in dag.functions:
             locations = self.function_locations.get(function.name, ())
-            # A pin of the old code would stay beside that of the next registration.
-            if (locations and not away) or function.name in self._deployments.deleted:
+            if locations and not away:
                 continue
             now = time.monotonic()
             is_stranded = all(
                 now - away.get(location_of(one), now) >= _PINNED_ELSEWHERE_AFTER_S for one in locations
             )
-            # In local mode, the pin of a batching function ends an executor that has other functions.
-            is_harmful = (function.batching and self.local) or self._deployments.slow_pins.is_fatal(
-                function.name
-            )
-            if is_stranded and not is_harmful:
+            if is_stranded and self._may_pin_again(function):
                 self._pin_again(dag.name, function)
+
+    def _may_pin_again(self, function: Any) -> bool:
+        # A pin of the old code would stay beside that of the next registration.
+        if function.name in self._deployments.deleted:
+            return False
+        # In local mode, the pin of a batching function ends an executor that has other functions.
+        is_harmful = function.batching and self.local
+        return not (is_harmful or self._deployments.slow_pins.is_fatal(function.name))
 
     def _pin_again(self, dag_name: str, function: Any) -> None:
         free = self._free_for(function)
-        # Cloudburst would wait for a dead executor for ever.
-        unfit = set(map(location_of, free)).difference(self._membership.present())
+        # The scheduler places no call while it waits for a dead executor, or for a busy one.
+        fit = set(self._membership.present()) - self._membership.slow
+        unfit = set(map(location_of, free)) - fit
         if len(unfit) == len(free):
             return
         with _without(free, unfit):
@@ -144,16 +207,26 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
                 self.commit_dag(dag_name)
                 _log.warning("pinned %s again, because it has no executor with a sidecar", function.name)
 
-    def _forget_lost_pins(self, executor: Executor, reported: Collection[str]) -> None:
+    def _note_pin(self, name: str, executor: Executor) -> None:
+        # Cloudburst lists an executor once for each pin, and after its restart removes only one entry.
+        self.function_locations[name][:] = dict.fromkeys(self.function_locations[name])
+        self._unreported.setdefault(executor, {}).setdefault(name, None)
+
+    def _forget_lost_pins(self, executor: Executor) -> None:
         """Drop the pins that an executor lost before its report. Cloudburst only compares reports."""
-        missed_at = self._unreported.setdefault(executor, {})
+        missed_at = self._unreported[executor]
+        reported = self._deployments.functions_of(executor)
         now = time.monotonic()
-        for name, locations in self.function_locations.items():
-            if name in reported or executor not in locations:
-                missed_at.pop(name, None)
-            elif now >= missed_at.setdefault(name, now) + _UNREPORTED_S:
-                locations.remove(executor)
+        for name, since in list(missed_at.items()):
+            if name in reported or executor not in self.function_locations[name]:
                 del missed_at[name]
+            elif since is None:
+                missed_at[name] = now
+            elif now >= since + _UNREPORTED_S:
+                self.function_locations[name].remove(executor)
+                del missed_at[name]
+        if not missed_at:
+            del self._unreported[executor]
 
     def _free_for(self, function: Any) -> Any:
         return self.unpinned_gpu_executors if function.gpu else self.unpinned_cpu_executors

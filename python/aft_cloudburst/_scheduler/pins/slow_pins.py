@@ -15,10 +15,12 @@ import zmq
 from ..._protocol.pin_labels import PIN, WITHDRAWN, Label, label_of, new_pin_id
 from ..membership import Membership
 
-#: A pin fails after this number of dead executors, since its function may be the cause.
+#: A pin fails when this many executors have died while they were loading its function.
 _DEATHS_MAX = 3
 #: For this long, only a registration pins such a function again. Each try blocks the scheduler.
 _BARRED_S = 300.0
+#: How long Cloudburst waits for a message about a pin, and how often the wait looks at the executor.
+_ANSWER_MS, _LOOK_MS = 10_000, 50
 _log = logging.getLogger("aft_cloudburst")
 
 #: An executor's address and thread number, as Cloudburst's policy names it.
@@ -37,11 +39,21 @@ class NoExecutor(Exception):
 class _Exchange:
     """Stands for the policy's sockets during one pin, and labels its messages."""
 
-    def __init__(self, answers: Any, pushers: Any, on_time_out: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        answers: Any,
+        pushers: Any,
+        label: Label,
+        begin_wait: Callable[[str], Callable[[], bool]],
+        on_time_out: Callable[[str], None],
+    ) -> None:
+        """``begin_wait`` takes the address of a pin, and gives a test of whether the wait is in vain."""
         self._answers = answers
         self._pushers = pushers
         self._on_time_out = on_time_out
-        self._label = Label(PIN, new_pin_id())
+        self._label = label
+        self._begin_wait = begin_wait
+        self._is_in_vain: Callable[[], bool] = bool
         self._address = ""
         self._message = b""
 
@@ -51,12 +63,13 @@ class _Exchange:
 
     def send(self, message: bytes) -> None:
         self._message = message
+        self._is_in_vain = self._begin_wait(self._address)
         self._pushers.get(self._address).send(self._label.on(message))
 
     def recv(self) -> bytes:
         try:
             while True:
-                answer: bytes = self._answers.recv()
+                answer = self._next_message()
                 # Reports only renew the wait. An executor of an earlier release sends no label.
                 if label_of(answer).kind == b"" or label_of(answer) == self._label:
                     return answer
@@ -65,6 +78,16 @@ class _Exchange:
             self._pushers.get(self._address).send(withdrawn.on(self._message))
             self._on_time_out(self._address)
             raise
+
+    def _next_message(self) -> bytes:
+        """Wait as long as Cloudburst does, unless the executor dies. No call is placed meanwhile."""
+        for _ in range(_ANSWER_MS // _LOOK_MS):
+            if self._answers.poll(_LOOK_MS):
+                message: bytes = self._answers.recv()
+                return message
+            if self._is_in_vain():
+                break
+        raise zmq.Again
 
 
 class SlowPins:
@@ -88,16 +111,25 @@ class SlowPins:
         if isinstance(policy.pusher_cache, _Exchange):
             yield
             return
-        executors, deaths_before = set(free), membership.count_deaths()
+        address_of = self._server.sched_utils.get_pin_address
+        executors = {address_of(*executor): executor for executor in free}
+        label = Label(PIN, new_pin_id())
         self._fatal_at.pop(name, None)
-        silent: Set[Executor] = set()
+
+        def begin_wait(address: str) -> Callable[[], bool]:
+            location = location_of(executors[address])
+            process = membership.process_at(location)
+
+            def is_in_vain() -> bool:
+                has_died = process.is_dead if process else location in membership.dead
+                # If no executor is left, one may be restarting, as after the deletion of a DAG.
+                return has_died and not membership.dead.issuperset(map(location_of, free))
+
+            return is_in_vain
 
         def note_time_out(address: str) -> None:
-            address_of = self._server.sched_utils.get_pin_address
-            silent.update(executor for executor in executors if address_of(*executor) == address)
-            self._silent.setdefault(name, set()).update(silent)
-            deaths = membership.count_deaths() - deaths_before
-            if sum(deaths[location_of(executor)] for executor in silent) >= _DEATHS_MAX:
+            self._silent.setdefault(name, set()).add(executors[address])
+            if list(membership.causes).count(label.activity) >= _DEATHS_MAX:
                 _log.error("%s is not pinned: %d executors died of its pin", name, _DEATHS_MAX)
                 self._fatal_at[name] = time.monotonic()
                 raise NoExecutor from None
@@ -105,11 +137,17 @@ class SlowPins:
                 raise NoExecutor from None
 
         socket, pushers = policy.pin_accept_socket, policy.pusher_cache
-        policy.pin_accept_socket = policy.pusher_cache = _Exchange(socket, pushers, note_time_out)
+        exchange = _Exchange(socket, pushers, label, begin_wait, note_time_out)
+        policy.pin_accept_socket = policy.pusher_cache = exchange
         try:
             yield
         finally:
             policy.pin_accept_socket, policy.pusher_cache = socket, pushers
+
+    def forget(self, executor: Executor) -> None:
+        """Forget an executor that has been dead for long."""
+        for executors in self._silent.values():
+            executors.discard(executor)
 
     def unpin(self, policy: Any, name: str) -> None:
         """End the executors that may still be loading a function. Cloudburst ends the others."""

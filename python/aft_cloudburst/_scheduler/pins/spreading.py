@@ -64,7 +64,7 @@ class SpreadingPolicy(SidecarAwarePolicy):
         """Pin a function on the idle executors that lack it. A busy one would block the scheduler."""
         free = self._free_for(function)
         everyone = set(map(location_of, free))
-        lacking = everyone.intersection(self._membership.present())
+        lacking = everyone.intersection(self._membership.present()) - self._membership.slow
         lacking -= self._holders(dag_name, function.name) | self._still_exiting()
         if lacking:
             lacking.difference_update(self.busy_executors())

@@ -1,0 +1,48 @@
+"""The tables that Cloudburst's main loops keep in local variables, and hand to no hook.
+
+A Cloudburst without one of these tables runs, too, and only misses what the adapter would do with it.
+"""
+
+from typing import Any, Callable, Dict, Mapping
+
+from . import patches
+
+
+class ExecutorTables:
+    """The schedules and triggers that wait in an executor. Only its main loop may make this object."""
+
+    def __init__(self) -> None:
+        variables = patches.variables_of_main_loop(patches.EXECUTOR)
+        #: For each function, its schedules by their ids.
+        self._schedules: Dict[str, Dict[str, Any]] = variables.get("queue", {})
+        self._pinned: Mapping[str, Any] = variables.get("function_cache", {})
+        #: Both are by the id of the schedule and the function.
+        self._triggers: Dict[Any, Any] = variables.get("received_triggers", {})
+        self._received_at: Dict[Any, float] = variables.get("receive_times", {})
+
+    def remove(self, is_obsolete: Callable[[str, str, Any], bool]) -> None:
+        """Remove what will never run. An executor departs only when no schedule is left."""
+        for function, schedules in list(self._schedules.items()):
+            for name in [name for name, one in schedules.items() if is_obsolete(name, function, one)]:
+                del schedules[name]
+                self._triggers.pop((name, function), None)
+            # The loop would end at the attempt to unload a function that it does not have.
+            if not schedules and function not in self._pinned:
+                del self._schedules[function]
+        for key in [key for key in self._triggers if not self._is_queued(*key)]:
+            if is_obsolete(key[0], key[1], None):
+                del self._triggers[key]
+        # The loop itself keeps this entry of each call for as long as it runs.
+        for key in [key for key in self._received_at if key not in self._triggers]:
+            if not self._is_queued(*key):
+                del self._received_at[key]
+
+    def _is_queued(self, name: str, function: str) -> bool:
+        return name in self._schedules.get(function, ())
+
+
+def raise_call_counts(counts: Mapping[str, int]) -> None:
+    """In the scheduler's main loop: let its next statistics have at least these calls of functions."""
+    arrived = patches.variables_of_main_loop(patches.SCHEDULER).get("call_frequency", {})
+    for function in counts.keys() & arrived.keys():
+        arrived[function] = max(arrived[function], counts[function])
