@@ -94,6 +94,12 @@ class Membership:
             process.away_since = self._clock()
             self._derive()
 
+    def note_function_end(self, location: str) -> None:
+        """Let new calls use an executor that was slow, without a wait for its next report."""
+        if location in self.slow:
+            self._executors[location].note_function_end()
+            self._derive()
+
     def drain(self, ip: str) -> None:
         """Treat the executors of a node as away, until new processes take their places."""
         for location, process in self._executors.items():

@@ -69,6 +69,10 @@ class Process:
         elif self.away_since is None:
             self.away_since = now
 
+    def note_function_end(self) -> None:
+        """Take note that the executor has ended a function since its last report."""
+        self._busy_s = 0.0
+
     def check_connections(self, is_connected: Callable[[bytes], bool], now: float) -> None:
         """Test the connections whose reports are overdue."""
         if self.socket and now >= self.reported_at + _UNHEARD_S and not is_connected(self.socket):

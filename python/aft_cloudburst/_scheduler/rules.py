@@ -164,6 +164,7 @@ class Rules:
         """Forget a call whose try has answered the caller."""
         placed = self.tries.end(try_name, has_committed)
         if placed is not None:
+            self.membership.note_function_end(placed.sink_location)
             self.admission.end(placed.call)
 
     def hand_back(self, asked: CallContext) -> Optional[CallContext]:
@@ -173,6 +174,7 @@ class Rules:
         if placed is None or context is None:
             return context
         placed.call.note_progress()
+        self.membership.note_function_end(placed.sink_location)
         self._recall(self.admission.retry(placed.call, context), context.retry.reserved)
         return None
 
