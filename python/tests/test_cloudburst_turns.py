@@ -118,6 +118,15 @@ def test_a_restart_counts_as_one_death(scheduler, is_found_dead):
     assert (membership.count_deaths()["a"], membership.dead, membership.away) == (1, set(), {})
 
 
+def test_a_scheduler_that_was_paused_lets_its_executors_connect_again(scheduler):
+    scheduler.now += 10
+    found = []
+    for _ in range(4):
+        found.append(scheduler.membership.find_deaths(lambda _: False, bool))
+        scheduler.now += 1
+    assert found == [set(), set(), set(), set("abc")]
+
+
 def test_a_new_connection_is_no_restart(scheduler):
     assert scheduler.membership.note_report(Report("a", True, incarnation="a"), b"another socket") == []
     assert scheduler.membership.count_deaths()["a"] == 0

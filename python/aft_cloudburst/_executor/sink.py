@@ -165,7 +165,10 @@ class Sink:
         if invocation.context.ids.fingerprint and not continuation.call.client_id:
             # A replay sends the continuation again, and that DAG must take effect once, too.
             continuation.call.client_id = invocation.context.ids.name
-        scheduler = self._cloudburst.executor_utils.get_continuation_address(invocation.schedulers)
+        # Any other scheduler may be down, and the caller would wait although its own one lives.
+        own = invocation.context.ids.scheduler
+        schedulers = [own] if own in invocation.schedulers else invocation.schedulers
+        scheduler = self._cloudburst.executor_utils.get_continuation_address(schedulers)
         return invocation.answer(scheduler, continuation.SerializeToString())
 
     def _replay(self, invocation: Invocation, handover: Handover) -> None:

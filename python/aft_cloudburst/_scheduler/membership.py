@@ -13,6 +13,9 @@ from .unreported import Unreported
 
 #: An executor reports more than once in a second. After this time without a sidecar, it is silent.
 SILENT_S = 3.0
+#: Executors close their connections to a scheduler that was paused for longer than this. They need
+#: as much time again to connect anew.
+_PAUSED_S = 3.0
 _CAUSES_MAX = 100
 
 
@@ -30,6 +33,9 @@ class Membership:
         #: The `Process.activity` at each of the latest deaths.
         self.causes: Deque[str] = collections.deque(maxlen=_CAUSES_MAX)
         self._forgotten: Deque[str] = collections.deque()
+        #: When `find_deaths` has last run, and until when it trusts no closed connection.
+        self._checked_at = float("inf")
+        self._lenient_until = 0.0
         self.unreported = Unreported(clock)
         #: The executors that cannot serve calls, such as the dead and the draining ones, and since when.
         self.away: Dict[str, float] = {}
@@ -115,6 +121,12 @@ class Membership:
         self, is_connected: Callable[[bytes], bool], is_reachable: Callable[[str], bool]
     ) -> Set[str]:
         """Name the executors that have died since the last call of this method."""
+        now = self._clock()
+        if now >= self._checked_at + _PAUSED_S:
+            self._lenient_until = now + _PAUSED_S
+        self._checked_at = now
+        if now < self._lenient_until:
+            return set()
         self._forget_now()
         # `expect` may have run concurrently with the first report.
         for location in self._executors.keys() & self.unreported.locations():
@@ -122,7 +134,7 @@ class Membership:
         self.unreported.check(is_reachable)
         died = self.unreported.dead().keys() - self.dead
         for process in list(self._processes.values()):
-            process.check_connections(is_connected, self._clock())
+            process.check_connections(is_connected, now)
             if process.socket is None:
                 died.update(one.location for one in self._note_death(process))
             is_replaced = self._executors.get(process.location) is not process

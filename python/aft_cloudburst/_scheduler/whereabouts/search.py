@@ -18,7 +18,8 @@ class Reason(enum.Enum):
     """Why a try is taken away from its executors. The value is the text for logs and errors."""
 
     CRASHED = "an executor of the call has died"
-    EXITED = "an executor of the call has died or exited before the call's function began"
+    #: The call is not the cause: it was only queued there, or the network may have failed.
+    AWAY = "an executor of the call has died, has exited or cannot be reached"
     LOST = "no executor has the call, because a message between them was lost"
     HINDERED = "an executor of the call cannot serve it"
     SLOW = "the call is queued behind a slow function"
@@ -127,14 +128,14 @@ class Search:
             sighting = self.sightings.get(name)
             if process.is_gone and (name not in done or name == self.placed.sink):
                 # Before a call's first death, nothing tells whether it runs or stands in a queue.
-                was_watched = self.placed.context.retry.deaths and process.activity != self.placed.name
-                if not (was_watched or process.is_orderly):
+                may_run = not self.placed.context.retry.deaths or process.activity == self.placed.name
+                if may_run and not (process.is_orderly or process.has_timed_out):
                     return Reason.CRASHED
-                reason = Reason.EXITED
-            elif sighting is not None and sighting.progress == RUNNING:
-                return Reason.CRASHED
+                reason = Reason.AWAY
             elif sighting is not None and name not in done:
-                reason = Reason.EXITED
+                if sighting.progress == RUNNING and process.has_ended:
+                    return Reason.CRASHED
+                reason = Reason.AWAY
         return reason
 
     def _find_loss(self, around: Surroundings) -> Optional[Reason]:
