@@ -42,7 +42,7 @@ OLD_PYTHON = os.environ.get("AFT_TEST_PYTHON36")
 PATIENCE_S = 180
 #: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
 _STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
-_DELETE_DAG = 5006
+_DELETE_DAG, _UNPIN = 5006, 4010
 
 
 @dataclass(frozen=True)
@@ -232,6 +232,22 @@ class Cloudburst:
         process.wait()
         yield
         self._spawn(log.parent, process.args)
+
+    @contextlib.contextmanager
+    def exiting(self, pid: int) -> Iterator[None]:
+        """After the block, wait for an executor to exit with the status 0."""
+        [log] = (log for log, process in self._processes.items() if process.pid == pid)
+        process = self._processes.pop(log)
+        yield
+        assert process.wait(PATIENCE_S) == 0
+
+    def unpin(self, location: str, function: str) -> None:
+        """Take a function from an executor, as the management server does."""
+        ip, thread = location.split(":")
+        with self.store.context.socket(zmq.PUSH) as socket:
+            socket.linger = 1000 * PATIENCE_S
+            socket.connect(f"tcp://{ip}:{_UNPIN + int(thread)}")
+            socket.send_string(function)
 
     def kill_executor(self, pid: int, how: signal.Signals = signal.SIGKILL) -> None:
         """Kill an executor for good."""
