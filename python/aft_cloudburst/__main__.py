@@ -11,7 +11,6 @@ from ._client import commands
 from ._client.responses import set_default_timeout
 from ._executor.kvs_client import Outside, Store
 from ._executor.serve import serve as serve_executor
-from ._executor.supervisor import supervise
 from ._protocol.errors import UnknownCloudburst
 from ._scheduler.admission.admission import Limits
 from ._scheduler.serve import serve as serve_scheduler
@@ -56,8 +55,6 @@ def main(program: str = "python -m aft_cloudburst") -> None:
         f"{options.role} of Cloudburst ({cloudburst.variant}), sidecar in {options.ipc_dir}\n"
     )
     sys.stderr.flush()
-    if options.restart:
-        supervise()
     _ROLES[options.role](cloudburst, store, conf, options)
 
 
@@ -137,12 +134,14 @@ def _parser(program: str) -> argparse.ArgumentParser:
     parser.add_argument(
         "conf",
         nargs="?",
+        type=_expanded,
         default="conf/cloudburst-config.yml",
         help="Cloudburst's configuration file (default: %(default)s)",
     )
     parser.add_argument(
         "--ipc-dir",
         metavar="DIR",
+        type=_absolute,
         default=os.environ.get("AFT_IPC_DIR") or "/requests",
         help="the directory with the sidecar's sockets (default: $AFT_IPC_DIR, or /requests)",
     )
@@ -171,8 +170,8 @@ def _parser(program: str) -> argparse.ArgumentParser:
     parser.add_argument(
         "--restart",
         action="store_true",
-        help="executor: start again after each exit, such as that after delete_dag, unless its status "
-        "is 1",
+        help="executor: start again after each exit, such as a crash or that after delete_dag, unless "
+        "the executor has departed or its first start has failed",
     )
     parser.add_argument(
         "--pin-everywhere",
@@ -220,6 +219,27 @@ def _parser(program: str) -> argparse.ArgumentParser:
         help=f"scheduler: the same for the size of the waiting calls (default: {Limits().size >> 20})",
     )
     return parser
+
+
+def _expanded(path: str) -> str:
+    """Read a path as the sidecar does. No shell replaces the ``~`` in a service file."""
+    first = path.partition("/")[0]
+    if not first.startswith(("~", "$")) or os.path.exists(path):
+        return path
+    if first == "~":
+        return os.path.expanduser(path)
+    if os.path.exists(first):
+        return path
+    raise argparse.ArgumentTypeError(
+        f"aft does not replace {first}; write the whole path, or begin it with ~/ or ./"
+    )
+
+
+def _absolute(path: str) -> str:
+    """Give a path that stays right when a function changes the working directory."""
+    path = _expanded(path)
+    # After a link, `..` leads to the parent of its target. Other links stay, since they may change.
+    return os.path.realpath(path) if ".." in path.split("/") else os.path.abspath(path)
 
 
 def _ip(text: str) -> str:

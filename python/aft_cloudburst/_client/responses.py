@@ -10,6 +10,7 @@ from typing import Any, Callable, Optional
 import zmq
 
 from .._protocol import wire
+from .._protocol.output_keys import REFUSAL
 
 _TIMEOUT_MAX_S = 3600
 #: How long ``call_dag`` waits for a direct response by default. ``None``: as long as Cloudburst does.
@@ -57,7 +58,11 @@ class _Scheduler:
 
     def recv(self) -> bytes:
         response: bytes = self.socket.recv()
-        self.call_id = self._response_class.FromString(response).response_id
+        parsed = self._response_class.FromString(response)
+        self.call_id = parsed.response_id
+        # Cloudburst's own error would have only a number.
+        if not parsed.success and parsed.response_id.startswith(REFUSAL):
+            raise RuntimeError(parsed.response_id)
         return response
 
 

@@ -13,6 +13,7 @@ import threading
 import time
 from typing import Callable, Dict, FrozenSet, List, Optional, Sequence
 
+from .._protocol.interruptions import is_interruption
 from .._protocol.session_tokens import HELD_S, marker_of
 from .._protocol.try_summary import may_overlap
 from .._sidecar.requests import Sidecar
@@ -23,7 +24,7 @@ _CHANNELS = 16
 #: a pickle of `Sidecar.give_id` follows. After an early failure, only that arrives.
 STARTED = b"."
 _REPLY_BYTES_MAX = 4096
-#: An executor is not restarted after the status 1, and 2 stands for a wrong option.
+#: Cloudburst's start script restarts no executor after the status 1, and 2 stands for a wrong option.
 _EXIT_STATUS = 3
 _log = logging.getLogger("aft_cloudburst")
 
@@ -51,6 +52,8 @@ class Committer:
         _fork(own, lambda: serve(others[0], others[1:]))
         for end in others:
             end.close()
+        #: The executor's ends of all connections.
+        self.descriptors = [end.fileno() for end in own]
         #: Carries the answers that need no commit. Each process exits when the other one closes it.
         self._lifeline: socket.socket = own[0]
         self._free = [_Channel(end) for end in own[1:]]
@@ -171,7 +174,9 @@ def _received(end: socket.socket) -> bytes:
     """Wait for bytes from the committer. There are none if it has exited."""
     try:
         return end.recv(_REPLY_BYTES_MAX)
-    except OSError:
+    except OSError as error:
+        if is_interruption(error):
+            raise
         return b""
 
 

@@ -36,8 +36,10 @@ class CommitsInProgress(EarlierCommits):
         touched = [written for written in self._marked if may_overlap(written, digests)]
         if not touched:
             return []
+        # The marks go last, because a function's signal handler may interrupt the question.
+        tokens = self._link.ask_for_session(frozenset().union(*touched))
         self._marked = [written for written in self._marked if written not in touched]
-        return self._link.ask_for_session(frozenset().union(*touched))
+        return tokens
 
     def before_fork(self) -> None:
         if not self._committer.is_idle:

@@ -9,6 +9,7 @@ from .._transaction.transaction import Transaction
 from .._upstream.patches import AFT_SUPPORT
 from .._upstream.variants import Cloudburst
 from .function_cache import RegisteredCode
+from .handles import handle_class
 from .kvs_client import NeedsOwnRun, Store
 from .loading import loaded, naming_causes
 from .references import References
@@ -33,6 +34,7 @@ class Functions:
         self.references = References(store, cloudburst.serializer)
         #: The arguments that aft-support demands after those of master.
         self._tags = [store.start()] if cloudburst.variant == AFT_SUPPORT else []
+        self._handle_class = handle_class(cloudburst.server.CloudburstUserLibrary)
         #: The batching functions that have used the store.
         self._unbatched: Set[str] = set()
 
@@ -63,7 +65,9 @@ class Functions:
             return self._store.run_inside(
                 name,
                 (transaction,),
-                lambda: execute(self._store, function, arguments, library, {}, *self._tags),
+                lambda gate: execute(
+                    self._store, function, arguments, self._handle_class(library, gate), {}, *self._tags
+                ),
             )
         except MissingReferences:
             raise
@@ -107,7 +111,11 @@ class Functions:
             columns = list(map(list, zip(*rows)))
             function = loaded(function)
             results = _listed(
-                self._store.run_inside(name, transactions, lambda: function(library, *columns))
+                self._store.run_inside(
+                    name,
+                    transactions,
+                    lambda gate: function(self._handle_class(library, gate), *columns),
+                )
             )
         except NeedsOwnRun:
             self._unbatched.add(name)

@@ -1,16 +1,20 @@
 """One function in one try, as an executor gets it. A single function is a DAG of one."""
 
+import functools
+import logging
 from typing import Any, List, NamedTuple, Sequence
 
 from .._protocol import wire
 from .._protocol.call_context import BEGIN, CallContext, Note, addressee_key
 from .._protocol.future_keys import is_generated
+from .._protocol.releases import RELEASE, mismatch
 from .._protocol.retry_policy import label_of
 from .answers import Answer
 from .ledger import SINK
 
 _NO_CONTEXT = CallContext(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
 _CAUSAL = "transactions replace causal consistency; use the consistency NORMAL"
+_log = logging.getLogger("aft_cloudburst")
 
 
 class Origin(NamedTuple):
@@ -35,7 +39,7 @@ class Invocation(NamedTuple):
     def of_schedule(schedule: Any, schedulers: Sequence[str]) -> "Invocation":
         """Take a function of a DAG."""
         context = CallContext.decode(schedule.client_id) or _NO_CONTEXT
-        return Invocation(schedule, context.named(schedule.id), schedulers)
+        return Invocation(schedule, _checked(context).named(schedule.id), schedulers)
 
     @staticmethod
     def of_single(messages: Any, origin: Origin, note: Note, schedulers: Sequence[str]) -> "Invocation":
@@ -50,7 +54,7 @@ class Invocation(NamedTuple):
         )
         schedule.dag.name = call.name
         schedule.arguments[call.name].CopyFrom(call.arguments)
-        context = note.context.named(call.response_key)
+        context = _checked(note.context).named(call.response_key)
         if call.consistency != messages.NORMAL:
             context = context._replace(refusal=_CAUSAL)
         return Invocation(schedule, context, schedulers, origin)
@@ -127,3 +131,20 @@ class Invocation(NamedTuple):
         """Make a direct response. It names the call in a field that Cloudburst's own client skips."""
         note = wire.Note(text=self.call_id).SerializeToString()
         return self.answer(self.schedule.response_address, result + note)
+
+
+def _checked(context: CallContext) -> CallContext:
+    """Refuse the call of a scheduler that has another release of the adapter."""
+    ids = context.ids
+    if ids.release == RELEASE or not ids.scheduler:
+        return context
+    # That scheduler would not understand the request for a retry, nor grant an answer.
+    return context.with_ids(scheduler="")._replace(refusal=_refusal_of(ids.scheduler, ids.release))
+
+
+@functools.lru_cache(maxsize=100)
+def _refusal_of(scheduler: str, release: str) -> str:
+    """Give the error for the callers, and log it once."""
+    why = mismatch(f"the scheduler {scheduler}", release, "executor")
+    _log.error("this executor refuses calls, because %s", why)
+    return why

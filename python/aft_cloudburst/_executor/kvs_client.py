@@ -1,6 +1,5 @@
 """The key-value store as Cloudburst's code sees it."""
 
-import contextlib
 import logging
 import os
 import sys
@@ -24,12 +23,14 @@ from .._protocol import wire
 from .._protocol.backoff import retry
 from .._protocol.errors import MissingReferences, Refused, TemporaryError, as_plain_errors
 from .._protocol.future_keys import is_generated
+from .._protocol.interruptions import is_interruption, suppress_own
 from .._protocol.lattices import HIDDEN_SET, is_set
 from .._protocol.try_summary import digest_of
 from .._sidecar.requests import Sidecar, has_value
 from .._transaction.sets.members import merge_lattice
 from .._transaction.transaction import Transaction
 from .._upstream.anna_failover import list_for_fill
+from .handles import Gate
 from .polling import Polling, Repeats
 
 T = TypeVar("T")
@@ -61,8 +62,18 @@ class _Run:
         self.repeats_in_branch = Repeats()
         self.began_at = time.monotonic()
         self.is_in_child = False
+        self.gate = Gate(name)
         #: The first error after which the call must not commit.
         self.failure: Optional[Exception] = None
+
+    def call(self, work: Callable[[Gate], T]) -> T:
+        """Do the work, and return when none of its threads can use the transactions any more."""
+        try:
+            return work(self.gate)
+        finally:
+            # A child has only one of its parent's threads.
+            if not self.is_in_child:
+                self.gate.close()
 
 
 class NeedsOwnRun(Exception):
@@ -92,14 +103,14 @@ class Store:
         #: The ``txn_id`` of the last get that failed outside of a function.
         self._unread: Optional[str] = None
 
-    def run_inside(self, name: str, transactions: Sequence[Transaction], work: Callable[[], T]) -> T:
+    def run_inside(self, name: str, transactions: Sequence[Transaction], work: Callable[[Gate], T]) -> T:
         """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
         run = self._run = _Run(
             name, transactions, Polling(name, self.deadline_s, self._exists, self.is_coming)
         )
         try:
             with as_plain_errors():
-                result = work()
+                result = run.call(work)
             if run.is_in_child:
                 sys.exit(0)
             return result
@@ -206,8 +217,9 @@ class Store:
         def fork_in_transaction() -> int:
             run = self._run
             # The function learns of a failure at its end. A child may need no library at all.
-            with contextlib.suppress(Exception):
-                self._in_run(Exception, lambda run: _only(run).before_fork())
+            if run is not None and run.failure is None:
+                with suppress_own(Exception):
+                    self._in_run(Exception, lambda run: _only(run).before_fork())
             pid = fork()
             if pid == 0 and run is not None:
                 run.is_in_child = True
@@ -225,7 +237,9 @@ class Store:
         try:
             return action(run)
         except Exception as error:
-            if isinstance(error, (fatal, NeedsOwnRun)):
+            # The function may catch the error of its own signal handler, and go on.
+            is_own = isinstance(error, (TemporaryError, Refused)) or not is_interruption(error)
+            if is_own and isinstance(error, (fatal, NeedsOwnRun)):
                 run.failure = error
             raise
 

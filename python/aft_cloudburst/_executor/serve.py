@@ -2,8 +2,9 @@
 
 import logging
 import signal
+import traceback
 from argparse import Namespace
-from typing import Any, Sequence
+from typing import Any, Callable, Sequence
 
 from .._protocol.pushers import allow_many_files
 from .._sidecar.read_cache import Copies
@@ -18,6 +19,7 @@ from .committer_reports import CommitterReports, SidecarProbe
 from .dag_calls import DagCalls
 from .functions import Functions
 from .heartbeat import Watcher
+from .inherited_sockets import InheritedSockets
 from .kvs_client import Store
 from .ledger import Ledger
 from .loading import surviving_errors
@@ -26,14 +28,16 @@ from .pins import Pinning
 from .recalls import Recalls
 from .reference_waits import Waiting
 from .scheduler_link import Link
+from .supervisor import Supervision, supervise
 from .witness import Witness
 
-#: How long an executor may take to end after the deletion of its DAG.
+#: How long an executor may take to end after a crash, or after the deletion of its DAG.
 _EXIT_S = 3
 
 
 def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's executor."""
+    supervision = supervise() if options.restart else Supervision()
     repair_empty_receives()
     schedulers = conf["executor"]["scheduler_ips"]
     thread = int(conf["executor"]["thread_id"])
@@ -42,6 +46,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     ledger = Ledger()
 
     def serve_commits(lifeline: Any, channels: Sequence[Any]) -> None:
+        supervision.drop_mark()
         # A signal to the whole process group ends the executor, and so this process, too.
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
@@ -79,12 +84,21 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     loop.is_obsolete = dags.is_obsolete
     loop.on_sweep = dags.drop_withdrawn
     witness = Witness(ledger, location, schedulers, dags)
+    inherited = InheritedSockets(committer.descriptors)
+
+    def serving_after(bind: Callable[..., None]) -> Callable[..., None]:
+        def bind_and_note(*given: Any, **named: Any) -> None:
+            bind(*given, **named)
+            supervision.note_serving()
+
+        return watcher.starting_after(inherited.noting_ports(bind_and_note), witness)
+
     patches.apply(
         patches.EXECUTOR,
         {
             "AnnaTcpClient": by(lambda *_, **__: store),
             "BATCH_SIZE_MAX": by(1),
-            "CloudburstUserLibrary.__init__": lambda bind: watcher.starting_after(bind, witness),
+            "CloudburstUserLibrary.__init__": serving_after,
             "CloudburstUserLibrary.close": sparing_empty_inboxes,
             "CloudburstUserLibrary.recv": store.noting_waits,
             "CloudburstUserLibrary.send": store.noting_sends,
@@ -93,7 +107,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
             "_resolve_ref_normal": by(functions.references.resolve),
             "exec_dag_function": by(dags.execute),
             "exec_function": by(dags.execute_single),
-            "fork": store.sharing_transactions,
+            "fork": lambda fork: store.sharing_transactions(inherited.closing_in_child(fork)),
             "generate_error_response": by(lambda schedule, *_: dags.decline(schedule, schedulers)),
             "pin": lambda pin: Pinning(pin, link.tell_running).handle,
             "retrieve_function": by(surviving_errors(functions.find_for_pin)),
@@ -105,9 +119,25 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     except SystemExit as end:
         ledger.note_leaving()
         committer.close()
-        # ZeroMQ waits for ever with a message to a missing peer. Meanwhile, the calls of this executor
-        # would keep their keys. The status 1 must stay, since it keeps the start script from a restart.
-        if not end.code:
-            signal.signal(signal.SIGALRM, signal.SIG_DFL)
-            signal.alarm(_EXIT_S)
+        if _is_departure(end, cloudburst):
+            supervision.note_departure()
+        # Without a supervisor, the status 1 must stay, since it keeps the start script from a restart.
+        if options.restart or not end.code:
+            _limit_exit()
         raise
+    except BaseException:
+        if ledger.is_serving:
+            _limit_exit()
+        raise
+
+
+def _is_departure(end: SystemExit, cloudburst: Cloudburst) -> bool:
+    """Whether the main loop itself has exited. A function's signal handler may exit, too."""
+    *_, (frame, _line) = traceback.walk_tb(end.__traceback__)
+    return bool(end.code) and frame.f_globals is vars(cloudburst.server)
+
+
+def _limit_exit() -> None:
+    """Bound the exit. It waits for the threads of functions, and for messages to missing peers."""
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.alarm(_EXIT_S)

@@ -15,6 +15,7 @@ from .._protocol.errors import (
     AlreadyCommitted,
     Expired,
     FunctionNotFound,
+    IdTooOld,
     Refused,
     TemporaryError,
 )
@@ -43,6 +44,9 @@ def failure_of(invocation: Invocation, summary: TrySummary, error: BaseException
     # Behind a shorter queue, the call may well end within its lifetime.
     if isinstance(error, Expired) and summary.has_queued_long:
         error = TemporaryError(f"after a long wait for an executor, {error}", EXPIRED_IN_QUEUE)
+    # The machine was suspended after this try had drawn its id. The next try draws another one.
+    if isinstance(error, IdTooOld) and not invocation.context.ids.transaction_id:
+        error = TemporaryError("the clock has jumped since the call got its transaction id")
     text = describe(error)
     if not invocation.is_single:
         text = f"{name}: {text}"[:_ERROR_CHARACTERS_MAX]

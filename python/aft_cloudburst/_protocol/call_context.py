@@ -4,12 +4,16 @@ import functools
 import hashlib
 import json
 import pickle
+import re
 from typing import Any, Dict, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from . import wire
+from .releases import RELEASE, mismatch
 from .try_summary import MemberDigest, TrySummary
 
-_CONTEXT_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft6:"
+_CONTEXT_PREFIX, _HANDOVER_PREFIX = "aft3:", b"aft7:"
+#: The handovers of the earlier releases have other fields.
+_EARLIER_HANDOVER = re.compile(b"aft[1-6]:")
 #: The handover from a scheduler has only session tokens, with spaces in between.
 _START_PREFIX = b"aft start:"
 #: The newest protocol of pickle that Python 3.6 knows.
@@ -53,6 +57,8 @@ class Shape(NamedTuple):
 
     #: Whether functions run in parallel.
     has_branches: bool = False
+    #: The most branches that one function joins.
+    widest_join: int = 0
     #: The sources that get their token from the first source.
     later_sources: Sequence[str] = ()
     #: The sinks that the last sink waits for. The last sink does not get their results.
@@ -81,6 +87,10 @@ class CallId(NamedTuple):
     client_id: str = ""
     #: For a single function: the mark of the last registration that its scheduler knows.
     registration: str = ""
+    #: The digest of the arguments' bytes, which an earlier release may have committed under the id.
+    byte_fingerprint: str = ""
+    #: The `RELEASE` of the scheduler.
+    release: str = ""
 
     @property
     def successor_id(self) -> str:
@@ -208,11 +218,15 @@ _FIELDS_ON_WIRE = [
 
 
 def _context_of(fields: Dict[str, Any]) -> CallContext:
-    """Undo `CallContext.set_fields`. Raises ``TypeError`` for an unknown field."""
+    """Undo `CallContext.set_fields`. Raises ``TypeError`` for an unknown field of this release."""
     groups: Sequence[Dict[str, Any]] = ({}, {}, {}, {})
-    for sent, value in dict(fields).items():
+    fields = dict(fields)
+    is_own_release = fields.get("release") == RELEASE
+    for sent, value in fields.items():
         name = _OF_WIRE.get(sent, sent)
-        groups[_PART_OF.get(name, -1)][name] = value
+        # The call of another release must get as far as its refusal.
+        if is_own_release or sent in _FIELDS_ON_WIRE:
+            groups[_PART_OF.get(name, -1)][name] = value
     ids, shape, retry, others = groups
     return CallContext(CallId(**ids), Shape(**shape), RetryState(**retry), **others)
 
@@ -256,6 +270,8 @@ class Handover(NamedTuple):
             # Cloudburst unpickles each other argument of the trigger, too.
             others, summary, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
             return Handover._make((*others, TrySummary._make(summary), results))
+        if _EARLIER_HANDOVER.match(body):
+            return Handover(FAILED, text=mismatch(f"the executor of {trigger.source}", "", "next one"))
         why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
         return Handover(FAILED, text=why)
 

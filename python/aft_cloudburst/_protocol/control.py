@@ -8,10 +8,11 @@ from typing import Any, Iterable, Iterator, List, NamedTuple, Optional, Sequence
 
 import zmq
 
+from . import releases
+
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
-#: The oldest release whose executors and schedulers understand these messages.
-RELEASE = "0.9.0"
+RELEASE = releases.RELEASE
 #: A dead machine closes no connection. So ZeroMQ closes it if heartbeats get no answer for this long.
 HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS = 1000, 5000
 CONNECT_TIMEOUT_MS = 2000
@@ -60,6 +61,8 @@ BLOCKED = b"blocked"
 RUNS = b"runs"
 #: To a scheduler, with the regular `Report` of an executor or of its committer.
 REPORT = b"report"
+#: The report of 0.7.0 and earlier releases, with ``ip:thread``. Their `AWAY` has further frames.
+PRESENT = b"present"
 #: To one of these two, with a name and a `RollCall`. To a scheduler, with that name and the sightings.
 ROLL_CALL, SIGHTINGS = b"roll call", b"sightings"
 #: To the committer of an executor that has exited: the scheduler has no further question.

@@ -53,6 +53,14 @@ class Expired(Refused):
     """The transaction is older than the sidecars' ``--txn-lifetime``."""
 
 
+class IdReused(Refused):
+    """The transaction id has taken effect with another fingerprint."""
+
+
+class IdTooOld(Refused):
+    """The transaction id is older than the sidecars' ``--retry-window``."""
+
+
 class OtherLattice(Refused):
     """A key has a set, or another value that no transaction can read. The attempt goes on."""
 

@@ -74,7 +74,12 @@ SCHEMA: Schema = {
         ("expires_ms", 4, "uint64"),
         ("lattice", 6, "uint32"),
     ],
-    "LimitsResponse": [("isolation", 4, "int32"), ("idle_ms", 11, "uint64"), ("unready", 15, "string")],
+    "LimitsResponse": [
+        ("message_bytes_max", 2, "uint64"),
+        ("isolation", 4, "int32"),
+        ("idle_ms", 11, "uint64"),
+        ("unready", 15, "string"),
+    ],
     "CommitToken": [
         ("id", 1, "string"),
         ("node", 2, "string"),

@@ -1,8 +1,10 @@
 """The DAGs that executors run: each has one first source and one last sink."""
 
+import collections
 from typing import Any, List, NamedTuple, Tuple
 
 from .._protocol.call_context import CallContext, CallId, Shape
+from .._protocol.releases import RELEASE
 
 
 class RewrittenDag(NamedTuple):
@@ -35,13 +37,15 @@ def with_branches(messages: Any, registered: Any, scheduler: str) -> RewrittenDa
         if function.batching or (len(sinks) > 1 and function.name == sinks[-1]):
             function.ClearField("type")
     sources = [name for name in names if not _predecessors(dag, name)]
+    widest_join = max(collections.Counter(link.sink for link in dag.connections).values(), default=0)
     shape = Shape(
-        has_branches=len({link.sink for link in dag.connections}) < len(dag.connections),
+        has_branches=widest_join > 1,
+        widest_join=widest_join if widest_join > 1 else 0,
         later_sources=tuple(sources[1:]),
         earlier_sinks=tuple(sinks[:-1]),
         conditional=tuple(function.name for function in conditional),
     )
-    context = CallContext(CallId(scheduler=scheduler), shape)
+    context = CallContext(CallId(scheduler=scheduler, release=RELEASE), shape)
     return RewrittenDag(
         registered, dag, sources[0], sinks[-1], context, context.encode(), f"DAG {dag.name}"
     )
@@ -56,7 +60,9 @@ def serial(rewritten: RewrittenDag, context: CallContext) -> Tuple[RewrittenDag,
     for source, sink in zip(order, order[1:]):
         line.connections.add(source=source, sink=sink)
     sources = [(name, _predecessors(rewritten.registered, name)) for name in order]
-    serial_context = context.with_shape(serial_order=sources, has_branches=False, later_sources=())
+    serial_context = context.with_shape(
+        serial_order=sources, has_branches=False, widest_join=0, later_sources=()
+    )
     return rewritten._replace(dag=line, first_source=order[0]), serial_context
 
 

@@ -222,7 +222,7 @@ class Dispatcher:
         relay = self._relay
         unpack = control.unpack
         return {
-            control.AWAY: lambda _, location: rules.membership.note_away(location.decode()),
+            control.AWAY: self._on_away,
             control.BLOCKED: lambda _, location: rules.note_blocked(location.decode()),
             control.BRANCH_STATUS: lambda _, name, status: rules.tries.note_branch_status(
                 name.decode(), status
@@ -236,6 +236,9 @@ class Dispatcher:
             control.ENDED: lambda _, name: rules.end_try(name.decode()),
             control.MERGING: self._on_merge,
             control.NOT_STORED: lambda _, *frames: relay.answered(control.NOT_STORED, *frames),
+            control.PRESENT: lambda sender, location, *_: rules.membership.refused.add(
+                location.decode(), "", sender
+            ),
             control.PUT: lambda _, *frames: self._on_answer(control.PUT, *frames),
             control.PUT_IF_MISSING: lambda _, *frames: self._on_answer(control.PUT_IF_MISSING, *frames),
             control.REFUSED: lambda _, *frames: relay.answered(control.REFUSED, *frames),
@@ -298,8 +301,19 @@ class Dispatcher:
         self._rules.note_running(location.decode(), try_name.decode())
         return b""
 
+    def _on_away(self, sender: bytes, location: bytes, *marks_of_earlier_release: bytes) -> None:
+        if marks_of_earlier_release:
+            self._rules.membership.refused.add(location.decode(), "", sender)
+        else:
+            self._rules.membership.note_away(location.decode())
+
     def _on_report(self, sender: bytes, frame: bytes) -> None:
-        report = control.Report(*control.unpack(frame))
+        # The report of a later release may have further fields.
+        report = control.Report(*control.unpack(frame)[: len(control.Report._fields)])
+        if report.release != control.RELEASE:
+            if not report.is_committer:
+                self._rules.membership.refused.add(report.location, report.release, sender)
+            return
         self._claims.meet(report.schedulers)
         self._roster.note_report(report)
         if self._rules.note_report(report, sender):

@@ -1,18 +1,18 @@
 """Turns the requests of clients, sinks and executors into calls."""
 
-import hashlib
 import logging
 import time
 from argparse import Namespace
 from typing import Any, Callable, Dict, Optional
 
-from .._protocol import future_keys
+from .._protocol import future_keys, output_keys
 from .._protocol.call_context import CallContext, CallId, transaction_id
 from .._protocol.control import PUT_OBJECT, RETRY_FUNCTION, STORED_AT
 from .._protocol.errors import Refused
+from .._protocol.releases import RELEASE
 from .._protocol.retry_policy import label_of
-from .._protocol.session_tokens import encode
 from .._upstream.continuations import Unregistered
+from . import fingerprints
 from .calls import DagCall, PlacementContext, SingleCall
 from .dag_rewrite import RewrittenDag, with_branches
 from .dispatcher import Dispatcher
@@ -57,11 +57,17 @@ class Intake:
         if parsed.name == PUT_OBJECT:
             socket.send(self._put_object(parsed).SerializeToString())
             return
+        why = output_keys.refusal_of_key(parsed.response_key)
+        if why:
+            socket.send(self._refused(parsed.name, why).SerializeToString())
+            return
         key = parsed.response_key or future_keys.new_key(self._options.future_lifetime)
         if not parsed.response_key:
             request += self._messages.FunctionCall(response_key=key).SerializeToString()
         context = CallContext(
-            CallId(scheduler=self._ip, registration=self._deployments.mark_of(parsed.name))
+            CallId(
+                scheduler=self._ip, registration=self._deployments.mark_of(parsed.name), release=RELEASE
+            )
         )
         refusal = self._placer.enter(SingleCall(self._shared, request, parsed.name, key, context))
         socket.send((refusal or self._accepted(key)).SerializeToString())
@@ -72,6 +78,9 @@ class Intake:
         if isinstance(dags[request.name][0], Unregistered):
             self._continue_later(dags.pop(request.name)[0].continuation)
             return None
+        why = "" if continued_id else output_keys.refusal_of(request)
+        if why:
+            return self._refused(request.name, why)
         dag = self._rewrite(request.name)
         context = self._first_context(request, dag.context)
         # Without an output key, the id of a call is the key of its future.
@@ -149,6 +158,11 @@ class Intake:
     def _accepted(self, response_id: str) -> Any:
         return self._messages.GenericResponse(success=True, response_id=response_id)
 
+    def _refused(self, name: str, why: str) -> Any:
+        _log.error("a call of %r is refused: %s", name, why)
+        # Cloudburst's client logs the whole response.
+        return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR, response_id=why)
+
     def _first_context(self, request: Any, context: CallContext) -> CallContext:
         if request.consistency != self._messages.NORMAL:
             why = "transactions replace causal consistency; call the DAG with the consistency NORMAL"
@@ -156,7 +170,8 @@ class Intake:
         if request.client_id and self._options.client_id != "client":
             return context.with_ids(
                 transaction_id=transaction_id("dag", request.name, request.client_id),
-                fingerprint=_fingerprint(request),
+                fingerprint=fingerprints.by_value(request),
+                byte_fingerprint=fingerprints.by_bytes(request),
                 client_id=request.client_id[:_CLIENT_ID_CHARACTERS_MAX],
             )
         return context
@@ -176,11 +191,3 @@ class Intake:
         except (Refused, ValueError) as error:
             return self._messages.GenericResponse(success=False, response_id=f"{STORED_AT}{error}")
         return self._accepted(f"{STORED_AT}{timestamp}")
-
-
-def _fingerprint(call: Any) -> str:
-    digest = hashlib.sha256()
-    for name in sorted(call.function_args):
-        for value in call.function_args[name].values:
-            digest.update(f"{name!r} {value.type} {len(value.body)} ".encode() + value.body)
-    return encode(digest.digest())

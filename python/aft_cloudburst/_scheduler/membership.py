@@ -9,6 +9,7 @@ from typing import Callable, Collection, Counter, Deque, Dict, FrozenSet, List, 
 
 from .._protocol.control import Report
 from .process import OBSTACLE_AGE_S, Process
+from .refused_executors import RefusedExecutors
 from .unreported import Unreported
 
 #: An executor reports more than once in a second. After this time without a sidecar, it is silent.
@@ -37,6 +38,7 @@ class Membership:
         self._checked_at = float("inf")
         self._lenient_until = 0.0
         self.unreported = Unreported(clock)
+        self.refused = RefusedExecutors()
         #: The executors that cannot serve calls, such as the dead and the draining ones, and since when.
         self.away: Dict[str, float] = {}
         self.dead: FrozenSet[str] = frozenset()
@@ -83,6 +85,7 @@ class Membership:
         process = Process(report, self._clock())
         self._processes[report.incarnation] = self._executors[report.location] = process
         self.unreported.remove(report.location)
+        self.refused.remove(report.location)
         return process
 
     def _note_death(self, process: Process) -> List[Process]:
@@ -128,6 +131,7 @@ class Membership:
         if now < self._lenient_until:
             return set()
         self._forget_now()
+        self.refused.check(is_connected)
         # `expect` may have run concurrently with the first report.
         for location in self._executors.keys() & self.unreported.locations():
             self.unreported.remove(location)
@@ -213,8 +217,8 @@ class Membership:
         # If no executor is ready, the store is the cause, and moving calls or functions would not help.
         if hindered and not self.ready():
             hindered = {}
-        # A draining executor will not come back soon, so its functions move without a delay.
-        draining = dict.fromkeys(self.draining(), float("-inf"))
+        # A draining or refused executor will not come back soon, so its functions move without a delay.
+        draining = dict.fromkeys([*self.draining(), *self.refused.locations()], float("-inf"))
         self.away = {**unreachable, **hindered, **away, **dead, **draining}
         self.dead = frozenset(dead).union(unreachable)
         self.silent = {

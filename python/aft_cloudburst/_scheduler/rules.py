@@ -73,6 +73,10 @@ class Rules:
     def place(self, placed: Try, schedules: Sequence[Message]) -> None:
         """Start a try for which Cloudburst has chosen executors."""
         executors = set(placed.locations.values())
+        refusal = self.membership.refused.refusal_of(executors)
+        if refusal:
+            self.give_up(placed.call, placed.context, refusal)
+            return
         if not self.membership.dead.isdisjoint(executors):
             self.retry_unplaced(placed.call)
             return

@@ -7,6 +7,7 @@ import threading
 from typing import Any, Callable, Dict, Optional
 
 from .._protocol.errors import SidecarAway
+from .._protocol.interruptions import is_interruption
 
 #: The kinds of requests that the adapter sends.
 PUT, TRANSACT = 3, 8
@@ -19,6 +20,8 @@ _PART_BYTES = 256 << 10
 #: The time-outs of a socket. A longer wait receives again, which spares each request the setting.
 _SEND_S = 9
 _RECEIVE_S = 1
+#: The longest path in the address of a Unix socket.
+_PATH_BYTES_MAX = 107
 
 #: Work for the time between a request and its reply.
 Meanwhile = Optional[Callable[[], None]]
@@ -60,6 +63,8 @@ class CallStream:
                 return _reply(stream, timeout_s)
             except OSError as error:
                 self._close()
+                if is_interruption(error):
+                    raise
                 why = "timed out" if isinstance(error, BlockingIOError) else error
                 raise SidecarAway(f"no sidecar answers at {self._path}: {why}") from None
             except BaseException:
@@ -71,7 +76,9 @@ class CallStream:
             try:
                 self._socket.sendall(frame)
                 return self._socket
-            except (BrokenPipeError, ConnectionResetError):
+            except (BrokenPipeError, ConnectionResetError) as error:
+                if is_interruption(error):
+                    raise
                 # A sidecar that has closed the connection has not got the whole request.
                 self._close()
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -79,14 +86,26 @@ class CallStream:
         # The kernel keeps the time. Python would poll before each read and write.
         for option, seconds in (socket.SO_SNDTIMEO, _SEND_S), (socket.SO_RCVTIMEO, _RECEIVE_S):
             self._socket.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", seconds, 0))
-        self._socket.connect(self._path)
+        _connect(self._socket, self._path)
         self._socket.sendall(frame)
         return self._socket
 
     def _close(self) -> None:
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
+        stream, self._socket = self._socket, None
+        if stream is not None:
+            stream.close()
+
+
+def _connect(stream: socket.socket, path: str) -> None:
+    if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
+        stream.connect(path)
+        return
+    # A short relative path can be too long once it is absolute.
+    file = os.open(path, os.O_PATH)
+    try:
+        stream.connect(f"/proc/self/fd/{file}")
+    finally:
+        os.close(file)
 
 
 def _reply(stream: socket.socket, timeout_s: float) -> bytes:
@@ -107,9 +126,9 @@ def _receive(stream: socket.socket, size_max: int, timeout_s: float) -> bytes:
     while True:
         try:
             received = stream.recv(size_max)
-        except BlockingIOError:
+        except BlockingIOError as error:
             timeout_s -= _RECEIVE_S
-            if timeout_s <= 0:
+            if timeout_s <= 0 or is_interruption(error):
                 raise
             continue
         if not received:

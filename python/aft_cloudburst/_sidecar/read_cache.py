@@ -13,6 +13,7 @@ from typing import Any, Dict, Iterable, List, Mapping, Optional, Sequence, Set
 
 from .._protocol import wire
 from .._protocol.errors import Refused, TemporaryError
+from .._protocol.interruptions import suppress_own
 from .requests import COMMITS_BEGIN, Sidecar, add_get, add_seal, request_after
 
 #: The bytes of this file change before the sidecar shows a new version to any client.
@@ -53,12 +54,17 @@ class Copies:
         self._has_just_changed = False
         self._until = 0.0
         self._asks_at = 0.0
+        #: The wall clock at the last get. The monotonic one stands still while the machine is suspended.
+        self._read_at = 0.0
 
     def read(
         self, keys: Sequence[str], known: Dict[str, int], after: Sequence[str], read: Mapping[str, int]
     ) -> Optional[Dict[str, Any]]:
         """Give the entries of keys, for a call with these reads. ``None``: ask the sidecar."""
         now, note = time.monotonic(), self._read_note()
+        read_at, self._read_at = self._read_at, time.time()
+        if self._read_at > read_at + _KEPT_S:
+            self._until = 0.0
         self._has_just_changed = note != self._note or after != self._after
         if self._has_just_changed:
             self._note, self._after, self._quiet_since, self._until = note, after, now, 0.0
@@ -111,6 +117,8 @@ class Copies:
 
     def _make(self, read: Iterable[str], now: float) -> None:
         """Read the keys that functions have read here, and those that the running call has read."""
+        # A function's signal handler may interrupt this, before the token fits the versions.
+        self._until = 0.0
         self._versions, keys = {}, list(dict.fromkeys([*self._entries, *read]))
         # The note comes first: a change during the get must end the copies.
         self._open()
@@ -167,12 +175,11 @@ class Copies:
 
     def _open(self) -> None:
         """Open the file again, because each sidecar makes its own."""
-        if self._file is not None:
-            os.close(self._file)
-        try:
+        earlier, self._file = self._file, None
+        if earlier is not None:
+            os.close(earlier)
+        with suppress_own(OSError):
             self._file = os.open(self._path, os.O_RDONLY)
-        except OSError:
-            self._file = None
 
 
 def versions_after(

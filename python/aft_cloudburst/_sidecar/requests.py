@@ -1,5 +1,6 @@
 """The requests to the sidecar, and the meaning of their failures."""
 
+import sys
 import time
 from typing import Any, Callable, List, Sequence, Tuple
 
@@ -7,6 +8,8 @@ from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
 from .._protocol.errors import (
     Expired,
+    IdReused,
+    IdTooOld,
     OtherLattice,
     OutcomeUnknown,
     Refused,
@@ -30,6 +33,10 @@ _ID_KEPT_S = 1.0
 _LIMITS_KEPT_S = 1.0
 #: A trigger takes a long token. What does not fit would need a key, which Anna keeps for good.
 _TOKEN_CHARS_MAX = 4 << 20
+#: A join sends the tokens of all branches in one request, and each repeats the writes before the fork.
+_JOIN_CHARS_MAX = 16 << 20
+#: A token needs room to name what waits in the store.
+_TOKEN_CHARS_MIN = 6000
 #: Anna's numbers for a value that the store will never take.
 _ANNA_REFUSALS = (4, 17)
 _BY_CODE = {
@@ -49,6 +56,11 @@ _BY_REASON = {"lifetime": Expired, "foreign_token": TemporaryError, "other_latti
 ID_REUSED = "a call with other arguments has taken effect under this client_id"
 #: Only these words tell the store's lasting refusals of a commit from those that pass.
 _HOPELESS, _OF_FUTURE = "a retry cannot succeed: ", " is the key of a future"
+#: For these reasons, the sidecar's advice after the semicolon names options that Cloudburst lacks.
+_ADVICE = {
+    "too_many_guards": "update fewer keys in one call",
+    "too_old": "its outcome may be forgotten, so it cannot be retried safely",
+}
 
 
 class Sidecar:
@@ -65,6 +77,8 @@ class Sidecar:
         self._level_until = 0.0
         #: The sidecar's ``--txn-timeout``, once it is known.
         self.idle_s = float("inf")
+        #: The sidecar's ``--message-bytes-max``, once it is known.
+        self._message_bytes_max = sys.maxsize
         #: The size of the last response. protobuf would walk the whole message to tell it.
         self.response_bytes = 0
 
@@ -101,7 +115,21 @@ class Sidecar:
         """Take note of the limits that the sidecar has just named."""
         self._level = limits.isolation
         self.idle_s = limits.idle_ms / 1000
+        self._message_bytes_max = limits.message_bytes_max or sys.maxsize
         self._level_until = time.monotonic() + _LIMITS_KEPT_S
+
+    def check_size(self, value: bytes) -> None:
+        """Refuse a value that fits into no request, before the request has made several copies of it."""
+        if len(value) > self._message_bytes_max:
+            raise Refused(
+                f"the message has {len(value)} bytes, at most {self._message_bytes_max} are allowed "
+                "(message-bytes-max)"
+            )
+
+    def token_chars_max(self, widest_join: int) -> int:
+        """Give the length of a token with which this many branches can be joined."""
+        share = min(_JOIN_CHARS_MAX, self._message_bytes_max // 2) // max(1, widest_join)
+        return max(_TOKEN_CHARS_MIN, min(_TOKEN_CHARS_MAX, share))
 
     def take_id(self) -> str:
         """Give a new transaction id whose commit needs no look at the store. Empty if there is none."""
@@ -137,6 +165,7 @@ class Sidecar:
 
     def put(self, key: str, value: bytes, after: Sequence[str], replaces: bool = True) -> Any:
         """Write a key in a transaction of its own that follows ``after``. Returns the response."""
+        self.check_size(value)
         if not replaces and has_value(self.get([key], is_fresh=True)[0]):
             return wire.TransactResponse()
         # A commit of the result may land just now. Any commit is newer than the write of a future.
@@ -184,10 +213,10 @@ def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:
     get.known_versions.extend(known)
 
 
-def add_seal(request: Any) -> None:
+def add_seal(request: Any, chars_max: int = _TOKEN_CHARS_MAX) -> None:
     """Let a request end its attempt in a token. All executors take tokens, also beside older clients."""
     request.hand_on.SetInParent()
-    request.seal.chars_max, request.seal.insists = _TOKEN_CHARS_MAX, True
+    request.seal.chars_max, request.seal.insists = chars_max, True
 
 
 def token_in(response: Any) -> str:
@@ -210,7 +239,7 @@ def _lasting_refusal(detail: str) -> Refused:
 
 def _error_of(failure: Any) -> Exception:
     if failure.code == "ID_REUSED":
-        return Refused(
+        return IdReused(
             f"{ID_REUSED}; equal arguments can differ when serialized; "
             "unless this call repeats that one, "
             "give each call an id of its own, or start the schedulers with --client-id client"
@@ -218,6 +247,9 @@ def _error_of(failure: Any) -> Exception:
     if failure.reason == "not_stored" and _HOPELESS in failure.detail:
         return _lasting_refusal(failure.detail)
     kind = _BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused)
+    if kind is Refused and failure.reason in _ADVICE:
+        text = f"{failure.detail.partition(';')[0]}; {_ADVICE[failure.reason]}"
+        return IdTooOld(text) if failure.reason == "too_old" else Refused(text)
     details = (failure.reason, failure.key) if kind is TemporaryError else ()
     error: Exception = kind(failure.detail, *details)
     return error

@@ -1,6 +1,5 @@
 """The sidecar's ZeroMQ sockets. They take the messages of the socket ``call``, in other frames."""
 
-import contextlib
 import glob
 import os
 import socket
@@ -15,6 +14,7 @@ from zmq.utils.monitor import recv_monitor_message
 
 from .._protocol import wire
 from .._protocol.errors import SidecarAway
+from .._protocol.interruptions import is_interruption, suppress_own
 from .connection import PUT, TRANSACT, Meanwhile
 
 _SOCKET_NAMES = {PUT: "put", TRANSACT: "transact"}
@@ -57,6 +57,8 @@ class ZeromqStream:
                 reply = self._channels[kind].receive(timeout_s)
             except (OSError, zmq.ZMQError) as error:
                 self._close(kind)
+                if isinstance(error, OSError) and is_interruption(error):
+                    raise
                 raise SidecarAway(f"no sidecar answers at {path}: {error}") from None
             except BaseException:
                 self._close(kind)
@@ -131,7 +133,7 @@ class _Channel:
         for one in (self._events, self._requests, self._replies):
             one.close(linger=0)
         if self._reply_path is not None:
-            with contextlib.suppress(OSError):
+            with suppress_own(OSError):
                 os.unlink(self._reply_path)
 
 
@@ -140,7 +142,7 @@ def _remove_dead_sockets(directory: str) -> None:
     for path in glob.glob(
         os.path.join(glob.escape(directory), _REPLY_PREFIX + "[0-9a-f]" * _NAME_DIGITS)
     ):
-        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+        with suppress_own(OSError), socket.socket(socket.AF_UNIX) as probe:
             probe.setblocking(False)
             try:
                 if os.stat(path).st_mtime < time.time() - _NEW_SOCKET_S:

@@ -58,7 +58,10 @@ class ReadWriteSet:
 
     def unwritten(self, keys: Sequence[str]) -> List[str]:
         """List the keys that the call has certainly not put."""
-        written = self.written
-        if UNKNOWN_KEYS in written:
+        if self._has_written(UNKNOWN_KEYS):
             return []
-        return [key for key in keys if digest_of(key) not in written]
+        return [key for key in keys if not self._has_written(digest_of(key))]
+
+    def _has_written(self, digest: int) -> bool:
+        # Each get asks this, so it must not unite the two sets.
+        return digest in self._written or digest in self._before.written

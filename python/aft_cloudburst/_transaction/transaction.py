@@ -12,7 +12,14 @@ from typing import Any, Dict, List, Optional, Sequence
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
 from .._protocol.call_context import RUNNING, CallContext, CallId, Handover
-from .._protocol.errors import Abandoned, AlreadyCommitted, OtherLattice, Refused, TemporaryError
+from .._protocol.errors import (
+    Abandoned,
+    AlreadyCommitted,
+    IdReused,
+    OtherLattice,
+    Refused,
+    TemporaryError,
+)
 from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, Session, decode
 from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of
@@ -265,6 +272,7 @@ class Transaction:
 
     def put(self, key: str, value: bytes) -> None:
         """Write a key."""
+        self._sidecar.check_size(value)
         with self._lock:
             # The commit must get a later timestamp than the earlier ones of this key.
             self.follow_commits([key])
@@ -274,10 +282,11 @@ class Transaction:
             if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
                 self.flush()
             self._recent.forget(key)
-            self._waiting[key] = value
-            self._waiting_bytes += len(value)
+            # A function's signal handler may interrupt this, and must leave no value that is not noted.
             self.has_written = True
             self._keys_used.note_write(key)
+            self._waiting[key] = value
+            self._waiting_bytes += len(value)
             is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
             if is_full or self._is_forked:
                 self.flush()
@@ -409,7 +418,7 @@ class Transaction:
 
     def _seal(self) -> None:
         request = self._with_waiting(self._request())
-        add_seal(request)
+        add_seal(request, self._sidecar.token_chars_max(self.context.shape.widest_join))
         self._tokens = (token_in(self._ask(request, OUTCOME_S)),)
         self._attempt, self._waiting, self._waiting_bytes = "", {}, 0
 
@@ -499,13 +508,23 @@ class Transaction:
         return request
 
     def _ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
-        response = self._sidecar.ask(request, timeout_s)
+        try:
+            response = self._sidecar.ask(request, timeout_s)
+        except IdReused:
+            self._look_for_commit_by_bytes(request)
+            raise
         if self.context.shape.has_branches and not self._summary.began_at:
             self._summary = self._summary._replace(began_at=time.time())
         check_replay(response)
         if not self._attempt:
             self._attempt = response.attempt
         return response
+
+    def _look_for_commit_by_bytes(self, refused: Any) -> None:
+        """Find a commit of 0.8.0 or an earlier release, which has the digest of the arguments' bytes."""
+        if self.context.ids.byte_fingerprint and refused.once.fingerprint:
+            refused.once.fingerprint = decode(self.context.ids.byte_fingerprint)
+            check_replay(self._sidecar.ask(refused))
 
     def _look_for_future(self) -> None:
         """End a call that has its answer. A call without writes leaves no outcome under its id."""

@@ -33,20 +33,29 @@ def repair_serializer() -> None:
     patches.check(patches.SERIALIZER)
     module = import_module("cloudburst.shared.serializer")
     has_arrow = hasattr(module.pa, "serialize")
+    cloudpickle = getattr(module, "cp", None)
+    pickle_array = _pickling_arrays(cloudpickle or pickle)
     patches.apply(
         patches.SERIALIZER,
         {
             "KeyValuePair": by(wire.KeyValuePair),
-            "Serializer._dump_numpy": lambda dump: dump if has_arrow else _pickle_array,
+            "Serializer._dump_numpy": lambda dump: dump if has_arrow else pickle_array,
             "Serializer._load_default": warning_of_lost_objects,
             "Serializer._load_numpy": lambda load: load if has_arrow else _unpickle_array,
-            "Serializer.dump_lattice": functools.partial(pickling_in_c, getattr(module, "cp", None)),
+            "Serializer.dump_lattice": functools.partial(pickling_in_c, cloudpickle),
         },
     )
 
 
-def _pickle_array(_serializer: Any, array: Any) -> bytes:
-    return pickle.dumps(array)
+def _pickling_arrays(pickler: Any) -> Callable[[Any, Any], bytes]:
+    """Only cloudpickle can store the objects of a program's own classes, which an array may hold."""
+
+    def pickle_array(_serializer: Any, array: Any) -> bytes:
+        # With another protocol, the same array would be a new member of a stored set.
+        pickled: bytes = pickler.dumps(array, protocol=pickle.DEFAULT_PROTOCOL)
+        return pickled
+
+    return pickle_array
 
 
 def _unpickle_array(_serializer: Any, data: bytes) -> Any:
