@@ -12,6 +12,7 @@ import sys
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from shlex import quote
 from typing import Dict, Iterator, List, NamedTuple, Optional, Set
 
 #: The libraries of the adapter and of all generated modules.
@@ -20,6 +21,8 @@ LIBRARIES = {"google.protobuf", "zmq"}
 PACKAGES = {"google.protobuf": "protobuf", "yaml": "PyYAML", "zmq": "pyzmq"}
 #: The adapter supplies these modules itself.
 SUPPLIED = {"aft_pb2", "anna_ipc_client"}
+#: Begins the remedies that install a package. A user must be able to paste them into a shell.
+PIP_INSTALL = f"{quote(sys.executable)} -m pip install"
 IMPORT = re.compile(r"^(?:from ([\w.]+) import |import ([\w.]+)(?: as \w+)?\s*$)", re.MULTILINE)
 
 
@@ -86,13 +89,13 @@ def check_generated(project: Project, folder: Path, needs: Set[str]) -> Iterator
     own = {name for name in needs if name.startswith(f"{project.package}.") and name.endswith("_pb2")}
     files = sorted(f"{name.rpartition('.')[2]}.py" for name in own)
     absent = [name for name in files if not (place / name).is_file()]
-    remedy = f"install protoc, and run `{project.generator}` in {folder.parent}"
+    remedy = f"install protoc, and run `{project.generator}` in {quote(str(folder.parent))}"
     if absent:
         checkout = (folder / project.checkout).resolve()
         if not list(checkout.glob("common/proto/*.proto")):
             yield (
                 f"the submodule common of {project.title}, which has the .proto files: "
-                f"run `git submodule update --init` in {checkout}"
+                f"run `git submodule update --init` in {quote(str(checkout))}"
             )
         yield f"the generated modules of {project.title} ({', '.join(absent)} in {place}): {remedy}"
     elif any(re.fullmatch(r"\w+_pb2", name) for name in imports_of(place.glob("*_pb2.py"))):
@@ -113,19 +116,17 @@ def check_libraries(needs: Set[str]) -> Iterator[str]:
             else:
                 yield (
                     f"a working {package}, whose import fails with {error!r}: "
-                    f"run `{sys.executable} -m pip install --upgrade {package}`"
+                    f"run `{PIP_INSTALL} --upgrade {package}`"
                 )
     if absent:
         names = " ".join(absent)
-        yield f"libraries ({', '.join(absent)}): run `{sys.executable} -m pip install {names}`"
+        yield f"libraries ({', '.join(absent)}): run `{PIP_INSTALL} {names}`"
 
 
 def check_adapter(release: str) -> Iterator[str]:
     """Name the adapter unless Python finds that of this release."""
     folder = folder_of("aft_cloudburst")
-    remedy = (
-        f"run `{sys.executable} -m pip install ./python/aft_cloudburst` in the source of aft {release}"
-    )
+    remedy = f"run `{PIP_INSTALL} ./python/aft_cloudburst` in the source of aft {release}"
     if folder is None:
         yield f"the adapter aft_cloudburst, which is neither beside aft nor in this Python: {remedy}"
         return

@@ -117,7 +117,26 @@ impl Installation {
 
 /// Whether a name or a path that the user has given stands for the Python of an installation.
 pub(super) fn is_same_program(given: &Path, installation: &Installation) -> bool {
-    program(given).is_ok_and(|given| installation.python.ends_with(given))
+    let Ok(given) = program(given) else { return false };
+    if installation.python.ends_with(&given) {
+        return true;
+    }
+    // The path may have `..` or a link in it, or name a script that starts Python.
+    let identity = executable_of(&given).and_then(|python| identity_of(&python));
+    identity.is_some() && identity == identity_of(&installation.python)
+}
+
+/// The path that a Python reports for itself.
+fn executable_of(python: &Path) -> Option<PathBuf> {
+    let mut command = Command::new(python);
+    command.args(["-c", "import json, sys; print('\\n' + json.dumps(sys.executable))"]);
+    let ended = command.stdin(Stdio::null()).output().ok()?;
+    serde_json::from_str(String::from_utf8_lossy(&ended.stdout).lines().last()?).ok()
+}
+
+/// The real folder and the real file of a Python. Virtual environments share the file, and differ in the folder.
+fn identity_of(python: &Path) -> Option<(PathBuf, PathBuf)> {
+    Some((python.parent()?.canonicalize().ok()?, python.canonicalize().ok()?))
 }
 
 fn absolute(path: &Path) -> Result<PathBuf> {

@@ -82,8 +82,25 @@ pub(super) fn publish_members(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Stops a node. The state file records that first, so that a later command can finish an interrupted stop.
+pub(super) fn stop_node(cluster: &mut Cluster, number: u8) -> Result<()> {
+    cluster.state.draining.insert(number);
+    cluster.save()?;
+    end_processes(cluster, number)?;
+    cluster.state.draining.remove(&number);
+    cluster.save()
+}
+
+/// Stops the nodes that an interrupted `drain` or `restart` has left running without work.
+pub(super) fn finish_draining(cluster: &mut Cluster) -> Result<()> {
+    for number in cluster.state.draining.clone() {
+        stop_node(cluster, number)?;
+    }
+    publish_members(cluster)
+}
+
 /// Ends a node in order: first the calls of its executors, then the executors, and then its sidecar.
-pub(super) fn stop_node(cluster: &Cluster, number: u8) -> Result<()> {
+fn end_processes(cluster: &Cluster, number: u8) -> Result<()> {
     let runs = |member| cluster.running(member).is_some();
     // The scheduler keeps placing calls on a draining executor if it has no other.
     let has_successor =

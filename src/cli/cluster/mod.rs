@@ -190,8 +190,8 @@ fn restart(mut cluster: Cluster, number: u8) -> Result<Cluster> {
         let why = format!("{node} cannot start without the store; run aft cluster heal {number}");
         return Err(Failure(why));
     }
-    lifecycle::stop_node(&cluster, number)?;
     cluster.state.drained.remove(&number);
+    lifecycle::stop_node(&mut cluster, number)?;
     lifecycle::publish_members(&cluster)?;
     lifecycle::start(&mut cluster, &[number])?;
     Ok(cluster)
@@ -220,8 +220,8 @@ fn drain(mut cluster: Cluster, number: u8) -> Result<Cluster> {
              cluster with aft cluster down"
         )));
     }
-    lifecycle::stop_node(&cluster, number)?;
     cluster.state.drained.insert(number);
+    lifecycle::stop_node(&mut cluster, number)?;
     lifecycle::publish_members(&cluster)?;
     Ok(cluster)
 }

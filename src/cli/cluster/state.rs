@@ -81,6 +81,9 @@ pub(super) struct State {
     /// Numbers of the nodes that stay down.
     #[serde(default)]
     pub(super) drained: BTreeSet<u8>,
+    /// Numbers of the nodes that a command has begun to stop. The scheduler avoids their executors.
+    #[serde(default)]
+    pub(super) draining: BTreeSet<u8>,
     /// Port offset of all nodes.
     port_offset: u16,
     /// `None` if the store is Anna.
@@ -104,6 +107,7 @@ impl State {
             network,
             partitioned: BTreeSet::new(),
             drained: BTreeSet::new(),
+            draining: BTreeSet::new(),
             port_offset,
             redis: None,
             anna_isolation: false,
@@ -248,9 +252,11 @@ impl Cluster {
         (1..=self.state.nodes).filter(|number| !self.state.drained.contains(number))
     }
 
-    /// The numbers of the nodes whose sidecar runs.
+    /// The numbers of the nodes whose sidecar runs, and that take new work.
     pub(super) fn serving_nodes(&self) -> impl Iterator<Item = u8> {
-        self.active_nodes().filter(|&number| self.running(Member::Node(number)).is_some())
+        self.active_nodes()
+            .filter(|number| !self.state.draining.contains(number))
+            .filter(|&number| self.running(Member::Node(number)).is_some())
     }
 
     /// The sidecars that are each other's peers.

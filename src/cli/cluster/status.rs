@@ -40,7 +40,7 @@ struct ProcessStatus {
     role: &'static str,
     node: Option<u8>,
     thread: Option<u8>,
-    /// `up`, `dead` or `drained`.
+    /// `up`, `dead`, `draining` or `drained`.
     state: &'static str,
     address: String,
     pid: Option<u32>,
@@ -52,7 +52,7 @@ struct ProcessStatus {
 #[derive(Serialize)]
 struct NodeStatus {
     node: u8,
-    /// `up`, `dead`, `drained`, `partitioned`, or `silent` for a process that does not answer.
+    /// `up`, `dead`, `draining`, `drained`, `partitioned`, or `silent` for a process that does not answer.
     state: &'static str,
     address: String,
     ipc_dir: PathBuf,
@@ -86,6 +86,7 @@ fn of_node(cluster: &Cluster, number: u8) -> NodeStatus {
     let state = match (pid, &answer) {
         (None, _) if cluster.state.drained.contains(&number) => "drained",
         (None, _) => "dead",
+        _ if cluster.state.draining.contains(&number) => "draining",
         _ if cluster.state.partitioned.contains(&number) => "partitioned",
         (_, None) => "silent",
         _ => "up",
@@ -133,6 +134,7 @@ fn of_process(cluster: &Cluster, member: Member) -> ProcessStatus {
     };
     let pid = cluster.running(member).map(|process| process.pid);
     let state = match pid {
+        Some(_) if node.is_some_and(|node| cluster.state.draining.contains(&node)) => "draining",
         Some(_) => "up",
         None if node.is_some_and(|node| cluster.state.drained.contains(&node)) => "drained",
         None => "dead",
@@ -179,6 +181,9 @@ impl Status {
         if let Some(cloudburst) = &self.cloudburst {
             text.push('\n');
             text += &table(PROCESS_HEADINGS, cloudburst.processes.iter().map(ProcessStatus::cells));
+        }
+        if self.nodes.iter().any(|node| node.state == "draining") {
+            text += "A drain or a restart was interrupted. To finish it, run aft cluster up\n";
         }
         if self.store_pid.is_none() {
             text += "The store does not run. To start it, run aft cluster up\n";

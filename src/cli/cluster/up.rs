@@ -156,6 +156,7 @@ fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
             "another cluster of {count} is up already, {difference}; run aft cluster down first, which removes its data"
         )));
     }
+    lifecycle::finish_draining(&mut cluster)?;
     if let Some(wanted) = args.nodes {
         resize(&mut cluster, wanted)?;
     }
