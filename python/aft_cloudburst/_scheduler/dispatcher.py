@@ -236,7 +236,7 @@ class Dispatcher:
             control.ENDED: lambda _, name: rules.end_try(name.decode()),
             control.MERGING: self._on_merge,
             control.NOT_STORED: lambda _, *frames: relay.answered(control.NOT_STORED, *frames),
-            control.PRESENT: lambda sender, location, *_: rules.membership.refused.add(
+            control.PRESENT: lambda sender, location, *_: rules.membership.refuse(
                 location.decode(), "", sender
             ),
             control.PUT: lambda _, *frames: self._on_answer(control.PUT, *frames),
@@ -303,7 +303,7 @@ class Dispatcher:
 
     def _on_away(self, sender: bytes, location: bytes, *marks_of_earlier_release: bytes) -> None:
         if marks_of_earlier_release:
-            self._rules.membership.refused.add(location.decode(), "", sender)
+            self._rules.membership.refuse(location.decode(), "", sender)
         else:
             self._rules.membership.note_away(location.decode())
 
@@ -312,7 +312,7 @@ class Dispatcher:
         report = control.Report(*control.unpack(frame)[: len(control.Report._fields)])
         if report.release != control.RELEASE:
             if not report.is_committer:
-                self._rules.membership.refused.add(report.location, report.release, sender)
+                self._rules.membership.refuse(report.location, report.release, sender)
             return
         self._claims.meet(report.schedulers)
         self._roster.note_report(report)

@@ -109,6 +109,11 @@ class Membership:
             self._executors[location].note_function_end()
             self._derive()
 
+    def refuse(self, location: str, release: str, socket: bytes) -> None:
+        """Take a report of an executor that has another release of the adapter."""
+        self.refused.add(location, release, socket)
+        self._derive()
+
     def drain(self, ip: str) -> None:
         """Treat the executors of a node as away, until new processes take their places."""
         for location, process in self._executors.items():

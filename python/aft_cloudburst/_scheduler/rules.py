@@ -75,7 +75,9 @@ class Rules:
         executors = set(placed.locations.values())
         refusal = self.membership.refused.refusal_of(executors)
         if refusal:
-            self.give_up(placed.call, placed.context, refusal)
+            # The executor may have been chosen before its first report, although another one is fit.
+            has_choice = self.membership.present() and not placed.context.retry.failures
+            (self._retry if has_choice else self.give_up)(placed.call, placed.call.context, refusal)
             return
         if not self.membership.dead.isdisjoint(executors):
             self.retry_unplaced(placed.call)
