@@ -5,6 +5,7 @@ So its write would be lost after any function has written the key. A client has 
 travels through its scheduler.
 """
 
+import contextlib
 import functools
 import importlib.abc
 import importlib.machinery
@@ -16,7 +17,7 @@ from .._protocol.backoff import poll
 from .._protocol.control import PUT_OBJECT, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
 from .._upstream import patches
-from .._upstream.anna_failover import list_for_fill, with_failover
+from .._upstream.anna_failover import ClientsReplicas, Unanswered, list_for_fill, with_failover
 from .._upstream.compat import repair_serializer
 from .responses import with_own_response
 
@@ -96,12 +97,18 @@ def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
     answer = response.response_id[len(STORED_AT) :]
     if not response.success:
         raise RuntimeError(f"cannot write {key!r}: {answer}")
-
-    def is_published() -> bool:
-        stored = connection.kvs_client.get(key)[key]
-        if is_set(stored):
-            warnings.warn(HIDDEN_SET.format(key), RuntimeWarning, stacklevel=1)
-        return is_set(stored) or getattr(stored, "ts", 0) >= int(answer)
-
-    poll(is_published, _PUBLISHED_S)
+    # The value is committed, whether or not this client can read it now.
+    with contextlib.suppress(Unanswered):
+        poll(lambda: _is_published(connection.kvs_client, key, int(answer)), _PUBLISHED_S)
     return True
+
+
+def _is_published(anna: Any, key: str, timestamp: int) -> bool:
+    """Whether each later ``get_object`` finds a commit, whichever replica is silent then."""
+    # A connection from before the import of this package has Anna's own client.
+    read = anna.read(key) if isinstance(anna, ClientsReplicas) else None
+    stored = read.value() if read else anna.get(key)[key]
+    if is_set(stored):
+        warnings.warn(HIDDEN_SET.format(key), RuntimeWarning, stacklevel=1)
+        return True
+    return read.spread(timestamp) if read else getattr(stored, "ts", 0) >= timestamp

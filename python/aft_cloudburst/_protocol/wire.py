@@ -95,9 +95,22 @@ SCHEMA: Schema = {
         ("lattice_type", 2, "int32"),
         ("error", 3, "int32"),
         ("payload", 4, "bytes"),
+        ("address_cache_size", 5, "uint32"),
+        ("invalidate", 6, "bool"),
     ],
-    "KeyRequest": [("tuples", 2, "*KeyTuple"), ("response_address", 3, "string")],
-    "KeyResponse": [("tuples", 2, "*KeyTuple"), ("error", 4, "int32"), ("detail", 16, "string")],
+    "KeyRequest": [
+        ("type", 1, "int32"),
+        ("tuples", 2, "*KeyTuple"),
+        ("response_address", 3, "string"),
+        ("request_id", 4, "string"),
+    ],
+    "KeyResponse": [
+        ("tuples", 2, "*KeyTuple"),
+        ("response_id", 3, "string"),
+        ("error", 4, "int32"),
+        ("detail", 16, "string"),
+    ],
+    "LWWValue": [("timestamp", 1, "uint64")],
 }
 
 
@@ -124,6 +137,7 @@ CommitToken = _CLASSES["CommitToken"]
 Entry = _CLASSES["Entry"]
 KeyRequest = _CLASSES["KeyRequest"]
 KeyResponse = _CLASSES["KeyResponse"]
+LWWValue = _CLASSES["LWWValue"]
 KeyTuple = _CLASSES["KeyTuple"]
 KeyValuePair = _CLASSES["KeyValuePair"]
 TransactionTag = _CLASSES["TransactionTag"]

@@ -1,4 +1,4 @@
-"""Keeps a scheduler or a client from waiting for ever for a dead storage node.
+"""Keeps a scheduler or a client from hanging on a dead storage node, and a client from old values.
 
 Anna's own client asks one replica, and has no time-out. A scheduler uses that client in its main loop.
 """
@@ -14,7 +14,9 @@ from typing import Any, Callable, Dict, Iterable, List, Optional
 
 import zmq
 
+from .._protocol.future_keys import is_generated
 from .._protocol.lattices import is_set
+from .replica_read import ReplicaRead
 
 #: The scheduler can do without the caches' reports, so it waits this long for one.
 _REPORT_WAITS_S = (0.1,)
@@ -22,6 +24,8 @@ _REPORT_WAITS_S = (0.1,)
 _REPORTS_PAUSE_S = 1.0
 #: The tries of a registration or of a list of the functions. No call starts meanwhile.
 _REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
+#: A read gives up after this many tries in which only a minority of the replicas has answered.
+_MINORITY_TRIES = 4
 #: How long a silent replica comes last, and how long an unanswered report is not asked for.
 _AVOIDED_S = 30.0
 #: Cloudburst polls for a future without a pause, and keeps Anna from the commit that it waits for.
@@ -35,7 +39,7 @@ _log = logging.getLogger("aft_cloudburst")
 
 
 class Unanswered(Exception):
-    """Anna has not answered any try."""
+    """Anna, or too many of a key's replicas, have not answered any try."""
 
 
 def _for_ever() -> Iterable[float]:
@@ -131,9 +135,11 @@ class Replicas:
         replicas = self._replicas(key)
         if not replicas:
             return []
+        return self._living(replicas) or [min(replicas, key=self._silent_at.__getitem__)]
+
+    def _living(self, replicas: List[str]) -> List[str]:
         since = time.monotonic() - _AVOIDED_S
-        living = [one for one in replicas if self._silent_at.get(one, since) <= since]
-        return living or [min(replicas, key=self._silent_at.__getitem__)]
+        return [one for one in replicas if self._silent_at.get(one, since) <= since]
 
     def _replicas(self, key: str) -> List[str]:
         """List the replicas in a random order, which spreads the load as Anna's client does."""
@@ -143,14 +149,76 @@ class Replicas:
 
     def _note_silence(self) -> None:
         for key, replicas in self._asking.items():
-            # The key may have moved.
-            self._client.address_cache.pop(key, None)
-            for replica in replicas[:1]:
-                self._silent_at[replica] = time.monotonic()
-                # A socket with 1,000 waiting requests would block.
-                pusher = self._client.pusher_cache._cache.pop(replica, None)
-                if pusher is not None:
-                    pusher.close(linger=0)
+            self._avoid(key, replicas[:1])
+
+    def _avoid(self, key: str, silent: Iterable[str]) -> None:
+        # The key may have moved.
+        self._client.address_cache.pop(key, None)
+        for replica in silent:
+            self._silent_at[replica] = time.monotonic()
+            # A socket with 1,000 waiting requests would block.
+            pusher = self._client.pusher_cache._cache.pop(replica, None)
+            if pusher is not None:
+                pusher.close(linger=0)
+
+
+class ClientsReplicas(Replicas):
+    """Reads all replicas that answer, and enough of them to see each write that a majority has."""
+
+    def read(self, key: str) -> ReplicaRead:
+        """Read a key. Raises ``Unanswered`` if only a minority answers, with a value that may be old."""
+        read = ReplicaRead(self._client, key)
+        minority_tries = 0
+        for wait_s in _for_ever():
+            if self._try_read(read, wait_s):
+                break
+            if not read.answers():
+                continue
+            minority_tries += 1
+            # A future has no older value.
+            if read.has_quorum() or is_generated(key):
+                break
+            if minority_tries >= _MINORITY_TRIES:
+                _refuse_minority(read)
+                break
+        return read
+
+    def _get(self, keys: Any, waits_s: Iterable[float]) -> Dict[str, Any]:
+        return {key: self.read(key).value() for key in _listed(keys)}
+
+    def _try_read(self, read: ReplicaRead, wait_s: float) -> bool:
+        """Return whether all replicas that were needed have answered in time."""
+        read.asked.clear()
+        self._set_timeout(round(wait_s * 1000))
+        try:
+            while self._ask_missing(read):
+                self._silent_at.pop(read.receive(), None)
+        except zmq.Again:
+            self._avoid(read.key, read.asked.intersection(read.unanswered()))
+            return False
+        finally:
+            self._set_timeout(-1)
+        return True
+
+    def _ask_missing(self, read: ReplicaRead) -> bool:
+        """Ask the replicas that the read needs. Returns whether there are any."""
+        read.replicas = self._replicas(read.key)
+        unanswered = read.unanswered()
+        # Beyond the quorum, because a replica that has restarted is empty.
+        living = self._living(unanswered)
+        are_enough = len(unanswered) - len(living) <= read.may_be_silent()
+        awaited = living if are_enough else unanswered
+        read.ask(awaited)
+        return bool(awaited)
+
+
+def _refuse_minority(read: ReplicaRead) -> None:
+    # The future under an `output_key` keeps polling for as long as it finds no value.
+    if read.value() is not None:
+        raise Unanswered(
+            f"cannot read {read.key!r}: only {len(read.answers())} of its {len(read.replicas)} "
+            "replicas in Anna respond, so its value may be outdated. Retry when the others are back"
+        )
 
 
 class _SchedulersReplicas(Replicas):
@@ -207,7 +275,7 @@ def list_for_fill(put: Callable[[str, Any], Any], key: str) -> None:
 
 def with_failover(client_class: Any) -> Callable[..., Replicas]:
     """Wrap the class of Anna's client, for Cloudburst's client."""
-    return lambda *given, **named: Replicas(client_class(*given, **named))
+    return lambda *given, **named: ClientsReplicas(client_class(*given, **named))
 
 
 class SchedulersAnna:

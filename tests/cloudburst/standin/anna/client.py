@@ -34,6 +34,10 @@ class AnnaTcpClient(BaseAnnaClient):
         for puller in (self.response_puller, self.key_address_puller):
             puller.bind_to_random_port(f"tcp://{interface(ip)}")
 
+    @property
+    def response_address(self):
+        return self.response_puller.last_endpoint.decode()
+
     def get(self, key):
         found = self._request(_GET, messages.KeyTuple(key=key))
         return {key: None if found.error else self._deserialize(found)}
