@@ -4,4 +4,4 @@ metadata:
   name: aft-sidecar
 data:
   AFT_STORAGE: anna
-  AFT_ANNA_DURABILITY: living
+  AFT_ANNA_DURABILITY: majority
