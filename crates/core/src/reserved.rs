@@ -20,6 +20,9 @@ pub const RESULTS: &str = "_aft.results/";
 pub const TOKENS: &str = "_aft.results/.tokens/";
 /// The content types of values.
 pub const TYPES: &str = "_aft.types/";
+/// The guards and the members of sets. It lies below [`TYPES`], where no user's key begins with that prefix again, so it takes no
+/// key away from users.
+pub const SETS: &str = "_aft.types/_aft.types/";
 
 const PREFIXES: [&str; 6] = [ACKNOWLEDGED, "_aft.cloudburst/", GROUPS, MESSAGES, RESULTS, TYPES];
 

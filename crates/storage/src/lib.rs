@@ -61,6 +61,7 @@ pub mod ready;
 pub mod remains;
 pub mod runtime;
 pub mod server_clock;
+pub mod sets;
 pub mod sizes;
 pub mod snapshot;
 mod together;

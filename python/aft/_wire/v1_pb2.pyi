@@ -337,14 +337,16 @@ class Function(_message.Message):
     def __init__(self, name: _Optional[str] = ..., call: _Optional[int] = ..., has_siblings: bool = ...) -> None: ...
 
 class Get(_message.Message):
-    __slots__ = ["content_types", "keys", "known_versions"]
+    __slots__ = ["content_types", "keys", "known_versions", "sets"]
     CONTENT_TYPES_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     KNOWN_VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    SETS_FIELD_NUMBER: _ClassVar[int]
     content_types: bool
     keys: _containers.RepeatedScalarFieldContainer[str]
     known_versions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, keys: _Optional[_Iterable[str]] = ..., content_types: bool = ..., known_versions: _Optional[_Iterable[int]] = ...) -> None: ...
+    sets: bool
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., content_types: bool = ..., known_versions: _Optional[_Iterable[int]] = ..., sets: bool = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ["attempt", "keys"]
@@ -505,6 +507,20 @@ class Manage(_message.Message):
 class Mark(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
+
+class Merge(_message.Message):
+    __slots__ = ["claims", "is_ordered", "is_update", "key", "members"]
+    CLAIMS_FIELD_NUMBER: _ClassVar[int]
+    IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
+    IS_UPDATE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    claims: _containers.RepeatedScalarFieldContainer[bytes]
+    is_ordered: bool
+    is_update: bool
+    key: str
+    members: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, key: _Optional[str] = ..., members: _Optional[_Iterable[bytes]] = ..., claims: _Optional[_Iterable[bytes]] = ..., is_update: bool = ..., is_ordered: bool = ...) -> None: ...
 
 class MigrateRequest(_message.Message):
     __slots__ = ["attempt", "node"]
@@ -787,7 +803,7 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["accumulate", "ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "manage", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
+    __slots__ = ["accumulate", "ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "manage", "merge", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
     ACCUMULATE_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
@@ -802,6 +818,7 @@ class Step(_message.Message):
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     MANAGE_FIELD_NUMBER: _ClassVar[int]
+    MERGE_FIELD_NUMBER: _ClassVar[int]
     PEEK_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     RECEIVE_FIELD_NUMBER: _ClassVar[int]
@@ -823,6 +840,7 @@ class Step(_message.Message):
     groups: Groups
     locks: Locks
     manage: Manage
+    merge: Merge
     peek: Peek
     put: Put
     receive: Receive
@@ -830,7 +848,7 @@ class Step(_message.Message):
     release: Release
     scan: Scan
     watch: Watch
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., accumulate: _Optional[_Union[Accumulate, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., manage: _Optional[_Union[Manage, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., accumulate: _Optional[_Union[Accumulate, _Mapping]] = ..., merge: _Optional[_Union[Merge, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., manage: _Optional[_Union[Manage, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
     __slots__ = ["cursor", "dropped", "ended", "entries", "group_details", "groups", "is_complete", "is_held_up", "is_pending", "lease", "locks", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]

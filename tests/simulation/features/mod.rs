@@ -5,6 +5,7 @@ mod chains;
 mod locks;
 mod queue;
 mod ranges;
+mod sets;
 mod views;
 mod watch;
 

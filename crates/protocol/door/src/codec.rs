@@ -24,7 +24,7 @@ struct Nested(&'static [(u32, Nested)]);
 const FLAT: Nested = Nested(&[]);
 const PUT: Nested = Nested(&[(1, FLAT)]);
 const CHECK: Nested = Nested(&[(2, FLAT), (3, FLAT)]);
-const STEP: Nested = Nested(&[(1, FLAT), (3, PUT), (4, CHECK), (7, FLAT)]);
+const STEP: Nested = Nested(&[(1, FLAT), (3, PUT), (4, CHECK), (7, FLAT), (23, FLAT)]);
 const REQUEST: Nested = Nested(&[(3, STEP), (4, FLAT), (22, FLAT), (24, FLAT)]);
 
 /// Decodes a request. An empty element takes two bytes in the message and fifty times as much in memory, so the fields are

@@ -31,11 +31,14 @@ const FEATURES: &[&str] = &[
     "queue",
     "ranges",
     "remember",
+    "sets",
     "steps",
     "tokens",
     "watch",
     "workers",
 ];
+/// The feature of a store that has no plain keys, so that each of its values is a commit.
+const COMMITS_ONLY: &str = "commits_only";
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]
@@ -89,6 +92,7 @@ impl Config {
             _ => (Isolation::Serializable, String::new()),
         };
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let features = FEATURES.iter().chain((!node.plain_keys).then_some(&COMMITS_ONLY));
         LimitsResponse {
             value_bytes_max: node.value_bytes_max as u64,
             message_bytes_max: self.message_bytes_max as u64,
@@ -103,7 +107,7 @@ impl Config {
             idle_ms: millis(node.idle_max),
             result_bytes_max: RESULT_BYTES_MAX as u64,
             reads_newest: self.reads_newest,
-            features: FEATURES.iter().map(|&word| word.to_owned()).collect(),
+            features: features.map(|&word| word.to_owned()).collect(),
             // Only the driver knows the health of the store.
             unready: String::new(),
         }

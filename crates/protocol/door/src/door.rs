@@ -435,6 +435,7 @@ impl Door {
                     state.ready.push_back(task);
                     return None;
                 }
+                crate::sets::end_with_keys(now, node, txn.as_ref(), writes);
                 content_types::end_with_values(now, node, txn.as_ref(), writes);
             }
             _ => {}

@@ -19,7 +19,7 @@
 //! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
-//! - `additions` are applied at the commit.
+//! - `additions` are applied at the commit, and so are the members of `sets`.
 //! - `dag` seals a transaction in a token, and resumes it.
 //! - `views` has the reads that executors of Cloudburst before 0.6.0 carry. `futures` writes the future of a call without writes.
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
@@ -53,6 +53,7 @@ mod once;
 mod plan;
 mod queue;
 mod remembered;
+mod sets;
 mod steps;
 mod task;
 pub mod tokens;

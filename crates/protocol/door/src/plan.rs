@@ -13,7 +13,7 @@ use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
 use crate::views::View;
-use crate::{Caller, futures, locks, once, queue, tokens, watch};
+use crate::{Caller, futures, locks, once, queue, sets, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     /// Whether the node can read all commits of `after`.
     pub(crate) is_caught_up: bool,
     pub(crate) wants_id: bool,
+    /// The request is one blind merge, which a plain key can take without a commit.
+    pub(crate) may_merge_directly: bool,
     /// The reads must see all acknowledged commits.
     pub(crate) is_fresh: bool,
     /// The node has not read the log within the request's `lag_max_ms`.
@@ -239,7 +241,13 @@ impl Plan {
         if let Some(first) = steps.first() {
             once.steps = digest.map(|digest| (digest, first.summary()));
         }
-        let isolation = isolation(request.isolation, &steps, shared)?;
+        sets::check_request(&steps, &end)?;
+        let may_merge_directly = is_own
+            && once.id.is_none()
+            && shared.node.plain_keys
+            && matches!(&steps[..], [Step::Merge(merge)] if merge.is_blind());
+        let guarded_steps = if may_merge_directly { &[] } else { &steps[..] };
+        let isolation = isolation(request.isolation, guarded_steps, shared)?;
         // Only the commit of an attempt lets the store check reads.
         let checks_reads = isolation == Isolation::Serializable && steps.iter().any(Step::reads);
         if is_own && (once.id.is_some() || checks_reads || !Step::need_no_attempt(&steps)) {
@@ -285,6 +293,7 @@ impl Plan {
             once: Arc::new(once),
             is_caught_up: false,
             wants_id: request.wants_id,
+            may_merge_directly,
             is_fresh: request.fresh || needs_latest || is_fenced,
             is_lagging: false,
             confirms: request.confirm,

@@ -11,6 +11,7 @@ use crate::config::{PAGE_BYTES, REPLY_BYTES_MAX};
 use crate::counter::Amount;
 use crate::failure::{invalid, too_large};
 use crate::locks::Fence;
+use crate::sets::{self, Merge};
 use crate::task::{Shared, Task};
 use crate::{Caller, content_types, lifetime, queue};
 use aft_api::v1::step::Step as Sent;
@@ -34,6 +35,7 @@ pub(crate) enum Step {
         keys: Vec<(String, Key)>,
         content_types: bool,
         known_versions: Vec<u64>,
+        sets: bool,
     },
     Scan(Scan),
     Put(Vec<Change>),
@@ -47,6 +49,7 @@ pub(crate) enum Step {
         key: Key,
         addition: Box<Addition>,
     },
+    Merge(Box<Merge>),
     Queue(queue::Step),
 }
 
@@ -82,7 +85,7 @@ impl Step {
     }
 
     pub(crate) fn writes(&self) -> bool {
-        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Accumulate { .. } | Self::Queue(_))
+        !matches!(self, Self::Get { .. } | Self::Scan(_) | Self::Check(_) | Self::Fence(_))
     }
 
     /// Whether this step shows stored values to the client.
@@ -154,7 +157,7 @@ impl Step {
         let mut guarded: BTreeSet<_> = steps.iter().filter_map(Self::guarded_key).collect();
         let needs_guards = |step: &Self| match step {
             Self::Queue(step) => !step.is_blind(),
-            _ => matches!(step, Self::Accumulate { .. }),
+            _ => matches!(step, Self::Accumulate { .. } | Self::Merge(_)),
         };
         if guarded.is_empty() && !steps.iter().any(needs_guards) {
             return Isolation::ReadAtomic;
@@ -175,6 +178,7 @@ impl Step {
             Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
             Self::Add { change, .. } => ("an increment of", Some(change.key.as_str())),
             Self::Accumulate { key, .. } => ("an addition to", Some(key.as_str())),
+            Self::Merge(merge) => ("a merge into", Some(merge.key.as_str())),
             Self::Queue(step) => {
                 let (what, about) = step.summary();
                 return format!("{what} {:?}", abbreviated(&about));
@@ -235,13 +239,14 @@ impl<'a> Steps<'a> {
 
     fn step(&self, step: v1::Step) -> Result<Step, Failure> {
         Ok(match step.step {
-            Some(Sent::Get(v1::Get { keys, content_types, known_versions })) => {
+            Some(Sent::Get(v1::Get { keys, content_types, known_versions, sets })) => {
                 if ![0, keys.len()].contains(&known_versions.len()) {
                     return Err(invalid("step", "known_versions needs one version for each key"));
                 }
                 let keys =
                     keys.into_iter().map(|key| self.readable(&key).map(|stored| (key, stored)));
-                Step::Get { keys: keys.collect::<Result<_, _>>()?, content_types, known_versions }
+                let keys = keys.collect::<Result<_, _>>()?;
+                Step::Get { keys, content_types, known_versions, sets }
             }
             Some(Sent::Scan(scan)) => Step::Scan(self.scan(scan)?),
             Some(Sent::Put(v1::Put { changes })) => Step::Put(
@@ -259,6 +264,10 @@ impl<'a> Steps<'a> {
                     key: self.readable(&step.key)?,
                     addition: Box::new(Addition::of_step(&step)?),
                 }
+            }
+            Some(Sent::Merge(step)) => {
+                self.caller.may_write(&step.key)?;
+                Step::Merge(Box::new(Merge::new(self.readable(&step.key)?, step)?))
             }
             Some(Sent::Emit(emit)) => {
                 let emit = v1::Emit { payload: self.detached(emit.payload), ..emit };
@@ -354,8 +363,8 @@ impl<'a> Steps<'a> {
 
 /// Takes steps. The writes wait here, so that a later step can fail without a trace.
 pub(crate) struct Work<'a> {
-    task: &'a Task,
-    txn: Option<&'a AttemptId>,
+    pub(crate) task: &'a Task,
+    pub(crate) txn: Option<&'a AttemptId>,
     writes: Vec<(Key, NewValue)>,
     /// The keys of the first `indexed` writes. Requests without a read after a write need no index.
     written: BTreeSet<Key>,
@@ -424,8 +433,8 @@ impl<'a> Work<'a> {
         for (at, step) in steps.iter().enumerate() {
             let mut result = StepResult::default();
             match step {
-                Step::Get { keys, content_types, known_versions } => {
-                    result.entries = self.get(keys, *content_types).await?;
+                Step::Get { keys, content_types, known_versions, sets } => {
+                    result.entries = self.get(keys, *content_types, *sets).await?;
                     for (entry, known) in result.entries.iter_mut().zip(known_versions) {
                         entry.value.take_if(|_| *known != 0 && *known == entry.timestamp_ns);
                     }
@@ -466,6 +475,9 @@ impl<'a> Work<'a> {
                         .get_or_insert_with(|| Overlay::new(self.task, txn))
                         .add(key, addition);
                 }
+                Step::Merge(merge) => {
+                    self.writes.extend(Box::pin(merge.take(self.task, self.txn)).await?);
+                }
                 Step::Queue(step) => {
                     result = Box::pin(step.take(self.task, self.txn, &mut self.writes)).await?;
                 }
@@ -494,7 +506,7 @@ impl<'a> Work<'a> {
         self.indexed = self.writes.len();
     }
 
-    async fn read(&mut self, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
+    pub(crate) async fn read(&mut self, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
         self.index_writes();
         if keys.iter().any(|key| self.written.contains(key)) {
             self.flush(Vec::new()).await?;
@@ -513,12 +525,16 @@ impl<'a> Work<'a> {
         &mut self,
         keys: &[(String, Key)],
         with_types: bool,
+        with_sets: bool,
     ) -> Result<Vec<Entry>, Failure> {
         let mut wanted: Vec<_> = keys.iter().map(|(_, key)| key.clone()).collect();
         let typed = keys.iter().filter(|_| with_types).map(|(_, key)| content_types::key_of(key));
         let typed: Vec<_> = typed.collect();
         wanted.extend(typed.iter().flatten().cloned());
-        let mut values = self.read(wanted).await?;
+        let mut values = match with_sets {
+            true => Box::pin(sets::read(self, wanted)).await?,
+            false => self.read(wanted).await?,
+        };
         let mut types = values.split_off(keys.len()).into_iter();
         let wall_ns = self.task.now().wall_ns;
         let entries =

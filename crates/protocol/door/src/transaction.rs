@@ -18,7 +18,7 @@ use crate::plan::{Commit, End, Once, Past, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{additions, checks, futures, locks, once, queue, remembered, tokens, watch};
+use crate::{additions, checks, futures, locks, once, queue, remembered, sets, tokens, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State, TransactResponse};
 use aft_core::{AttemptId, Key, TransactionId};
@@ -88,7 +88,9 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
     match &result {
         Err(failure) if is_in_tokens => result = Box::pin(request.fail_step(failure.clone())).await,
         // A duplicate may be what has taken the last item.
-        Err(failure) if failure.reason == additions::OUT_OF_RANGE => {
+        Err(failure)
+            if [additions::OUT_OF_RANGE, sets::MEMBER_EXISTS].contains(&&*failure.reason) =>
+        {
             result = Box::pin(request.lose_lock(failure.clone())).await
         }
         _ => {}
@@ -129,6 +131,7 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
         if !matches!(plan.target, Target::Queue(_)) {
             name_acknowledged_message(&mut failure);
         }
+        sets::name_set(&mut failure);
         task.caller.hide_foreign_key(&mut failure);
         // These codes say that nothing took effect, which only an outcome can say of the first copy.
         if plan.is_repeated()
@@ -234,6 +237,13 @@ impl Request<'_> {
     /// Serves a request that begins an attempt, in its turn.
     async fn begin(&mut self, wait: Duration) -> Result<(), Failure> {
         let plan = self.plan;
+        if let Some(merge) = sets::merges_in(&plan.steps).find(|_| plan.may_merge_directly)
+            && merge.take_directly(&self.task).await?
+        {
+            self.committed(None);
+            self.reply.results.push(Default::default());
+            return Ok(());
+        }
         let mut subjects = Vec::new();
         if let Some(id) = plan.once.chosen_id().filter(|_| !self.task.caller.is_read_only()) {
             subjects.push(Subject::Id(self.task.caller.stored_id(&name_of(id)?)?));
@@ -500,7 +510,7 @@ impl Request<'_> {
                 self.reply.results.clear();
                 // Without the steps, a commit may only join one that is under way.
                 return match is_committing {
-                    true => self.commit(attempt, commit).await,
+                    true => self.commit(attempt, commit, &[]).await,
                     false => self.tell_outcome(attempt, failure).await,
                 };
             }
@@ -545,7 +555,7 @@ impl Request<'_> {
     async fn end(&mut self, attempt: &Attempt, is_new: bool) -> Result<(), Failure> {
         let plan = self.plan;
         match &plan.end {
-            End::Commit(commit) => self.commit(attempt, commit).await,
+            End::Commit(commit) => self.commit(attempt, commit, &plan.steps).await,
             End::Abort { keeps_open } => self.abort(attempt, *keeps_open).await,
             End::HandOn(Some(seal)) if Box::pin(self.seal(attempt, seal)).await? => Ok(()),
             End::None | End::HandOn(_) => {
@@ -598,15 +608,22 @@ impl Request<'_> {
         self.contest.before_commit(&self.task, self.plan, attempt).await;
     }
 
-    async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
+    /// Commits an attempt together with the merges among `steps`.
+    async fn commit(
+        &mut self,
+        attempt: &Attempt,
+        commit: &Commit,
+        steps: &[Step],
+    ) -> Result<(), Failure> {
         self.before_commit(attempt).await;
         let level = self.plan.isolation;
         let added = self.task.state().additions.take(&attempt.stored);
-        let verdict = match added {
-            Some(added) => {
-                Box::pin(additions::commit(&self.task, attempt, commit, level, added)).await?
-            }
-            None => self.task.commit(attempt, commit, level).await?,
+        let merges: Vec<_> = sets::merges_in(steps).collect();
+        let verdict = if added.is_none() && merges.is_empty() {
+            self.task.commit(attempt, commit, level).await?
+        } else {
+            let added = added.unwrap_or_default();
+            Box::pin(additions::commit(&self.task, attempt, commit, level, added, &merges)).await?
         };
         if let Verdict::Aborted(failure) = &verdict {
             self.contest.note_failure(&self.task, attempt, failure);

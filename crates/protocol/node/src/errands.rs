@@ -14,7 +14,7 @@ use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::horizon::{self, Horizon};
 use aft_storage::ready::{Pick, Picked};
 use aft_storage::{
-    ClockReading, LatestVersion, LogPage, LogPosition, LogScope, Storage, StorageError,
+    ClockReading, LatestVersion, LogPage, LogPosition, LogScope, PlainValue, Storage, StorageError,
 };
 
 /// What the door wants from the store.
@@ -34,6 +34,8 @@ pub enum Errand {
     Log(LogPosition),
     /// Read the store's clock, and then its horizon.
     Horizon,
+    /// Read a plain key, even if it was missing a moment ago.
+    Plain(Key),
 }
 
 /// The store's answer to an [`Errand`].
@@ -53,6 +55,8 @@ pub enum Report {
     Log(LogPage),
     /// The answer to [`Errand::Horizon`].
     Horizon(Option<ClockReading>, Horizon),
+    /// The answer to [`Errand::Plain`].
+    Plain(Option<PlainValue>),
 }
 
 impl Report {
@@ -95,6 +99,7 @@ impl Errand {
                 let reading = store.clock().await;
                 Report::Horizon(reading, horizon::read(store).await?.unwrap_or_default())
             }
+            Self::Plain(key) => Report::Plain(store.plain_values(&[key]).await?.pop().flatten()),
         })
     }
 }

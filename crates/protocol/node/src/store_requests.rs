@@ -84,6 +84,7 @@ fn writes(request: &StoreRequest) -> bool {
                     | Errand::Log(_)
                     | Errand::Undone(..)
                     | Errand::Horizon
+                    | Errand::Plain(_)
             )
     )
 }

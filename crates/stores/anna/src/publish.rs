@@ -2,6 +2,7 @@
 //!
 //! - A commit that writes the key [`ANSWER`] answers a caller, who then reads plain keys. The value of that key names the key of
 //!   the caller's future, which is published last. If it is empty, the commit is published before it is acknowledged.
+//! - The members in the record of a set are merged into the plain key of that set. A merge can be repeated.
 //! - Each node watches the commits that it finds in the logs. If the entry of one is not marked as published a few seconds later, its
 //!   node may be dead, and this node publishes the commit.
 //! - Each node empties the plain keys of the values that expire, since the node of their commit may be gone by then.
@@ -15,8 +16,10 @@ use super::chain::Chain;
 use super::names::LogName;
 use super::{AnnaStore, plain, read, together};
 use aft_core::{Commit, Key, Timestamp, WrittenKey};
+use aft_storage::sets::{self, SetRecord};
 use aft_storage::{CommitBatch, StorageError};
 use aft_wire::LogState;
+use aft_wire::lattice::Lattice;
 
 /// The key whose value says how a commit answers its caller.
 const ANSWER: &str = "_aft.cloudburst/answer";
@@ -108,6 +111,7 @@ impl AnnaStore {
         let is_needed = |written: &&WrittenKey| {
             written.key.as_str() == ANSWER
                 || is_wanted(&written.key) && self.options.publication.covers(&written.key)
+                || is_wanted(&written.key) && sets::set_of_record(&written.key).is_some()
         };
         let keys: Vec<_> = commit.keys.iter().filter(is_needed).collect();
         let wanted: Vec<_> =
@@ -150,6 +154,9 @@ impl AnnaStore {
         is_everywhere: bool,
     ) -> Result<(), StorageError> {
         let (key, publication) = (&written.key, &self.options.publication);
+        if let Some(set) = sets::set_of_record(key) {
+            return self.publish_members(&set, value).await;
+        }
         if !publication.covers(key) {
             return Ok(());
         }
@@ -162,6 +169,20 @@ impl AnnaStore {
             false => self.kv.put(key.as_str(), object).await,
         };
         unless_unsuitable(key, put)
+    }
+
+    /// Merges the members of a record into their set. Readers rely on the plain key, so no option leaves a set out.
+    async fn publish_members(&self, set: &Key, record: &Bytes) -> Result<(), StorageError> {
+        let record = SetRecord::parse(record.clone())?;
+        if record.members.is_empty() || !plain::may_be_written(set) {
+            return Ok(());
+        }
+        let members = Lattice::from_payload(record.lattice(), sets::payload_of(record.members));
+        let members = members.map_err(|why| StorageError::Damaged(why.to_string()))?;
+        // A fill and a backup must find the set.
+        self.foreign.lock().meet();
+        self.used_names.note(set.as_str());
+        unless_unsuitable(set, self.kv.put_everywhere(set.as_str(), members).await)
     }
 
     fn note_expiries(&self, commit: &Commit) {

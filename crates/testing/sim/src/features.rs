@@ -10,6 +10,8 @@ use crate::{Flaw, Options};
 const FEATURE_EACH: u64 = 11;
 /// One in this many seeds also has the run of chains, beside that of any other feature.
 const CHAINS_EACH: u64 = 13;
+/// One in this many seeds also has the run of sets.
+const SETS_EACH: u64 = 29;
 
 /// What the clients of a run use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -28,16 +30,20 @@ pub enum Feature {
     Views,
     /// Functions hand their transactions on in tokens. Chains fork and join, and single functions run twice.
     Chains,
+    /// Transactions read sets, and add members blindly, as claims, and as updates.
+    Sets,
 }
 
 impl Feature {
     /// The features whose runs follow the other runs of a seed.
     pub(crate) fn of_seed(seed: u64, options: &Options) -> impl Iterator<Item = Self> {
         let has_run = options.doors || seed % FEATURE_EACH == 1;
-        let all = Self::value_variants().iter().copied().filter(|one| *one != Self::Chains);
+        let all = Self::value_variants().iter().copied();
+        let all = all.filter(|one| !matches!(one, Self::Chains | Self::Sets));
         let fitting: Vec<_> = all.filter(|feature| feature.has_doors() || !options.doors).collect();
         let drawn = Rng::with_seed(seed.rotate_left(32)).choice(fitting).filter(|_| has_run);
-        drawn.into_iter().chain((seed % CHAINS_EACH == 3).then_some(Self::Chains))
+        let chains = (seed % CHAINS_EACH == 3).then_some(Self::Chains);
+        drawn.into_iter().chain(chains).chain((seed % SETS_EACH == 7).then_some(Self::Sets))
     }
 
     pub(crate) fn has_doors(self) -> bool {

@@ -188,9 +188,14 @@ impl<'a> World<'a> {
         }
         // A chain needs hundreds of calls to Anna, so hardly any gets through under the usual rates of faults.
         let is_on_anna = matches!(options.store, StoreKind::Anna | StoreKind::AnnaIsolation);
-        if is_on_anna && options.feature == Some(Feature::Chains) && rng.bool() {
+        if is_on_anna
+            && matches!(options.feature, Some(Feature::Chains | Feature::Sets))
+            && rng.bool()
+        {
             faults.make_mild();
         }
+        // The plain keys of the store in memory take no members from commits.
+        faults.has_plain_keys &= options.feature != Some(Feature::Sets);
         let store = match faults.has_plain_keys {
             true => MemoryStore::with_plain_keys(),
             false => MemoryStore::new(),

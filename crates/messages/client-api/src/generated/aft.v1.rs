@@ -523,7 +523,7 @@ pub struct Begin {
 pub struct Step {
     #[prost(
         oneof = "step::Step",
-        tags = "1, 2, 3, 4, 5, 6, 22, 7, 8, 9, 10, 11, 12, 21, 13, 14, 17, 18, 20, 19, 15"
+        tags = "1, 2, 3, 4, 5, 6, 22, 23, 7, 8, 9, 10, 11, 12, 21, 13, 14, 17, 18, 20, 19, 15"
     )]
     pub step: ::core::option::Option<step::Step>,
 }
@@ -545,6 +545,8 @@ pub mod step {
         Emit(super::Emit),
         #[prost(message, tag = "22")]
         Accumulate(super::Accumulate),
+        #[prost(message, tag = "23")]
+        Merge(super::Merge),
         /// The steps from here to `manage` are no parts of transactions. Each is the only step of a request without `begin` and
         /// `attempt`.
         #[prost(message, tag = "7")]
@@ -592,6 +594,10 @@ pub struct Get {
     /// `timestamp_ns`, and no value.
     #[prost(fixed64, repeated, tag = "3")]
     pub known_versions: ::prost::alloc::vec::Vec<u64>,
+    /// A key may have a set: see Merge. Its entry then has `lattice`, and as its value a message whose field 1 repeats the members.
+    /// Each get shows the newest members, so it is not repeatable. An empty set counts as missing. Needs the feature `sets`.
+    #[prost(bool, tag = "4")]
+    pub sets: bool,
 }
 /// Lists one page of the keys that begin with a prefix and have a value. A page may be short, and even empty, without
 /// being the last one. For the next page, send the same step with the result's `next` as `start_after`; with `reverse`, as
@@ -686,6 +692,29 @@ pub struct Accumulate {
     pub at_least: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub at_most: ::prost::alloc::string::String,
+}
+/// Adds members to a set at the commit. Merges do not conflict with each other, unless they have `claims` or `is_update`. The
+/// step must be in the request that commits, once for each key, and no get of that request sees its members. The result is empty.
+/// If the key has another kind of value, the commit fails with INVALID and the reason `other_kind`.
+///
+/// Needs the feature `sets`, and a store with isolation levels. The transaction becomes at least update-atomic. On Anna, a request
+/// that has only this step, without an id, `claims` and `is_update`, needs no levels: it writes to Anna's set, and has no `token`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Merge {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Further members, which must be new. If the set has one of them, the commit fails with PRECONDITION_FAILED and the reason
+    /// `member_exists`.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub claims: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The commit fails with CONFLICT if another merge with this field has committed since the transaction's first get of the set.
+    #[prost(bool, tag = "4")]
+    pub is_update: bool,
+    /// The set is one of Anna's ordered sets, whose order is that of the members' bytes.
+    #[prost(bool, tag = "5")]
+    pub is_ordered: bool,
 }
 /// Adds a message to a topic of the queue. The message exists if and only if the transaction commits. `key`, `delay_ms` and
 /// `at_ms` need the feature `queue`.

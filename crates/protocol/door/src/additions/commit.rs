@@ -1,4 +1,5 @@
 //! Commits an attempt with its additions: reads the newest values, adds, and does so again after a conflict on these keys.
+//! The record of a set is such a sum, too.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use super::precedence::Precedence;
 use super::{Addition, OUT_OF_RANGE};
 use crate::attempt::{Attempt, Verdict};
 use crate::plan::Commit;
+use crate::sets::{self, MEMBER_EXISTS, Merge, Union};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
 use aft_api::v1::Failure;
@@ -24,6 +26,20 @@ const FAVOURED_WAIT_MAX: Duration = Duration::from_millis(10);
 
 type Sum = (Key, NewValue, SumBase);
 
+/// The writes that follow from the newest values of their keys, which the transaction has not read.
+struct Blind<'a> {
+    additions: Vec<(Key, Addition)>,
+    unions: Vec<Union<'a>>,
+}
+
+impl Blind<'_> {
+    fn keys(&self) -> Vec<Key> {
+        let mut keys = keys_of(&self.additions);
+        keys.extend(self.unions.iter().map(|union| union.key().clone()));
+        keys
+    }
+}
+
 /// Commits the attempt. After a failure, the attempt has ended, or its outcome is not known yet.
 pub(crate) async fn commit(
     task: &Task,
@@ -31,10 +47,11 @@ pub(crate) async fn commit(
     commit: &Commit,
     isolation: Isolation,
     additions: Vec<(Key, Addition)>,
+    merges: &[&Merge],
 ) -> Result<Verdict, Failure> {
     let txn = attempt.stored.clone();
     let reads = task.consult(move |_, node| node.reads_to_check(&txn)).await;
-    match (commit_with_sums(task, attempt, commit, isolation, additions).await?, reads) {
+    match (commit_with_sums(task, attempt, commit, isolation, additions, merges).await?, reads) {
         // With newer reads, the function might not have added at all. So a conflict comes before a refusal.
         (Verdict::Aborted(refusal), Some(reads)) if rests_on_value(&refusal) => {
             let confirmed = task.with_new_deadline().confirm_all(&guarded(reads, isolation)).await;
@@ -59,16 +76,21 @@ async fn commit_with_sums(
     commit: &Commit,
     isolation: Isolation,
     additions: Vec<(Key, Addition)>,
+    merges: &[&Merge],
 ) -> Result<Verdict, Failure> {
     let txn = attempt.stored.clone();
     let parted = task.consult(move |_, node| {
         additions.into_iter().partition::<Vec<_>, _>(|(key, _)| node.has_touched(&txn, key))
     });
-    let (touched, blind) = parted.await;
+    let (touched, additions) = parted.await;
     if let Err(failure) = add_to_reads(&task.with_new_deadline(), &attempt.stored, &touched).await {
         return give_up(task, attempt, failure).await;
     }
-    let turn = take_turn(task, &attempt.stored, keys_of(&blind)).await;
+    let blind = match sets::prepare(&task.with_new_deadline(), &attempt.stored, merges).await {
+        Ok(unions) => Blind { additions, unions },
+        Err(failure) => return give_up(task, attempt, failure).await,
+    };
+    let turn = take_turn(task, &attempt.stored, blind.keys()).await;
     let yields_until = task.asked_at + task.shared.node.outcome_timeout / 3;
     let mut precedence = Precedence::new(yields_until);
     let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind, &mut precedence).await;
@@ -139,14 +161,14 @@ async fn commit_in_rounds(
     attempt: &Attempt,
     commit: &Commit,
     isolation: Isolation,
-    additions: &[(Key, Addition)],
+    blind: &Blind<'_>,
     precedence: &mut Precedence,
 ) -> Result<Verdict, Failure> {
     let starves_at = task.now().elapsed + STARVES_AFTER;
     let mut conflicts = 0;
     loop {
         if let Err(failure) =
-            set_sums(task, &attempt.stored, additions, precedence, conflicts == 0).await
+            set_sums(task, &attempt.stored, blind, precedence, conflicts == 0).await
         {
             return give_up(task, attempt, failure).await;
         }
@@ -183,15 +205,15 @@ async fn pause(task: &Task, round_time: Duration, conflicts: u32) {
 async fn set_sums(
     task: &Task,
     txn: &AttemptId,
-    additions: &[(Key, Addition)],
+    blind: &Blind<'_>,
     precedence: &mut Precedence,
     is_first_round: bool,
 ) -> Result<(), Failure> {
-    let sums = match newest_sums(task, additions, precedence).await {
+    let sums = match newest_sums(task, blind, precedence).await {
         // No guard checks a refusal, so it must rest on the store's newest values.
         Err(failure) if task.may_lag() && rests_on_value(&failure) => {
             task.with_new_deadline().refresh().await?;
-            newest_sums(task, additions, precedence).await?
+            newest_sums(task, blind, precedence).await?
         }
         sums => sums?,
     };
@@ -206,25 +228,33 @@ async fn set_sums(
 }
 
 fn rests_on_value(failure: &Failure) -> bool {
-    [OUT_OF_RANGE, "not_a_number", "amount"].contains(&failure.reason.as_str())
+    [OUT_OF_RANGE, MEMBER_EXISTS, "not_a_number", "amount"].contains(&failure.reason.as_str())
 }
 
 /// Reads outside of the transaction: its earlier reads could otherwise force an old version in each round.
 async fn newest_sums(
     task: &Task,
-    additions: &[(Key, Addition)],
+    blind: &Blind<'_>,
     precedence: &mut Precedence,
 ) -> Result<Vec<Sum>, Failure> {
-    let reads = precedence.read(task, keys_of(additions)).await?;
-    let sum = |((key, addition), read): (&(Key, Addition), ReadValue)| {
-        let value = addition.bounded_sum(key, &read)?;
-        let version = match read.source {
-            ValueSource::Committed(version) => Some(version),
-            _ => None,
-        };
-        Ok((key.clone(), value, SumBase { version, has_value: read.value.is_some() }))
+    let mut reads = precedence.read(task, blind.keys()).await?.into_iter();
+    let mut sums = Vec::new();
+    for ((key, addition), read) in blind.additions.iter().zip(&mut reads) {
+        sums.push((key.clone(), addition.bounded_sum(key, &read)?, base_of(read)));
+    }
+    for (union, read) in blind.unions.iter().zip(reads) {
+        let record = union.after(&task.with_new_deadline(), &read).await?;
+        sums.push((union.key().clone(), record, base_of(read)));
+    }
+    Ok(sums)
+}
+
+fn base_of(read: ReadValue) -> SumBase {
+    let version = match read.source {
+        ValueSource::Committed(version) => Some(version),
+        _ => None,
     };
-    additions.iter().zip(reads).map(sum).collect()
+    SumBase { version, has_value: read.value.is_some() }
 }
 
 fn keys_of(additions: &[(Key, Addition)]) -> Vec<Key> {

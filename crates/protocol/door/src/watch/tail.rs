@@ -185,6 +185,7 @@ fn take_page(state: &mut State, report: Report, now_ns: [u64; 2]) -> Result<bool
         | Report::Latest(_)
         | Report::Commits(_)
         | Report::Undone(_)
+        | Report::Plain(_)
         | Report::Horizon(..) => {
             return Err(mismatch());
         }

@@ -18,6 +18,7 @@ mod quotas;
 mod ranges;
 mod rare_orders;
 mod receive;
+mod sets;
 mod views;
 mod watch;
 mod workers;

@@ -4,7 +4,7 @@
 //! - `driver` connects door and node, as the daemon's worker does. `hints` brings it the store's hints. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
 //! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, `queue` has
-//!   senders and consumers, and `chains` has functions that hand tokens on.
+//!   senders and consumers, `chains` has functions that hand tokens on, and `sets` has clients that add members.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
@@ -20,6 +20,7 @@ pub(crate) mod queue;
 mod readers;
 pub(crate) mod record;
 mod requests;
+pub(crate) mod sets;
 pub(crate) mod watch;
 mod writers;
 
@@ -85,6 +86,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         has_exact_clocks: world.faults.has_exact_clocks,
         loses_hints: world.doors.hints.may_be_lost(),
         has_ready_lists: world.service.as_ref().is_some_and(|service| service.has_ready_lists()),
+        has_plain_sets: world.service.as_ref().is_some_and(|service| service.has_plain_keys()),
         hides_time: world.ephemerals.hides_time,
         first_ephemeral: world.ephemerals.first,
         retry_window: world.retry_window(),
@@ -115,6 +117,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Watch) => watch::set_out(line),
         Some(Feature::Queue) => queue::set_out(line, options),
         Some(Feature::Chains) => chains::set_out(line, options.flaw),
+        Some(Feature::Sets) => sets::set_out(line),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
@@ -133,6 +136,7 @@ fn finish(options: &Options, audit: Audit) {
         Some(Feature::Watch) => line.spawn(watch::finish(audit)),
         Some(Feature::Queue) => queue::finish(&audit, options.flaw),
         Some(Feature::Chains) => line.spawn(chains::finish(audit)),
+        Some(Feature::Sets) => line.spawn(sets::finish(audit)),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             line.spawn(audit.run())
         }

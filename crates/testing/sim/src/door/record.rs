@@ -34,6 +34,7 @@ pub(crate) struct Record {
     pub(crate) watching: super::watch::Watching,
     pub(crate) chains: super::chains::record::Chains,
     pub(crate) queue: super::queue::record::Queue,
+    pub(crate) sets: super::sets::Sets,
     /// The entries in the replies to reads without a transaction.
     pub(crate) reads: Vec<Entry>,
     /// The reads of the counter that were promised to be up to date.

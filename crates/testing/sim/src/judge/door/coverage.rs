@@ -14,6 +14,7 @@ pub(crate) fn count(record: &Record, counts: &mut Counts) {
     super::locks::count(record, counts);
     super::watch::count(record, counts);
     super::queue::count(record, counts);
+    super::sets::count(record, counts);
     let mut note = |(happened, kind): (bool, &'static str)| {
         if happened {
             counts.note(kind);

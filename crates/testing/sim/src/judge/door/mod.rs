@@ -9,6 +9,7 @@ mod locks;
 mod messages;
 mod once;
 mod queue;
+mod sets;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,8 @@ pub(crate) struct Circumstances {
     pub(crate) loses_hints: bool,
     /// The store keeps ready lists, so its order of commits is the order of messages.
     pub(crate) has_ready_lists: bool,
+    /// The store's own clients read sets from their plain keys.
+    pub(crate) has_plain_sets: bool,
     /// Whether the elapsed time of a node has stood still while the node was frozen.
     pub(crate) hides_time: bool,
     /// The sites from this number on have ephemeral nodes.
@@ -86,6 +89,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
         Some(Feature::Watch) => judge.watches(),
         Some(Feature::Queue) => judge.queue(),
         Some(Feature::Chains) => judge.chains(),
+        Some(Feature::Sets) => judge.sets(),
         Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => judge.works(),
     }
     judge.violations

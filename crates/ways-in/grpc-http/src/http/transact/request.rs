@@ -511,7 +511,7 @@ impl Step {
             Self::Get(Get { keys, content_types, known_versions }) => {
                 let known_versions =
                     known_versions.into_iter().map(Number::unsigned).collect::<Result<_, _>>()?;
-                step::Step::Get(v1::Get { keys, content_types, known_versions })
+                step::Step::Get(v1::Get { keys, content_types, known_versions, sets: false })
             }
             Self::Scan(it) => step::Step::Scan(it.into()),
             Self::Put(Put { changes }) => {
