@@ -189,9 +189,7 @@ class Process(Queues):
         commit_id = context.ids.transaction_id or placed.name
         takes_turns = context.needs_commit_permission
         written = sorted(summary_of(job).written)
-        intent = control.Intent(
-            placed.name, commit_id, written, context.retry.ticket, "", (), takes_turns
-        )
+        intent = control.Intent(placed.name, commit_id, written, context.retry.ticket, "", takes_turns)
         decisions, ended_try = [], ""
 
         def decide(rules):

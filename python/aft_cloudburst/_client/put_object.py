@@ -14,7 +14,7 @@ import warnings
 from typing import Any, Callable
 
 from .._protocol.backoff import poll
-from .._protocol.control import PUT_OBJECT, STORED_AT
+from .._protocol.control import PUT_OBJECT, PUT_SET, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
 from .._upstream import patches
 from .._upstream.anna_failover import ClientsReplicas, Unanswered, list_for_fill, with_failover
@@ -66,8 +66,7 @@ def _committing(module: Any, original: Callable[..., Any]) -> Callable[..., Any]
     def put_object(connection: Any, key: str, value: Any) -> Any:
         if isinstance(value, set):
             _list_once(connection, key)
-        # Anna merges sets, so none of their writes is lost.
-        if isinstance(value, set) or not _commit(module, connection, key, value):
+        if not _commit(module, connection, key, value):
             return original(connection, key, value)
         return {key: True}
 
@@ -85,10 +84,18 @@ def _list_once(connection: Any, key: str) -> None:
         listed.add(key)
 
 
+def _members(module: Any, value: Any) -> bytes:
+    """Serialize a set for a sidecar, because functions ignore the set in Anna after its deletion."""
+    message, _ = module.serializer.dump_lattice(value).serialize()
+    members: bytes = message.SerializeToString()
+    return members
+
+
 def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
     """Return when ``get_object`` finds the value, or ``False`` if the scheduler lacks the command."""
-    call = module.FunctionCall(name=PUT_OBJECT)
-    for body in (key.encode(), module.serializer.dump(value)):
+    is_merge = isinstance(value, set)
+    call = module.FunctionCall(name=PUT_SET if is_merge else PUT_OBJECT)
+    for body in (key.encode(), _members(module, value) if is_merge else module.serializer.dump(value)):
         call.arguments.values.add(body=body)
     connection.func_call_sock.send(call.SerializeToString())
     response = module.GenericResponse.FromString(connection.func_call_sock.recv())
@@ -97,6 +104,8 @@ def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
     answer = response.response_id[len(STORED_AT) :]
     if not response.success:
         raise RuntimeError(f"cannot write {key!r}: {answer}")
+    if is_merge:
+        return True
     # The value is committed, whether or not this client can read it now.
     with contextlib.suppress(Unanswered):
         poll(lambda: _is_published(connection.kvs_client, key, int(answer)), _PUBLISHED_S)

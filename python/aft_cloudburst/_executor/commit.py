@@ -10,7 +10,7 @@ from .._protocol.control import ABANDONED, GRANTED, Conflict, Intent, pack
 from .._protocol.errors import Abandoned, OutcomeUnknown, Refused, Yielded
 from .._protocol.future_keys import may_be_plain
 from .._protocol.session_tokens import encode
-from .._protocol.try_summary import TrySummary
+from .._protocol.try_summary import TrySummary, digest_of
 from .._sidecar.requests import Sidecar
 from .._transaction.prepared_commit import PreparedCommit
 from .._transaction.transaction import Transaction, forward_successor
@@ -27,9 +27,8 @@ class Commit(NamedTuple):
     """All that the committer needs to end a call."""
 
     prepared: PreparedCommit
-    #: The packed `Intent`, and the name of its announcement if the executor has made one already.
+    #: The packed `Intent`.
     intent: bytes
-    name: bytes
     try_name: str
     #: Whether the schedulers must reply before the sidecar gets the commit.
     needs_permission: bool
@@ -92,13 +91,13 @@ class Commits:
         self, transaction: Transaction, key: str, result: bytes, is_new: bool, origin: Origin
     ) -> None:
         """End a call with the value of its future. ``is_new``: no other call can have this key."""
-        has_other_writes = transaction.has_written
-        needs_commit = has_other_writes or transaction.context.ids.transaction_id
+        needs_commit = transaction.has_written or transaction.context.ids.transaction_id
         if is_new and may_be_plain(key) and not needs_commit:
             transaction.merge_members()
             self._answers.put_alone(transaction.context, key, result)
             transaction.end("commit")
             return
+        has_other_writes = transaction.has_written or transaction.has_members
         # The call may have read a key that its caller has chosen for the result.
         is_guarded = (has_other_writes or not is_new) and self._sidecar.has_isolation()
         if transaction.has_result_in_set:
@@ -120,8 +119,9 @@ class Commits:
             self._answers.send(answer)
             transaction.end("commit")
             return
-        is_guarded = transaction.has_written and self._sidecar.has_isolation()
-        prepared = transaction.prepare(result, "", transaction.has_written, is_guarded)
+        has_writes = transaction.has_written or transaction.has_members
+        is_guarded = has_writes and self._sidecar.has_isolation()
+        prepared = transaction.prepare(result, "", has_writes, is_guarded)
         takes_turns = is_guarded and transaction.context.needs_commit_permission
         # The store keeps only the result of a call with an id.
         unstored = None if transaction.context.ids.transaction_id else result
@@ -138,44 +138,25 @@ class Commits:
     ) -> None:
         context = transaction.context
         summary = transaction.summary()
+        if summary.buffered_members:
+            # A later call must wait for this commit before it reads one of these sets.
+            sets = {key for key, _ in summary.buffered_members}
+            summary = summary._replace(written=summary.written.union(map(digest_of, sets)))
         intent = Intent(
             context.ids.try_name,
             prepared.id,
             list(summary.written),
             context.retry.ticket,
             encode(unstored) if unstored and len(unstored) <= _RESPONSE_BYTES_MAX else None,
-            transaction.conflict_keys(),
             takes_turns,
         )
         # The caller finds a future in the store, maybe before the committer knows the outcome.
         needs_permission = not answer or context.needs_commit_permission
         details = Details(context, summary, origin, unstored).flat()
         commit = Commit(
-            prepared, pack(intent), b"", intent.try_name, needs_permission, tuple(answer), details
+            prepared, pack(intent), intent.try_name, needs_permission, tuple(answer), details
         )
-        if summary.buffered_members:
-            name = self._merge_members(transaction, commit)
-            # The committer repeats the announcement, so that the scheduler knows who will answer.
-            commit = commit._replace(
-                intent=pack(intent._replace(takes_turns=False)),
-                name=name,
-                needs_permission=False,
-                details=Details(context, transaction.summary(), origin, unstored).flat(),
-            )
         self._committer.commit(commit.flat(), summary.written)
-
-    def _merge_members(self, transaction: Transaction, commit: Commit) -> bytes:
-        """Get the permission here, because members reach the store between it and the commit."""
-        link = self._answers.link
-        self._answers.pass_gate(transaction.context)
-        name = link.announce(commit.intent)
-        try:
-            _wait_for_permission(commit, name, self._sidecar, link)
-            transaction.merge_members()
-        except BaseException:
-            link.tell_outcome(name, b"")
-            raise
-        return name
 
 
 def carry_out(
@@ -186,7 +167,7 @@ def carry_out(
     on_started: Callable[[], None],
 ) -> None:
     """In the committer: commit and answer a call. Raises ``CommitFailed``."""
-    name = commit.name
+    name = b""
     decisions: Set[bytes] = set()
     is_sent = False
     token = b""
@@ -196,7 +177,7 @@ def carry_out(
         nonlocal name
         # A commit that needs no permission is announced while the sidecar works, which saves a trip.
         if not commit.needs_permission:
-            name = link.announce(commit.intent, name)
+            name = link.announce(commit.intent)
             decisions.update(link.wait_until_noted(name))
         on_started()
 

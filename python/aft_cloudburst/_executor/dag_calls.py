@@ -63,7 +63,7 @@ class DagCalls(Queues):
         self._functions = functions
         self._committer = committer
         self._commits = Commits(sidecar, answers, committer)
-        self._sink = Sink(cloudburst, sidecar, answers)
+        self._sink = Sink(cloudburst, sidecar, answers, committer.wait_for)
         self._answers = answers
         self._waiting = waiting
         #: The port on which single functions arrive, once the first one has.

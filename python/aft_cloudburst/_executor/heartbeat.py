@@ -81,8 +81,8 @@ class Watcher:
                         witness.answer(socket, *frames)
                     elif kind == control.RECALL:
                         self._recalls.add(control.Recall(*control.unpack(frames[0])))
-                    elif kind in (control.PUT, control.PUT_IF_MISSING):
-                        self._put(socket, sockets, kind == control.PUT, *frames)
+                    elif kind in (control.PUT, control.PUT_IF_MISSING, control.MERGE):
+                        self._put(socket, sockets, kind, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")
 
@@ -94,6 +94,7 @@ class Watcher:
             request.commit.SetInParent()
         try:
             limits = self._sidecar.ask(request).limits
+            self._store.sidecar.note_limits(limits)
         except (TemporaryError, Refused) as error:
             if not was_away:
                 _log.warning("this executor takes no work until it has a sidecar: %s", error)
@@ -102,7 +103,6 @@ class Watcher:
         else:
             self._keep_alive_s = limits.idle_ms / 1000 / _SIGNS_OF_LIFE
             self._has_isolation = limits.isolation >= wire.ISOLATION_UPDATE_ATOMIC
-            self._store.sidecar.note_limits(limits)
             if was_away:
                 self.is_away = False
 
@@ -116,14 +116,14 @@ class Watcher:
         self,
         socket: Any,
         schedulers: Sequence[Any],
-        replaces: bool,
+        how: bytes,
         name: bytes,
         key: bytes,
         value: bytes,
         after: bytes,
     ) -> None:
         try:
-            response = self._sidecar.put(key.decode(), value, after.decode().split(), replaces)
+            response = self._write(how, key.decode(), value, after.decode().split())
         except (TemporaryError, Refused) as error:
             kind = control.REFUSED if isinstance(error, Refused) else control.NOT_STORED
             control.send(socket, kind, name, str(error).encode())
@@ -131,3 +131,9 @@ class Watcher:
             for scheduler in schedulers:
                 control.send(scheduler, control.COMMITTED, name, response.token)
             control.send(socket, control.STORED, name, str(response.timestamp_ns).encode())
+
+    def _write(self, how: bytes, key: str, value: bytes, after: Sequence[str]) -> Any:
+        if how != control.MERGE:
+            return self._sidecar.put(key, value, after, replaces=how == control.PUT)
+        members = wire.SetValue.FromString(value).values
+        return self._sidecar.add_members(wire.Merge(key=key, members=members), after)

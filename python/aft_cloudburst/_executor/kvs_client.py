@@ -338,7 +338,7 @@ class Store:
                     run.repeats.note_progress()
             elif not _is_last_writer_wins(lattice):
                 transaction.note_side_effect()
-                merge_lattice(self.sidecar, key, lattice)
+                transaction.must_read(self._merge_alone(key, lattice))
             elif is_outside:
                 transaction.note_side_effect()
                 transaction.must_read(self._put_alone(key, lattice))
@@ -355,11 +355,15 @@ class Store:
         if not lattice.reveal():
             list_for_fill(self._put_alone, key)
 
+    def _merge_alone(self, key: str, lattice: Any) -> bytes:
+        token = merge_lattice(self.sidecar, key, lattice)
+        self.on_commit(token)
+        return token
+
     def _put_alone(self, key: str, lattice: Any) -> bytes:
         """Write a key at once, and return the session token."""
         if not _is_last_writer_wins(lattice):
-            retry(lambda: merge_lattice(self.sidecar, key, lattice), self.deadline_s)
-            return b""
+            return retry(lambda: self._merge_alone(key, lattice), self.deadline_s)
         value = lattice.reveal()
         digests = [digest_of(key)]
         response = retry(lambda: self.sidecar.put(key, value, self.session(digests)), self.deadline_s)

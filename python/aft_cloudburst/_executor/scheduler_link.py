@@ -123,9 +123,9 @@ class Link(BranchLink):
         if token:
             self._sockets.ask(control.COMMITTED, token)
 
-    def announce(self, intent: bytes, name: bytes = b"") -> bytes:
+    def announce(self, intent: bytes) -> bytes:
         """Send a packed `Intent`, and return its name. `tell_outcome` must follow."""
-        return self._sockets.begin(control.COMMITTING, intent, name=name)
+        return self._sockets.begin(control.COMMITTING, intent)
 
     def wait_until_noted(self, name: bytes) -> Set[bytes]:
         """Return the decisions of all schedulers that answer an announcement."""

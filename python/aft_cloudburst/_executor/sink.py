@@ -6,7 +6,7 @@ Each failure travels to the last sink. So one executor decides, after the whole 
 import copy
 import logging
 import time
-from typing import Any, Optional, Sequence, Set
+from typing import Any, Callable, FrozenSet, Optional, Sequence, Set
 
 from .._protocol.call_context import COMMITTED, FAILED, RETRY, SKIPPED, CallContext, Handover, Note
 from .._protocol.control import RETRY_DAG, RETRY_FUNCTION
@@ -22,7 +22,14 @@ from .._protocol.errors import (
 from .._protocol.retry_policy import GaveUp
 from .._protocol.roll_call import RETURNED
 from .._protocol.session_tokens import decode, encode
-from .._protocol.try_summary import CONFLICT, EXPIRED_IN_QUEUE, NOT_FOUND, RECALLED, TrySummary
+from .._protocol.try_summary import (
+    CONFLICT,
+    EXPIRED_IN_QUEUE,
+    NOT_FOUND,
+    RECALLED,
+    TrySummary,
+    digest_of,
+)
 from .._sidecar.requests import ID_REUSED, Sidecar, has_value
 from .._transaction.sets.members import members_in
 from .._transaction.transaction import Transaction, large_result
@@ -64,7 +71,15 @@ def failure_of(invocation: Invocation, summary: TrySummary, error: BaseException
 class Sink:
     """The last sinks of DAGs on one executor, or in its committer."""
 
-    def __init__(self, cloudburst: Cloudburst, sidecar: Sidecar, answers: Answers) -> None:
+    def __init__(
+        self,
+        cloudburst: Cloudburst,
+        sidecar: Sidecar,
+        answers: Answers,
+        wait_for_commits: Callable[[FrozenSet[int]], None] = lambda _: None,
+    ) -> None:
+        #: Waits until the committer has ended this executor's commits of these keys.
+        self._wait_for_commits = wait_for_commits
         self._cloudburst = cloudburst
         self._sidecar = sidecar
         self._answers = answers
@@ -92,8 +107,13 @@ class Sink:
 
     def _would_hide_set(self, invocation: Invocation) -> bool:
         """Whether an error must stay out of the output key. In doubt, the caller needs its answer."""
+        if not invocation.has_chosen_key:
+            return False
+        # The commit that creates the set may still be in progress.
+        digests = frozenset([digest_of(invocation.output_key)])
+        self._wait_for_commits(digests)
         try:
-            return invocation.has_chosen_key and self._has_set(invocation.output_key)
+            return self._has_set(invocation.output_key, self._answers.link.ask_for_session(digests))
         except (TemporaryError, Refused):
             return False
 

@@ -21,6 +21,8 @@ _SOCKETS_MAX = 16_384
 
 #: On Cloudburst's port: the function whose call is a put. It takes the key and the value.
 PUT_OBJECT = "_aft.put_object"
+#: The same for the members of a set, as Anna serializes them.
+PUT_SET = "_aft.put_set"
 #: The response to a put has this text, and then the timestamp of the commit or an error.
 STORED_AT = "aft:"
 
@@ -77,6 +79,8 @@ OFFER, TAKEN = b"offer", b"taken"
 PUT = b"put"
 #: The same, but a value that the key has stays.
 PUT_IF_MISSING = b"put if missing"
+#: To an executor: the same, but the value has members for a set.
+MERGE = b"merge"
 #: To a scheduler, with the name of a put, and then the timestamp of its commit, or the text of an error.
 STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
 #: To a scheduler, from an operator, with a name. The decision maps each ``ip:thread`` to its state.
@@ -98,8 +102,6 @@ class Intent(NamedTuple):
     ticket: float = 0.0
     #: A direct response that the store will not have.
     response: Optional[str] = None
-    #: If the sink merges sets before the commit: the digests on which that commit must not conflict.
-    conflict_keys: Sequence[int] = ()
     #: Whether the scheduler refuses the commit if another call must go first, as at update-atomic.
     takes_turns: bool = True
 

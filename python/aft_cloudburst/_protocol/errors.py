@@ -61,8 +61,8 @@ class IdTooOld(Refused):
     """The transaction id is older than the sidecars' ``--retry-window``."""
 
 
-class OtherLattice(Refused):
-    """A key has a set, or another value that no transaction can read. The attempt goes on."""
+class MemberExists(TemporaryError):
+    """Another call has added a member that this one has found missing. That is a conflict on the set."""
 
 
 class FunctionNotFound(Refused):

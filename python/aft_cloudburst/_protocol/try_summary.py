@@ -43,6 +43,8 @@ class TrySummary(NamedTuple):
     #: The members of sets that wait for the commit, and those in the store that concern a later try.
     buffered_members: Sequence[Tuple[str, bytes]] = ()
     merged_members: Sequence[MemberDigest] = ()
+    #: The merged members that the set has lacked until a function of this try merged them.
+    won_members: Sequence[MemberDigest] = ()
     #: The digests of the keys that the try has read. At read-atomic: only of sets and missing keys.
     read: FrozenSet[int] = frozenset()
     #: The updates of sets, and the sets through which branches have waited.
@@ -81,6 +83,7 @@ def merged(branches: Sequence[TrySummary]) -> TrySummary:
         causes={reason: key for branch in branches for reason, key in branch.causes.items()},
         buffered_members=tuple({member for branch in branches for member in branch.buffered_members}),
         merged_members=tuple({member for branch in branches for member in branch.merged_members}),
+        won_members=tuple({member for branch in branches for member in branch.won_members}),
         read=frozenset(digest for branch in branches for digest in branch.read),
         began_at=max(branch.began_at for branch in branches),
         names={digest: key for branch in branches for digest, key in branch.names.items()},

@@ -12,6 +12,7 @@ Schema = Dict[str, List[Tuple[str, int, str]]]
 
 RESULT_FORMAT_BYTES, RESULT_FORMAT_NOT_STORED = 2, 5
 ISOLATION_UPDATE_ATOMIC = 1
+LATTICE_SET, LATTICE_ORDERED_SET = 2, 3
 
 SCHEMA: Schema = {
     "TransactRequest": [
@@ -41,8 +42,16 @@ SCHEMA: Schema = {
     "Begin": [],
     "Mark": [],
     "Once": [("id", 1, "string"), ("fingerprint", 4, "bytes"), ("is_generated", 5, "bool")],
-    "Step": [("get", 1, "Get"), ("put", 3, "Put")],
-    "Get": [("keys", 1, "*string"), ("known_versions", 3, "*fixed64")],
+    "Step": [("get", 1, "Get"), ("put", 3, "Put"), ("merge", 23, "Merge")],
+    "Get": [("keys", 1, "*string"), ("known_versions", 3, "*fixed64"), ("sets", 4, "bool")],
+    "Merge": [
+        ("key", 1, "string"),
+        ("members", 2, "*bytes"),
+        ("claims", 3, "*bytes"),
+        ("is_update", 4, "bool"),
+        ("is_ordered", 5, "bool"),
+    ],
+    "SetValue": [("values", 1, "*bytes")],
     "Put": [("changes", 1, "*Change")],
     "Change": [("key", 1, "string"), ("value", 2, "bytes"), ("ttl_ms", 3, "uint64")],
     "Commit": [("result", 1, "StoredResult")],
@@ -78,6 +87,7 @@ SCHEMA: Schema = {
         ("message_bytes_max", 2, "uint64"),
         ("isolation", 4, "int32"),
         ("idle_ms", 11, "uint64"),
+        ("features", 14, "*string"),
         ("unready", 15, "string"),
     ],
     "CommitToken": [
@@ -140,6 +150,8 @@ KeyResponse = _CLASSES["KeyResponse"]
 LWWValue = _CLASSES["LWWValue"]
 KeyTuple = _CLASSES["KeyTuple"]
 KeyValuePair = _CLASSES["KeyValuePair"]
+Merge = _CLASSES["Merge"]
+SetValue = _CLASSES["SetValue"]
 TransactionTag = _CLASSES["TransactionTag"]
 TransactRequest = _CLASSES["TransactRequest"]
 TransactResponse = _CLASSES["TransactResponse"]

@@ -125,16 +125,17 @@ class Dispatcher:
             self._relay.add(key, value, is_awaited=False, kind=control.PUT_IF_MISSING)
         self._wakeup.set()
 
-    def put(self, key: str, value: bytes) -> int:
+    def put(self, key: str, value: bytes, kind: bytes = control.PUT) -> int:
         """Commit a value through the sidecar of any executor, and return the timestamp."""
         with self._lock:
-            job = self._relay.add(key, value, is_awaited=True)
+            job = self._relay.add(key, value, is_awaited=True, kind=kind)
         self._wakeup.set()
-        timestamp = job.wait()
+        return job.wait()
+
+    def can_put(self) -> bool:
+        """Whether an executor with a sidecar has reported."""
         with self._lock:
-            if self._rules.has_isolation:
-                self._rules.recent_writes.note([digest_of(key)])
-        return timestamp
+            return bool(self._rules.membership.present())
 
     def session(self, digests: Sequence[int]) -> List[str]:
         """Give the session tokens of all calls that have answered, and have written these keys."""

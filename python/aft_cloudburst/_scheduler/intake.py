@@ -7,7 +7,7 @@ from typing import Any, Callable, Dict, Optional
 
 from .._protocol import future_keys, output_keys
 from .._protocol.call_context import CallContext, CallId, transaction_id
-from .._protocol.control import PUT_OBJECT, RETRY_FUNCTION, STORED_AT
+from .._protocol.control import MERGE, PUT, PUT_OBJECT, PUT_SET, RETRY_FUNCTION, STORED_AT
 from .._protocol.errors import Refused
 from .._protocol.releases import RELEASE
 from .._protocol.retry_policy import label_of
@@ -54,7 +54,7 @@ class Intake:
         """Take the call of a single function, or a ``put_object``."""
         request = socket.recv()
         parsed = self._messages.FunctionCall.FromString(request)
-        if parsed.name == PUT_OBJECT:
+        if parsed.name in (PUT_OBJECT, PUT_SET):
             socket.send(self._put_object(parsed).SerializeToString())
             return
         why = output_keys.refusal_of_key(parsed.response_key)
@@ -185,9 +185,12 @@ class Intake:
         return dag
 
     def _put_object(self, call: Any) -> Any:
+        # A client can fill a set before any executor runs. It then writes to Anna itself.
+        if call.name == PUT_SET and not self._dispatcher.can_put():
+            return self._messages.GenericResponse(success=False)
         try:
             key, value = (argument.body for argument in call.arguments.values)
-            timestamp = self._dispatcher.put(key.decode(), value)
+            timestamp = self._dispatcher.put(key.decode(), value, MERGE if call.name == PUT_SET else PUT)
         except (Refused, ValueError) as error:
             return self._messages.GenericResponse(success=False, response_id=f"{STORED_AT}{error}")
         return self._accepted(f"{STORED_AT}{timestamp}")

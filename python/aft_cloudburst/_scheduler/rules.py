@@ -15,7 +15,6 @@ from .admission.call import Call, CallState, Clock
 from .commit_barrier import CommitBarrier, Held
 from .membership import Membership
 from .process import Process
-from .recent_writes import RecentWrites
 from .tries import Message, Tries, Try
 from .whereabouts.rescue import Endings, Rescue
 
@@ -54,7 +53,6 @@ class Rules:
         self.admission = Admission(deadline_s, limits, clock, tie_breaker)
         self.barrier = CommitBarrier(clock)
         self.membership = Membership(clock)
-        self.recent_writes = RecentWrites(clock)
         self.tries = Tries()
         endings = Endings(self.end_try, self._retry, self.give_up)
         self.rescue = Rescue(self.tries, self.membership, self.admission, clock, deadline_s, endings)
@@ -145,10 +143,7 @@ class Rules:
             return control.ABANDONED
         placed = self.tries.running.get(intent.try_name)
         if intent.takes_turns and intent.written:
-            # Only the scheduler of a try knows its start.
-            started_at = placed.started_at if placed else float("inf")
             conflict = self.admission.reservations.conflict_of(intent.written, intent.ticket)
-            conflict = conflict or self.recent_writes.admit(name, intent, started_at)
             if conflict is not None:
                 return conflict.encode()
         if placed is None:
@@ -161,7 +156,6 @@ class Rules:
     def note_outcome(self, name: bytes, token: bytes, ended_try: str) -> bool:
         """Take the outcome of a commit. Returns whether that commit was announced."""
         was_announced = self.barrier.note_outcome(name, token)
-        self.recent_writes.end(name, has_committed=bool(token))
         if ended_try:
             self.end_try(ended_try, has_committed=True)
         return was_announced

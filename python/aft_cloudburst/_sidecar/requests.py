@@ -10,7 +10,7 @@ from .._protocol.errors import (
     Expired,
     IdReused,
     IdTooOld,
-    OtherLattice,
+    MemberExists,
     OutcomeUnknown,
     Refused,
     SidecarAway,
@@ -18,6 +18,7 @@ from .._protocol.errors import (
 )
 from .._protocol.future_keys import add_change, may_be_plain
 from .._protocol.session_tokens import UNTOLD, for_sidecar, lag_max_ms
+from .._protocol.try_summary import CONFLICT
 from .connection import PUT, TRANSACT, CallStream, Connection, Meanwhile
 from .zeromq import ZeromqStream
 
@@ -37,6 +38,8 @@ _TOKEN_CHARS_MAX = 4 << 20
 _JOIN_CHARS_MAX = 16 << 20
 #: A token needs room to name what waits in the store.
 _TOKEN_CHARS_MIN = 6000
+#: The sidecar limits the number of members in one request.
+_MEMBERS_AT_ONCE = 100_000
 #: Anna's numbers for a value that the store will never take.
 _ANNA_REFUSALS = (4, 17)
 _BY_CODE = {
@@ -51,7 +54,7 @@ _BY_CODE = {
     "STORE_UNAVAILABLE": TemporaryError,
 }
 #: Anna may have lost the secret of a token. The next try makes a new one.
-_BY_REASON = {"lifetime": Expired, "foreign_token": TemporaryError, "other_lattice": OtherLattice}
+_BY_REASON = {"lifetime": Expired, "foreign_token": TemporaryError}
 #: Begins the error of a call whose id has the result of another one. It travels as a text.
 ID_REUSED = "a call with other arguments has taken effect under this client_id"
 #: Only these words tell the store's lasting refusals of a commit from those that pass.
@@ -112,7 +115,9 @@ class Sidecar:
         return self._level >= wire.ISOLATION_UPDATE_ATOMIC
 
     def note_limits(self, limits: Any) -> None:
-        """Take note of the limits that the sidecar has just named."""
+        """Take note of the limits that the sidecar has just named. Refuses a sidecar without sets."""
+        if "sets" not in limits.features:
+            raise Refused("the sidecar is older than 0.9.0, and cannot commit sets; upgrade it first")
         self._level = limits.isolation
         self.idle_s = limits.idle_ms / 1000
         self._message_bytes_max = limits.message_bytes_max or sys.maxsize
@@ -183,14 +188,32 @@ class Sidecar:
         token: bytes = self.ask(request, OUTCOME_S).token
         return token
 
-    def merge(self, key: str, lattice_type: int, payload: bytes) -> None:
-        """Let the store merge a value, such as a set. The batched request has no step for this."""
+    def add_members(self, merge: Any, after: Sequence[str] = ()) -> Any:
+        """Take a ``Merge`` outside of the transaction. The token of the response may be empty."""
+        while len(merge.members) > _MEMBERS_AT_ONCE:
+            part = merge.members[-_MEMBERS_AT_ONCE:]
+            self.add_members(wire.Merge(key=merge.key, members=part, is_ordered=merge.is_ordered), after)
+            del merge.members[-_MEMBERS_AT_ONCE:]
+        request = request_after(after)
+        request.steps.add().merge.CopyFrom(merge)
+        return self.ask(request, OUTCOME_S)
+
+    def merge(self, key: str, lattice_type: int, payload: bytes) -> bytes:
+        """Let the store merge a serialized lattice at once. Returns the session token, if any."""
+        if lattice_type in (wire.LATTICE_SET, wire.LATTICE_ORDERED_SET):
+            members = wire.SetValue.FromString(payload).values
+            is_ordered = lattice_type == wire.LATTICE_ORDERED_SET
+            response = self.add_members(wire.Merge(key=key, members=members, is_ordered=is_ordered))
+            token: bytes = response.token
+            return token
+        # Only Anna has the other lattices, and the batched request has no step for them.
         request = wire.KeyRequest()
         request.tuples.add(key=key, lattice_type=lattice_type, payload=payload)
         answer = self._connection.ask(PUT, request.SerializeToString(), ANSWER_S)
         reply = wire.KeyResponse.FromString(answer)
         for error in filter(None, [reply.error, *(one.error for one in reply.tuples)]):
             raise (Refused if error in _ANNA_REFUSALS else TemporaryError)(reply.detail)
+        return b""
 
 
 def request_after(after: Sequence[str]) -> Any:
@@ -209,6 +232,7 @@ def has_value(entry: Any) -> bool:
 def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:
     """Add a step that reads keys. An entry of a version in ``known`` comes without its value."""
     get = request.steps.add().get
+    get.sets = True
     get.keys.extend(keys)
     get.known_versions.extend(known)
 
@@ -244,6 +268,8 @@ def _error_of(failure: Any) -> Exception:
             "unless this call repeats that one, "
             "give each call an id of its own, or start the schedulers with --client-id client"
         )
+    if failure.reason == "member_exists":
+        return MemberExists(failure.detail, CONFLICT, failure.key)
     if failure.reason == "not_stored" and _HOPELESS in failure.detail:
         return _lasting_refusal(failure.detail)
     kind = _BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused)

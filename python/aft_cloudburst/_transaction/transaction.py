@@ -16,7 +16,6 @@ from .._protocol.errors import (
     Abandoned,
     AlreadyCommitted,
     IdReused,
-    OtherLattice,
     Refused,
     TemporaryError,
 )
@@ -139,6 +138,7 @@ class Transaction:
                     self._summary,
                     self._function,
                     self._keys_used,
+                    self._follow_merge,
                 )
                 self._sets = kind(scope, self._lock)
             return self._sets
@@ -196,6 +196,8 @@ class Transaction:
 
     def must_read(self, token: bytes) -> None:
         """Let the later functions of the call read a commit of this function."""
+        if not token:
+            return
         with self._lock:
             self._outside = self._outside or Session()
             self._outside.add(token)
@@ -253,17 +255,12 @@ class Transaction:
             if self.context.needs_commit_permission:
                 self._keys_used.note_reads([key for key in keys if key not in found])
             if self._sets:
-                found.update(self._sets.read_buffered([key for key in keys if key not in found]))
+                self._sets.before_get([key for key in keys if key not in found])
             if self._plain is not None:
                 found.update(self._plain.read(self._keys_used.unwritten(keys)))
                 # Other executors may lack the value that this one knows.
                 known = {key: version for key, version in known.items() if version >= COMMITS_BEGIN}
-            wanted = [key for key in keys if key not in found]
-            try:
-                found.update(self._read(wanted, known))
-            except OtherLattice:
-                found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
-                found.update(self._read([key for key in wanted if key not in found], known))
+            found.update(self._read([key for key in keys if key not in found], known))
             # A missing key may become a set.
             sets = {key: entry for key, entry in found.items() if entry.lattice or not has_value(entry)}
             if sets:
@@ -299,9 +296,10 @@ class Transaction:
         """Whether this function has found a set under a key."""
         return self._sets is not None and key in self._sets.seen
 
-    def conflict_keys(self) -> List[int]:
-        """See `Sets.conflict_keys`."""
-        return self._sets.conflict_keys() if self._sets else []
+    @property
+    def has_members(self) -> bool:
+        """Whether members wait for the commit."""
+        return self._sets is not None and bool(self._sets.buffered)
 
     def merge_members(self) -> None:
         """See `Sets.merge`."""
@@ -309,12 +307,11 @@ class Transaction:
             self._sets.merge()
 
     def check_members(self) -> None:
-        """Before the call ends: raise ``Refused`` if a set has a member only because of a failed try."""
+        """Before the call ends: raise an error if its merged members keep it from committing."""
         if self._sets:
-            self._sets.check_orphaned_members()
-        # Only a commit asks the schedulers whether another call has joined a set that this one has read.
-        if self.conflict_keys():
-            self.has_written = True
+            self._sets.check_merged_members()
+            # Only a commit lets the store check a set that this call has read and extended.
+            self.has_written = self.has_written or self._sets.needs_commit
 
     def flush(self) -> None:
         """Hand the waiting writes to the sidecar."""
@@ -405,6 +402,11 @@ class Transaction:
                 getattr(request, how).SetInParent()
                 self._sidecar.ask(request, END_S)
 
+    def _follow_merge(self, token: bytes) -> None:
+        """Let later functions and calls read a merge that was a commit of its own."""
+        self._link.tell_commit(token)
+        self.must_read(token)
+
     def _handover(self) -> Handover:
         return Handover(
             RUNNING, self.after, self._tokens, self.has_written, None, self._versions, self.summary()
@@ -494,6 +496,8 @@ class Transaction:
 
     def _commit_request(self, result: bytes) -> Any:
         request = self._with_waiting(self._request())
+        for merge in self._sets.merges() if self._sets else ():
+            request.steps.add().merge.CopyFrom(merge)
         request.reserved = True
         request.commit.SetInParent()
         self._name(request)

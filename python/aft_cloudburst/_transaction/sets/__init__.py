@@ -1,1 +1,1 @@
-"""Sets, which Anna merges outside of transactions."""
+"""Sets, whose members commit with their call unless another function needs them earlier."""

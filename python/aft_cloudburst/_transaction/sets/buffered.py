@@ -2,18 +2,20 @@
 
 import logging
 import threading
-import time
 from typing import Any, Collection, Dict, List, Sequence, Set
 
-from ..._protocol.try_summary import UNKNOWN_KEYS, MemberDigest, SetUpdate, TrySummary, digest_of
-from ..._sidecar.requests import has_value
-from .members import Members
+from ..._protocol.errors import MemberExists
+from ..._protocol.try_summary import (
+    CONFLICT,
+    UNKNOWN_KEYS,
+    MemberDigest,
+    SetUpdate,
+    TrySummary,
+    digest_of,
+)
+from .members import Members, digests_of
 from .sets import Scope, Sets
 
-#: Among the reads of a try, a key with this prefix says that the key was missing.
-_MISSED = "_aft.missed/"
-#: More than the time for which a sidecar remembers that Anna lacks a key.
-_MISS_KEPT_S = 0.03
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -25,47 +27,53 @@ class BufferedSets(Sets):
         self._before = scope.before
         self._function = scope.function
         self._members = Members(scope)
-        #: The digests of the members that count as updated keys.
-        self._claims: Set[int] = set()
-        self._updates: Set[SetUpdate] = set()
+        self._updates: Set[SetUpdate] = set(scope.before.set_updates)
 
     def added_to(self, summary: TrySummary) -> TrySummary:
         members = self._members
         polled = members.polled.union(self._before.polled_sets)
+        has_branches = self._context.shape.has_branches
+        # Without siblings, a polled set ends only the updates so far, and not those of later functions.
+        ended = set() if has_branches else {(key, None) for key in polled}
         return summary._replace(
-            written=(self._keys_used.written | self._claims).difference(map(_set_digest, polled)),
-            read=self._keys_used.read | self._claims,
+            written=self._keys_used.written.difference(map(digest_of, polled)),
+            read=self._keys_used.read,
             has_side_effects=summary.has_side_effects or self._has_side_effects or bool(members.merged),
             buffered_members=[
                 (key, member) for key, buffered in members.buffered.items() for member in buffered
             ],
             merged_members=tuple(members.merged),
-            set_updates=(*self._before.set_updates, *self._updates),
-            polled_sets=tuple(polled) if self._context.shape.has_branches else (),
+            won_members=tuple(members.won),
+            set_updates=tuple(update for update in self._updates if update[:2] not in ended),
+            polled_sets=tuple(polled) if has_branches else (),
         )
 
     @property
     def buffered(self) -> Collection[str]:
         return self._members.buffered
 
-    def conflict_keys(self) -> List[int]:
-        has_members = self._members.buffered or self._members.merged
-        return list(self._summary().updated) if has_members else []
+    @property
+    def needs_commit(self) -> bool:
+        return any(merge.is_update or merge.claims for merge in self.merges())
 
-    def read_buffered(self, keys: Sequence[str]) -> Dict[str, Any]:
+    def merges(self) -> List[Any]:
+        guarded = self._guarded()
+        merges = [self._members.step_for(key) for key in sorted(guarded.union(self._members.buffered))]
+        for merge in merges:
+            merge.is_update = merge.key in guarded
+        return merges
+
+    def before_get(self, keys: Sequence[str]) -> None:
         buffered = [key for key in keys if key in self._members.buffered]
         if not buffered:
-            return {}
+            return
         # Of two calls that add to a set and then read it, one must see the member of the other.
         if not self._summary().updated:
             self._members.merge()
-            return {}
+            return
         # This try may lose, so its members stay here.
         for key in buffered:
             self._note_update(key)
-        entries = self._sidecar.get(buffered)
-        self._note_misses(dict(zip(buffered, entries)))
-        return {key: self._members.added_to(key, entry) for key, entry in zip(buffered, entries)}
 
     def put(self, key: str, members: Set[bytes]) -> bool:
         with self.lock:
@@ -76,18 +84,13 @@ class BufferedSets(Sets):
             is_new = self._members.buffer(key, members)
             if self._child_notes:
                 self._members.merge()
+                won = (digest for _, digest in digests_of(key, members) & self._members.won)
+                self._note_won_in_child(key, list(won))
             return is_new
 
     def merge(self) -> None:
         with self.lock:
-            if not self._members.buffered:
-                return
-            missed = (digest_of(_MISSED + key) for key in self._members.buffered)
-            creates_set = not self._keys_used.read.isdisjoint(missed)
             self._members.merge()
-            # The next call in turn must find the set, also on a node that has just missed it.
-            if creates_set:
-                time.sleep(_MISS_KEPT_S)
 
     def wait_for_siblings(self, keys: Sequence[str]) -> bool:
         status = self._branch_status()
@@ -99,6 +102,9 @@ class BufferedSets(Sets):
             }
             for key in taken:
                 self._note_polled(key)
+                # The sibling may have found these members missing.
+                siblings = (member for of_set, member in status.buffered if of_set == key)
+                self._members.claims |= digests_of(key, siblings)
             if taken and not status.has_failed:
                 self.merge()
         return status.has_failed
@@ -117,12 +123,12 @@ class BufferedSets(Sets):
 
     def after_error(self) -> None:
         with self.lock:
-            for key, _, _ in self._summary().set_updates:
+            for key, _, _ in self._updates:
                 self._members.buffered.pop(key, None)
             self.merge()
 
-    def check_orphaned_members(self) -> None:
-        """Raise ``Refused`` unless this try has put each orphaned member, too."""
+    def check_merged_members(self) -> None:
+        """Raise an error unless this try has put each orphaned member, and has lost no claim."""
         self._follow_children()
         orphaned = list(self._context.retry.orphaned_members)
         if UNKNOWN_KEYS in self._keys_used.read:
@@ -132,9 +138,15 @@ class BufferedSets(Sets):
             orphaned += status.orphaned
         if orphaned:
             self._members.require(orphaned)
+        claims = {(key, digest) for key, digest, _ in self._updates if digest is not None}
+        for key, _ in self._members.lost_among(claims):
+            raise MemberExists(
+                f"another call has added the same member to the set {key!r}", CONFLICT, key
+            )
 
     def _shown(self, entries: Dict[str, Any]) -> Dict[str, Any]:
-        self._note_misses(entries)
+        buffered = entries.keys() & self._members.buffered.keys()
+        entries = {**entries, **{key: self._members.added_to(key, entries[key]) for key in buffered}}
         self._give_up_turns(self._members.note_get(entries))
         self._refuse_orphaned_members(entries)
         return entries
@@ -147,14 +159,15 @@ class BufferedSets(Sets):
             status = self._branch_status()
             self._members.check_read(entries, [*self._context.retry.orphaned_members, *status.orphaned])
 
-    def _note_misses(self, entries: Dict[str, Any]) -> None:
-        missed = [_MISSED + key for key, entry in entries.items() if not has_value(entry)]
-        self._keys_used.note_reads(missed)
+    def _guarded(self) -> Set[str]:
+        """Name the sets on which any other update is a conflict."""
+        updated = {key for key, digest, _ in self._updates if digest is None}
+        return updated - self._members.polled.union(self._before.polled_sets)
 
     def _give_up_turns(self, grown: Sequence[str]) -> None:
         """Let functions that have waited for each other's members both commit."""
         for key in grown:
-            if _set_digest(key) in self._summary().written:
+            if key in self._guarded():
                 self._note_polled(key)
 
     def _note_polled(self, key: str) -> None:
@@ -163,24 +176,23 @@ class BufferedSets(Sets):
             _log.warning("a function polls the set %r, so its reads of that set are not guarded", key)
 
     def _note_update(self, key: str) -> None:
-        """Let the schedulers treat a set as an updated key."""
+        """Treat a set as an updated key: in the store, at joins, and for the turns of retries."""
         self._updates.add((key, None, self._function))
-        self._keys_used.note_update(_set_digest(key), key)
+        self._keys_used.note_update(digest_of(key), key)
 
     def _claim(self, key: str, members: Set[MemberDigest]) -> None:
-        self._note_claims(key, members)
+        self._note_claims(key, members, are_won=False)
         if self._child_notes:
             self._child_notes.add(key, (digest for _, digest in members))
 
-    def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
-        """Guard new members against siblings and other calls."""
-        if self._context.shape.has_branches:
-            self._updates.update((key, member, self._function) for _, member in members)
+    def _note_won_in_child(self, key: str, digests: List[int]) -> None:
+        if self._child_notes and digests:
+            self._child_notes.add(key, digests, are_won=True)
+
+    def _note_claims(self, key: str, members: Set[MemberDigest], are_won: bool) -> None:
         self._note_update(key)
-        # A sibling that polls ends the guard of the whole set, but not those of its members.
-        self._claims.update(_set_digest(f"{key}/{member}") for _, member in members)
-
-
-def _set_digest(key: str) -> int:
-    """Stand for a set that a try has read while it buffered members. No function has such a key."""
-    return digest_of(f"_aft.set/{key}")
+        # Polling ends the guard of the whole set, but not the claims on its members.
+        self._updates.update((key, member, self._function) for _, member in members)
+        self._members.claims |= members
+        if are_won:
+            self._members.won |= members

@@ -7,8 +7,9 @@ import weakref
 from typing import Iterable, List, Optional, Tuple
 
 _MEMORY = "/dev/shm"
-#: The key of a set, and the digests of the new members of a put. ``None`` stands for a get.
-Note = Tuple[str, Optional[List[int]]]
+#: The key of a set; the digests of the new members of a put, or ``None`` for a get; and whether the
+#: store has confirmed that these members were new.
+Note = Tuple[str, Optional[List[int]], bool]
 
 
 class ChildNotes:
@@ -22,9 +23,9 @@ class ChildNotes:
         weakref.finalize(self, os.close, self._file)
         self._taken_bytes = 0
 
-    def add(self, key: str, digests: Optional[Iterable[int]] = None) -> None:
-        """Note a get or a put."""
-        line = json.dumps([key, None if digests is None else list(digests)])
+    def add(self, key: str, digests: Optional[Iterable[int]] = None, are_won: bool = False) -> None:
+        """Note a get, a put, or the merge of a put."""
+        line = json.dumps([key, None if digests is None else list(digests), are_won])
         os.write(self._file, f"{line}\n".encode())
 
     def take(self) -> List[Note]:
@@ -32,4 +33,4 @@ class ChildNotes:
         new = os.pread(self._file, os.fstat(self._file).st_size - self._taken_bytes, self._taken_bytes)
         whole = new[: new.rfind(b"\n") + 1]
         self._taken_bytes += len(whole)
-        return [(key, digests) for key, digests in map(json.loads, whole.splitlines())]
+        return [(key, digests, are_won) for key, digests, are_won in map(json.loads, whole.splitlines())]

@@ -10,7 +10,7 @@ from typing import Any, Dict, Set
 
 from ..._protocol import wire
 from ..._protocol.try_summary import MemberDigest, TrySummary
-from .members import digests_of, entry_of, members_in, merge_members
+from .members import digests_of, entry_of, members_in
 from .sets import Scope, Sets
 
 _log = logging.getLogger("aft_cloudburst")
@@ -42,10 +42,10 @@ class ImmediateSets(Sets):
                 self._child_notes.add(key, ())
             # A sibling may have read the set.
             self._note_put(key, members, may_be_read=has_read or self._context.shape.has_branches)
-        merge_members(self._sidecar, key, members)
+        self._on_merge(self._sidecar.add_members(wire.Merge(key=key, members=members)).token)
         return False
 
-    def check_orphaned_members(self) -> None:
+    def check_merged_members(self) -> None:
         """Name the sets that keep an orphaned member in the log."""
         self._follow_children()
         if self._context.retry.orphaned_members:

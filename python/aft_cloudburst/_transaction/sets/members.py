@@ -1,8 +1,7 @@
 """The members that a try puts into sets.
 
-Anna merges sets outside of transactions, and never removes a member. So a try that may lose a conflict
-buffers its members until the schedulers let it commit. It merges them before that commit, so that a
-commit never lacks them.
+A try that may lose a conflict buffers its members, and they commit with it. A member that the try has
+found missing is a *claim*, which the store takes only if the set still lacks that member.
 """
 
 import hashlib
@@ -10,7 +9,7 @@ import sys
 from typing import Any, Dict, Iterable, List, Set
 
 from ..._protocol import wire
-from ..._protocol.errors import Refused
+from ..._protocol.errors import MemberExists, Refused
 from ..._protocol.try_summary import MemberDigest
 from ..._sidecar.requests import Sidecar, has_value
 from .sets import Scope
@@ -25,10 +24,17 @@ class Members:
         for key, member in scope.before.buffered_members:
             self.buffered.setdefault(key, set()).add(member)
         self.merged = set(scope.before.merged_members)
+        #: The members that the try has found missing, or that a sibling may have found missing.
+        self.claims = {
+            (key, digest) for key, digest, _ in scope.before.set_updates if digest is not None
+        }
+        #: The merged claims that the store has taken.
+        self.won = set(scope.before.won_members)
         #: The sets that this function has seen grow after their merge, and so has waited for.
         self.polled: Set[str] = set()
-        #: This function's first ``Entry`` of each key that is a set, or may become one.
+        #: This function's first and last ``Entry`` of each key that is a set, or may become one.
         self._first_reads: Dict[str, Any] = {}
+        self._last_reads: Dict[str, Any] = {}
 
     def buffer(self, key: str, members: Set[bytes]) -> bool:
         """Keep members for the merge. Returns whether one of them is new to this try."""
@@ -43,13 +49,16 @@ class Members:
         """Note a get of sets. Returns the merged ones in which a member of another call has appeared."""
         for key, entry in entries.items():
             # A part of a response would keep the whole response in memory.
-            self._first_reads.setdefault(key, wire.Entry(lattice=entry.lattice, value=entry.value))
+            self._last_reads[key] = wire.Entry(lattice=entry.lattice, value=entry.value)
+            self._first_reads.setdefault(key, self._last_reads[key])
         merged = {key for key, _ in self.merged} & entries.keys() & self._first_reads.keys()
         return [key for key in merged if self._has_grown(key, entries[key])]
 
     def new_among(self, key: str, members: Set[bytes]) -> Set[MemberDigest]:
-        """Leave out the members that this function has read, and only puts back."""
-        return digests_of(key, members - members_in(self._first_reads.get(key) or wire.Entry()))
+        """Leave out the members that the try has read or put before, and only puts back."""
+        # A trigger does not have the members that an earlier function has read.
+        read = self._last_reads.get(key) or self._scope.sidecar.get([key])[0]
+        return digests_of(key, members - members_in(read) - self.buffered.get(key, set())) - self.merged
 
     def _has_grown(self, key: str, entry: Any) -> bool:
         appeared = members_in(entry) - members_in(self._first_reads[key])
@@ -60,10 +69,45 @@ class Members:
         for key, members in list(self.buffered.items()):
             # A merge without an answer may take effect, too.
             digests = digests_of(key, members)
+            merge = self.step_for(key)
             self.merged.update(digests)
             self._scope.link.tell_merge(self._scope.context.ids.try_name, digests)
-            merge_members(self._scope.sidecar, key, members)
+            self._merge_set(merge)
             del self.buffered[key]
+
+    def step_for(self, key: str) -> Any:
+        """Make the ``Merge`` of the buffered members of a set."""
+        merge = wire.Merge(key=key)
+        open_claims = self.claims - self.merged
+        for member in self.buffered.get(key, ()):
+            is_claim = open_claims and not open_claims.isdisjoint(digests_of(key, [member]))
+            (merge.claims if is_claim else merge.members).append(member)
+        return merge
+
+    def _merge_set(self, merge: Any) -> None:
+        """Merge all members, also those of lost claims. The sink reports these as a conflict."""
+        if self._send(merge):
+            return
+        # A sibling may have merged some of the claims, and then knows that they are won.
+        if self._scope.context.shape.has_branches and len(merge.claims) > 1:
+            for claim in merge.claims:
+                self._send(wire.Merge(key=merge.key, claims=[claim]))
+        self._send(wire.Merge(key=merge.key, members=[*merge.members, *merge.claims]))
+
+    def _send(self, merge: Any) -> bool:
+        """Return whether the store has taken the step."""
+        try:
+            token = self._scope.sidecar.add_members(merge).token
+        except MemberExists:
+            return False
+        self.won |= digests_of(merge.key, merge.claims)
+        self._scope.on_merge(token)
+        return True
+
+    def lost_among(self, claims: Set[MemberDigest]) -> Set[MemberDigest]:
+        """Find the claims that were merged when their sets had these members already."""
+        waiting = set().union(*(digests_of(key, members) for key, members in self.buffered.items()))
+        return claims - self.won - (waiting - self.merged)
 
     def added_to(self, key: str, stored: Any) -> Any:
         """Add the buffered members to the ``Entry`` that the store has for a key."""
@@ -114,15 +158,10 @@ def entry_of(key: str, members: Set[bytes]) -> Any:
     return wire.Entry(key=key, lattice=lattice_type, value=message.SerializeToString())
 
 
-def merge_lattice(sidecar: Sidecar, key: str, lattice: Any) -> None:
-    """Let the store merge a lattice at once."""
+def merge_lattice(sidecar: Sidecar, key: str, lattice: Any) -> bytes:
+    """Let the store merge a lattice at once. Returns the session token, if there is one."""
     message, lattice_type = lattice.serialize()
-    sidecar.merge(key, lattice_type, message.SerializeToString())
-
-
-def merge_members(sidecar: Sidecar, key: str, members: Set[bytes]) -> None:
-    """Add members to a set in the store."""
-    merge_lattice(sidecar, key, _set_of(members))
+    return sidecar.merge(key, lattice_type, message.SerializeToString())
 
 
 def _set_of(members: Set[bytes]) -> Any:

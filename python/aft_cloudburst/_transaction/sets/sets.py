@@ -1,11 +1,11 @@
-"""The sets that a function uses. They lie outside of transactions, and Anna never removes a member.
+"""The sets that a function uses. No abort removes a member that has been merged before the commit.
 
 A try has one of two subclasses: `BufferedSets` if it can have a conflict, and else `ImmediateSets`.
 """
 
 import abc
 import threading
-from typing import Any, Collection, Dict, Iterable, List, NamedTuple, Optional, Sequence, Set
+from typing import Any, Callable, Collection, Dict, Iterable, List, NamedTuple, Optional, Sequence, Set
 
 from ..._protocol.branch_status import BranchStatus
 from ..._protocol.call_context import CallContext
@@ -21,6 +21,9 @@ class BranchLink:
     def tell_merge(self, try_name: str, members: Iterable[MemberDigest]) -> None:
         """Return when the schedulers know of members that are about to reach the store."""
 
+    def tell_commit(self, token: bytes) -> None:
+        """Return when all schedulers make new calls read a commit."""
+
     def branch_status(self, try_name: str) -> BranchStatus:
         """Give what all functions of a try have told so far."""
         return BranchStatus()
@@ -35,6 +38,8 @@ class Scope(NamedTuple):
     before: TrySummary
     function: str
     keys_used: ReadWriteSet
+    #: Takes the session token of each merge before the commit.
+    on_merge: Callable[[bytes], None]
 
 
 class Sets(abc.ABC):
@@ -45,6 +50,7 @@ class Sets(abc.ABC):
         self._link = scope.link
         self._context = scope.context
         self._keys_used = scope.keys_used
+        self._on_merge = scope.on_merge
         #: The lock of the transaction.
         self.lock = lock
         #: The keys under which the function has read a set.
@@ -62,8 +68,8 @@ class Sets(abc.ABC):
         """Add to a set. Returns whether the try has buffered a member that is new to it."""
 
     @abc.abstractmethod
-    def check_orphaned_members(self) -> None:
-        """Before the call ends: handle the members that a set has only because of a failed try."""
+    def check_merged_members(self) -> None:
+        """Before the call ends: handle the members that this try or a failed one has merged."""
 
     @abc.abstractmethod
     def _shown(self, entries: Dict[str, Any]) -> Dict[str, Any]:
@@ -74,13 +80,18 @@ class Sets(abc.ABC):
         """The keys of the members that wait for their merge."""
         return ()
 
-    def conflict_keys(self) -> List[int]:
-        """List the digests on which the schedulers judge a try with members. The store guards no set."""
+    @property
+    def needs_commit(self) -> bool:
+        """Whether the store must check the try for a conflict on a set."""
+        return False
+
+    def merges(self) -> List[Any]:
+        """List the ``Merge`` steps of the commit."""
         return []
 
-    def read_buffered(self, keys: Sequence[str]) -> Dict[str, Any]:
-        """Before a get: give the sets whose members stay buffered, and merge the others."""
-        return {}
+    def before_get(self, keys: Sequence[str]) -> None:
+        """Decide whether the buffered members of these sets stay buffered."""
+        return
 
     def follow_get(self, entries: Dict[str, Any]) -> Dict[str, Any]:
         """Take the entries of sets and missing keys, and give what the function may see of them."""
@@ -116,12 +127,12 @@ class Sets(abc.ABC):
 
     def _follow_children(self) -> None:
         """After a fork: take the gets and claims of all processes for those of this one."""
-        for key, digests in self._child_notes.take() if self._child_notes else ():
+        for key, digests, are_won in self._child_notes.take() if self._child_notes else ():
             self._keys_used.note_reads([key])
             if digests is not None:
                 self._has_side_effects = True
-                self._note_claims(key, {(key, digest) for digest in digests})
+                self._note_claims(key, {(key, digest) for digest in digests}, are_won)
 
-    def _note_claims(self, key: str, members: Set[MemberDigest]) -> None:
+    def _note_claims(self, key: str, members: Set[MemberDigest], are_won: bool) -> None:
         """Take note of members that a process has added to a set after a read."""
         return
