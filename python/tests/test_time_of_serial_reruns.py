@@ -341,3 +341,25 @@ def test_random_plans_count_as_if_their_calls_ran_in_order(world, run):
         assert values == expected
         assert seen == {number: expected[number] for number in seen}
         assert world.client.get_many(keys) == {key: b"%d" % keys.count(key) for key in keys}
+
+
+@pytest.mark.parametrize("uses_input_up", [False, True])
+def test_calls_on_a_pool_that_share_a_file_continue_where_the_last_one_has_left_it(uses_input_up):
+    have_all_started = threading.Event()
+
+    @dag.function
+    def take_row(txn, rows):
+        assert have_all_started.wait(PATIENCE_S)
+        txn.put(f"row {count(txn)}", rows.readline().strip())
+
+    def plan(numbers):
+        rows = io.BytesIO(b"a\nb\nc\n")
+        branches = [dag.call(take_row, rows) for _ in numbers]
+        have_all_started.set()
+        dag.gather(*branches)
+
+    numbers = (number for number in range(3)) if uses_input_up else range(3)
+    client = FakeAft().client()
+    with ThreadPoolExecutor(1) as pool:
+        dag.run(plan, numbers, client=client, on=pool)
+        assert [client.get(f"row {number}") for number in (1, 2, 3)] == [b"a", b"b", b"c"]

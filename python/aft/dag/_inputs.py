@@ -64,6 +64,8 @@ class SharedInput:
         #: By the id of each object, so that one which many calls get is searched only once.
         self._contents: dict[int, Contents] = {}
         self._streams: dict[int, list[Any]] = {}
+        #: The ids of the streams that the running replay has rewound.
+        self._rewound: set[int] = set()
 
     def note(self, call: Call) -> None:
         """Note the input of a call before its first run."""
@@ -72,7 +74,30 @@ class SharedInput:
             if id(one) not in self._contents:
                 self._contents[id(one)] = Contents(one)
                 self._streams[id(one)] = sources_of((one,), one if one is call.function else None)
-        call.marks = [mark_of(stream) for one in call.shared for stream in self._streams[id(one)]]
+        call.marks = [mark_of(stream) for stream in self._streams_of(call)]
+
+    def have_common_stream(self, calls: Iterable[Call]) -> bool:
+        """Whether a stream is held by several calls that ran beside the plan.
+
+        Their marks were taken before any of them had to run, and so tell nothing but the first start.
+        """
+        held = [key for one in calls if not one.is_inline for key in {*map(id, self._streams_of(one))}]
+        return len(held) > len(set(held))
+
+    def begin_replay(self) -> None:
+        """Take note that all calls of a replay have yet to run."""
+        self._rewound.clear()
+
+    def rewind(self, call: Call) -> bool:
+        """Prepare the streams of a call for its replay. Returns whether that has succeeded."""
+        marks = dict(zip(map(id, self._streams_of(call)), call.marks, strict=True))
+        # Such a call continues a stream where the call before it in the replay has left it.
+        due = [mark for key, mark in marks.items() if call.is_inline or key not in self._rewound]
+        self._rewound.update(marks)
+        return all(mark.rewind() for mark in due)
+
+    def _streams_of(self, call: Call) -> list[Any]:
+        return [stream for one in call.shared for stream in self._streams[id(one)]]
 
     def is_intact(self, calls: Iterable[Call]) -> bool:
         """Whether the calls can get their containers, records and streams as they first did."""

@@ -257,7 +257,8 @@ class Schedule:
         others = [one for one in self._calls if not kept >> one.number & 1]
         # Without the keys of a kept call, nothing would show that a replayed call loses its update.
         are_known = all(one.uses is not None for one in self._calls if kept >> one.number & 1)
-        return not self.is_serial and bool(others) and are_known and self._input.is_intact(others)
+        has_input = self._input.is_intact(others) and not self._input.have_common_stream(others)
+        return not self.is_serial and bool(others) and are_known and has_input
 
     def _replay_all(self) -> bool:
         """Begin a serial rerun of all calls, also of those that the plan has gathered."""
@@ -279,6 +280,7 @@ class Schedule:
         elif (dag := dag_tries.current()) is not None:
             # The reads of discarded runs are no reasons of a later error.
             dag.note_beginning(self.first.attempt)
+        self._input.begin_replay()
         self._reads = "row"
         self._kept = kept
         self._serial_run = SerialRun(one for one in self._calls if kept >> one.number & 1)
@@ -495,7 +497,7 @@ class Schedule:
     def _prepare_input(self, starting: Call) -> None:
         """Note where the streams of a call stand, or rewind them for its replay."""
         begins_replay = starting.is_replayed and not starting.runs
-        if begins_replay and not all(mark.rewind() for mark in starting.marks):
+        if begins_replay and not self._input.rewind(starting):
             raise self._replay_differs(starting, "has used its input up")
         if not starting.shared and not self.is_wholly_serial:
             self._input.note(starting)
