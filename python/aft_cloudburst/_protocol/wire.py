@@ -12,7 +12,7 @@ Schema = Dict[str, List[Tuple[str, int, str]]]
 
 RESULT_FORMAT_BYTES, RESULT_FORMAT_NOT_STORED = 2, 5
 ISOLATION_UPDATE_ATOMIC = 1
-LATTICE_SET, LATTICE_ORDERED_SET = 2, 3
+SET, ORDERED_SET = 2, 5
 
 SCHEMA: Schema = {
     "TransactRequest": [

@@ -200,9 +200,9 @@ class Sidecar:
 
     def merge(self, key: str, lattice_type: int, payload: bytes) -> bytes:
         """Let the store merge a serialized lattice at once. Returns the session token, if any."""
-        if lattice_type in (wire.LATTICE_SET, wire.LATTICE_ORDERED_SET):
+        if lattice_type in (wire.SET, wire.ORDERED_SET):
             members = wire.SetValue.FromString(payload).values
-            is_ordered = lattice_type == wire.LATTICE_ORDERED_SET
+            is_ordered = lattice_type == wire.ORDERED_SET
             response = self.add_members(wire.Merge(key=key, members=members, is_ordered=is_ordered))
             token: bytes = response.token
             return token
