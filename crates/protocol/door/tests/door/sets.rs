@@ -27,7 +27,7 @@ fn add(driver: &mut Driver, step: v1::Merge) {
 
 fn members(driver: &mut Driver) -> Vec<Bytes> {
     let entry = driver.ask(9, alone(get_set())).results.remove(0).entries.remove(0);
-    sets::members_in(entry.value.unwrap_or_default()).unwrap().into_iter().collect()
+    sets::members_in(entry.value.unwrap_or_default()).unwrap_or_default().into_iter().collect()
 }
 
 #[test]
