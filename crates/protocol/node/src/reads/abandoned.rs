@@ -150,7 +150,7 @@ impl Replication {
     pub(super) fn cache_fetched(&mut self, asked: &[(Key, Version)], values: &[Option<Bytes>]) {
         for ((key, version), value) in asked.iter().zip(values) {
             if let Some(value) = value {
-                self.values.insert(key.clone(), version.clone(), value.clone());
+                self.values.insert(key.clone(), version.clone(), value);
             }
         }
     }

@@ -120,7 +120,7 @@ impl Get {
         version: Version,
         value: Bytes,
     ) {
-        replication.values.insert(key.clone(), version.clone(), value.clone());
+        replication.values.insert(key.clone(), version.clone(), &value);
         self.fetched.insert(key, (version, value));
     }
 
@@ -562,7 +562,7 @@ impl Reads {
                 gone.push((key, commit));
                 continue;
             };
-            txns.replication.values.insert(key, commit.version.clone(), value.clone());
+            txns.replication.values.insert(key, commit.version.clone(), &value);
             if let Some(slot) = values.get_mut(place) {
                 slot.value = Some(value);
             }

@@ -65,7 +65,7 @@ impl Replication {
                 self.learn_confirmed(turn, &commit);
             }
             if let Some(value) = value {
-                self.values.insert(key, commit.version.clone(), value);
+                self.values.insert(key, commit.version.clone(), &value);
             }
         }
         None

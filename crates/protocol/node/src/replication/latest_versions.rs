@@ -144,7 +144,7 @@ impl Replication {
         let commits = keys.iter().zip(found).map(|(key, latest)| {
             let LatestVersion { commit, value } = latest?;
             if let Some(value) = value {
-                self.values.insert(key.clone(), commit.version.clone(), value);
+                self.values.insert(key.clone(), commit.version.clone(), &value);
             }
             Some(commit)
         });

@@ -106,7 +106,7 @@ impl Replication {
                 known.version < commit.version && self.values.has(key, &known.version)
             };
             if before.is_some_and(is_replaced) && !self.values.has(key, &commit.version) {
-                self.values.insert(key.clone(), commit.version.clone(), value.clone());
+                self.values.insert(key.clone(), commit.version.clone(), value);
             }
         }
     }

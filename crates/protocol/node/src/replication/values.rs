@@ -84,8 +84,11 @@ impl Values {
         self.cache.peek(&SlotRef(key, version))
     }
 
-    pub(crate) fn insert(&mut self, key: Key, version: Version, value: Bytes) {
-        self.cache.insert(Slot(key, version), value);
+    /// Caches a copy. The value may be a slice of a much larger message, which would stay in memory without being counted.
+    pub(crate) fn insert(&mut self, key: Key, version: Version, value: &Bytes) {
+        if weight(&key, value) <= self.cache.capacity() {
+            self.cache.insert(Slot(key, version), Bytes::copy_from_slice(value));
+        }
     }
 
     /// Notes that a version has a successor. Only transactions that run already may still read it, and the store has it for them.
@@ -122,5 +125,25 @@ impl Values {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.cache.weight()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aft_core::{AttemptId, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn a_cached_value_keeps_no_larger_message_in_memory() {
+        let mut values = Values::new(16 << 20, &FixedState::default());
+        let version = Version { timestamp: Timestamp(1), writer: AttemptId::parse("t").unwrap() };
+        let message = Bytes::from(vec![7; 8 << 20]);
+        for length in [1, 100, 1 << 20] {
+            let key = Key::parse(&format!("k{length}")).unwrap();
+            values.insert(key.clone(), version.clone(), &message.slice(..length));
+            assert!(message.is_unique(), "{length} bytes");
+            assert_eq!(values.get(&key, &version), Some(message.slice(..length)));
+        }
     }
 }

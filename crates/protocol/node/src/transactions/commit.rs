@@ -404,7 +404,7 @@ impl Transactions {
         // No read needs the value of a deletion.
         for (written, value) in written.filter(|(written, _)| written.expires != Timestamp(0)) {
             let (key, version) = (written.key.clone(), batch.commit.version.clone());
-            self.replication.values.insert(key, version, value.clone());
+            self.replication.values.insert(key, version, value);
         }
         if self.config.plain_keys {
             let request = StoreRequest::Publish(batch.clone());
