@@ -8,7 +8,7 @@ use super::durability::{Durability, DurabilityChoice};
 use super::kv::KeyValue;
 use super::names;
 use super::objects::{read_max, write_max};
-use aft_anna::client::{Acks, Client, ClientError, is_deletion};
+use aft_anna::client::{Acks, Client, ClientError, REPLICAS_FOR_MAJORITY, is_deletion};
 use aft_storage::{StorageError, StoreMetric};
 use aft_wire::lattice::Lattice;
 
@@ -20,7 +20,7 @@ pub struct Connection {
     client: Client,
     choice: DurabilityChoice,
     has_levels: AtomicBool,
-    /// Whether the log has said that the durability is too weak for isolation levels.
+    /// Whether the log has said that the durability is too weak.
     has_warned: AtomicBool,
     /// Whether a read of the newest value waits until all replicas have that value.
     is_repairing: bool,
@@ -50,22 +50,52 @@ impl Connection {
     }
 
     fn durability(&self) -> Durability {
-        if self.has_levels() { self.choice.with_levels } else { self.choice.without_levels }
+        match self.choice.without_levels {
+            _ if self.has_levels() => self.choice.with_levels,
+            Some(asked) => asked,
+            None if self.can_spare_a_replica() => Durability::Majority,
+            None => Durability::Any,
+        }
+    }
+
+    /// Any key counts, because Anna's policy may have taken replicas from the old ones, while the outcome of a new id has all.
+    fn can_spare_a_replica(&self) -> bool {
+        self.client.counters().replicas_max >= REPLICAS_FOR_MAJORITY as u64
+    }
+
+    /// Routing may name fewer replicas now than it named to earlier processes.
+    async fn recorded_replicas(&self) -> Result<usize, StorageError> {
+        let recorded = read_max(self, names::REPLICAS).await?;
+        Ok(usize::try_from(recorded).unwrap_or(usize::MAX))
     }
 
     /// Whether one replica may have missed an acknowledged write, so that its value alone proves nothing.
     fn reads_several(&self) -> bool {
-        self.durability() == Durability::Majority && self.client.counters().replicas_max > 2
+        self.durability() == Durability::Majority && self.can_spare_a_replica()
     }
 
     fn warn_if_weak(&self) {
         let replicas = self.client.counters().replicas_max;
-        let is_weak = self.has_levels() && self.durability() == Durability::Living && replicas > 1;
-        if is_weak && !self.has_warned.swap(true, Ordering::Relaxed) {
+        let is_weak = match self.durability() {
+            Durability::Any => self.choice.without_levels.is_none(),
+            Durability::Living => self.has_levels(),
+            Durability::Majority | Durability::All => false,
+        };
+        if !is_weak || replicas < 2 || self.has_warned.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        if self.has_levels() {
             tracing::warn!(
                 event = "anna.durability_weak",
                 "the store has isolation levels and {replicas} replicas, but --anna-durability is any or living: if replicas \
                  pause in turn, a counter can go back, and a lock or an id can be granted twice. Use majority"
+            );
+        } else {
+            tracing::warn!(
+                event = "anna.durability_weak",
+                "Anna has two replicas, so --anna-durability defaults to any: a commit can be lost with one storage node, and if a \
+                 replica is unreachable, a retry under the same id can take effect twice. Use three replicas, or pass majority, \
+                 with which commits wait for both"
             );
         }
     }
@@ -141,10 +171,16 @@ impl KeyValue for Connection {
 
     async fn choose_durability(&self, has_levels: bool) -> Result<(), StorageError> {
         self.has_levels.store(has_levels, Ordering::Relaxed);
-        if self.durability() == Durability::Majority {
-            // Routing may name fewer replicas now than it named to earlier processes.
-            let recorded = read_max(self, names::REPLICAS).await?;
-            self.client.require_quorum(usize::try_from(recorded).unwrap_or(usize::MAX));
+        if !has_levels && self.choice.without_levels.is_none() {
+            // The name may be new to Anna, and a store with two replicas must open for reads while one of them is dead.
+            self.client.count_quorum_per_key(self.recorded_replicas().await.unwrap_or_default());
+        } else if self.durability() == Durability::Majority {
+            let recorded = self.recorded_replicas().await?;
+            self.client.require_quorum(recorded);
+            // Claims must be exact, but other keys had better stay writable after Anna's policy has taken replicas from them.
+            if !has_levels {
+                self.client.count_quorum_per_key(recorded);
+            }
         }
         Ok(())
     }

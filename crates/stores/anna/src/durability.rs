@@ -28,7 +28,8 @@ impl Durability {
 /// The durability of a process for either kind of store, because the process learns the kind only from the store.
 #[derive(Debug, Clone, Copy)]
 pub struct DurabilityChoice {
-    pub(super) without_levels: Durability,
+    /// `None` if the number of replicas decides: a majority if one of them can be spared, and otherwise any replica.
+    pub(super) without_levels: Option<Durability>,
     pub(super) with_levels: Durability,
 }
 
@@ -42,14 +43,17 @@ impl DurabilityChoice {
             Some(Durability::Any) => Durability::Living,
             Some(asked) => asked,
         };
-        Self { without_levels: asked.unwrap_or(Durability::Any), with_levels }
+        Self { without_levels: asked, with_levels }
     }
 
     /// For a process that only reads. It still takes part in the consensus for the open entries that it finds, so it needs
     /// the writers' quorum wherever they rely on one.
     pub fn for_reader(asked: Option<Durability>) -> Self {
-        let majority = asked.filter(|asked| *asked == Durability::Majority);
-        Self { without_levels: majority.unwrap_or(Durability::Any), ..Self::for_writer(asked) }
+        let without_levels = asked.map(|asked| match asked {
+            Durability::Majority => Durability::Majority,
+            Durability::Any | Durability::Living | Durability::All => Durability::Any,
+        });
+        Self { without_levels, ..Self::for_writer(asked) }
     }
 }
 

@@ -46,7 +46,8 @@ pub(super) async fn follow_store(
     kv: &dyn KeyValue,
     options: &mut AnnaOptions,
 ) -> Result<(), StorageError> {
-    let has_claims = has_claims(kv).await?;
+    let relies_on_record = options.isolation.is_none() || options.follows_store;
+    let has_claims = has_claims(kv).await? || relies_on_record && quorum_has_claims(kv).await?;
     if has_claims && options.isolation.is_none() {
         return Err(StorageError::Unsuitable(NEEDS_CLAIMS.into()));
     }
@@ -54,6 +55,12 @@ pub(super) async fn follow_store(
         options.isolation = None;
     }
     kv.choose_durability(options.isolation.is_some()).await
+}
+
+/// Asks again if the durability has a quorum. The first read may have reached only a replica that has missed the switch.
+async fn quorum_has_claims(kv: &dyn KeyValue) -> Result<bool, StorageError> {
+    kv.choose_durability(false).await?;
+    Ok(kv.needs_write_back() && has_claims(kv).await?)
 }
 
 /// Checks whether [`AnnaStore::open`] would accept these options, and changes nothing.

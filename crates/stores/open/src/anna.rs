@@ -24,7 +24,7 @@ pub struct Anna {
     pub routing: Vec<String>,
     /// Replicas that must acknowledge a write to Anna
     ///
-    /// Without the option, it is `majority` on a store with isolation levels, and `any` on other stores.
+    /// Without the option, it is `majority` on a store that has isolation levels or at least three replicas, and `any` on other stores.
     #[arg(id = "anna-durability", long = "anna-durability", value_name = "REPLICAS", value_enum)]
     pub durability: Option<AnnaDurability>,
     /// Support all isolation levels, but no serializable scans. The store keeps them permanently

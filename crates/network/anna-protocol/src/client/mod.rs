@@ -71,6 +71,7 @@ use bytes::Bytes;
 
 pub use self::config::ClientConfig;
 pub use self::core::Counters;
+pub use self::core::REPLICAS_FOR_MAJORITY;
 pub use self::core::parse as parse_answer;
 pub use self::driver::{Driver, OperationResult};
 pub use self::endpoint::{RoutingError, parse_routing};
@@ -187,6 +188,12 @@ impl Client {
     /// as having at least `replicas`, even if routing names fewer.
     pub fn require_quorum(&self, replicas: usize) {
         self.0.set_quorum(QuorumSetting::Require { replicas });
+    }
+
+    /// Like [`require_quorum`](Self::require_quorum), but only where there are [`REPLICAS_FOR_MAJORITY`], and the quorum is that
+    /// of the replicas that routing names for each key.
+    pub fn count_quorum_per_key(&self, replicas: usize) {
+        self.0.set_quorum(QuorumSetting::CountPerKey { replicas });
     }
 
     /// Writes a value. The store merges it into the key's present value.

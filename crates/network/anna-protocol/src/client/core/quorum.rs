@@ -1,7 +1,8 @@
 //! Counts the replicas of the store, and says how many of them an operation needs.
 //!
 //! With *n* replicas, a write needs a majority, and a read needs enough replicas to overlap each majority. *n* never
-//! shrinks, because a replica that routing no longer names may still serve other clients, or may return.
+//! shrinks, because a replica that routing no longer names may still serve other clients, or may return. The exception
+//! is [`QuorumSetting::CountPerKey`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,9 @@ const SHORTFALL_LASTS: Duration = Duration::from_secs(5);
 /// Time between two warnings about lost replicas.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
+/// The fewest replicas of which a majority is left when one is silent.
+pub const REPLICAS_FOR_MAJORITY: usize = 3;
+
 /// What the client's owner says about replicas.
 #[derive(Debug, Clone)]
 pub enum QuorumSetting {
@@ -25,6 +29,12 @@ pub enum QuorumSetting {
     CountAt(Arc<str>),
     /// From now on, operations need a quorum of at least this many replicas.
     Require {
+        /// The number of replicas that the store is known to have had.
+        replicas: usize,
+    },
+    /// Until the next [`Require`](Self::Require): if the store or the key has [`REPLICAS_FOR_MAJORITY`], operations need a quorum of
+    /// the replicas that routing names for the key. So a key from which Anna's policy has taken replicas stays usable.
+    CountPerKey {
         /// The number of replicas that the store is known to have had.
         replicas: usize,
     },
@@ -70,6 +80,7 @@ impl Shortfall {
 #[derive(Default)]
 pub(super) struct Quorums {
     is_required: bool,
+    counts_per_key: bool,
     counted_at: Option<Arc<str>>,
     /// Number of replicas of the store. 0 while it is unknown.
     replicas: usize,
@@ -85,10 +96,29 @@ impl Quorums {
             QuorumSetting::CountAt(key) => self.counted_at = Some(key),
             QuorumSetting::Require { replicas } => {
                 self.is_required = true;
-                self.replicas = self.replicas.max(replicas);
-                self.replicas_max = self.replicas_max.max(replicas);
+                self.counts_per_key = false;
+                self.note_replicas(replicas);
+            }
+            QuorumSetting::CountPerKey { replicas } => {
+                self.counts_per_key = true;
+                self.note_replicas(replicas);
             }
         }
+    }
+
+    fn note_replicas(&mut self, replicas: usize) {
+        self.replicas = self.replicas.max(replicas);
+        self.replicas_max = self.replicas_max.max(replicas);
+    }
+
+    /// The number of replicas of which an operation needs a quorum. `None` if any one replica is enough.
+    fn counted_for(&self, op: &PendingOperation) -> Option<usize> {
+        let named = op.replicas.len();
+        let most = self.replicas.max(op.quorum.of).max(named);
+        if self.counts_per_key && most >= REPLICAS_FOR_MAJORITY {
+            return Some(named);
+        }
+        self.is_required.then_some(most)
     }
 
     pub(super) fn replicas(&self) -> usize {
@@ -129,10 +159,7 @@ impl Quorums {
         peers: &Peers,
     ) -> Quorum {
         let applies = op.operation.needs_all_replicas() && !is_metadata(&op.key);
-        if !self.is_required || !applies {
-            return Quorum::ONE;
-        }
-        let replicas = self.replicas.max(op.quorum.of).max(op.replicas.len());
+        let Some(replicas) = self.counted_for(op).filter(|_| applies) else { return Quorum::ONE };
         let quorum = Quorum::new(op.operation.kind(), replicas);
         if op.operation.kind() == Kind::Put {
             let write = Shortfall { route: op.replicas.clone(), needed: quorum.needed, at: now };

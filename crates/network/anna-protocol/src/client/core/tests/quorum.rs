@@ -96,6 +96,36 @@ fn a_hot_key_with_more_replicas_holds_no_other_key_up() {
     assert_eq!(run(&mut bench, "k", put(Acks::Living), &[A], &[A]), Ok(None));
 }
 
+fn counting_per_key(named: &[&str]) -> Bench {
+    let mut bench = Bench::new();
+    let settings =
+        [QuorumSetting::CountAt(COUNTED.into()), QuorumSetting::CountPerKey { replicas: 0 }];
+    bench.events(settings.map(Event::Quorum));
+    run(&mut bench, COUNTED, NEWEST, named, named).unwrap();
+    bench
+}
+
+#[test]
+fn a_count_per_key_needs_a_majority_of_what_routing_names() {
+    let all = [A, B, C];
+    // The replicas of the store, those of the key, and how many of them a write needs.
+    for (of_store, named, needed) in [(3, 3, 2), (3, 2, 2), (3, 1, 1), (1, 3, 2), (2, 2, 1)] {
+        for live in 1..=named {
+            let mut bench = counting_per_key(&all[..of_store]);
+            let _ = run(&mut bench, "first", NEWEST, &all[..named], &all[..live]);
+            let result = run(&mut bench, "k", put(Acks::Living), &all[..named], &all[..live]);
+            assert_eq!(result.is_ok(), live >= needed, "{live} of {named} of {of_store}");
+        }
+    }
+}
+
+#[test]
+fn a_required_quorum_ends_the_count_per_key() {
+    let mut bench = counting_per_key(&[A, B, C]);
+    bench.events([Event::Quorum(QuorumSetting::Require { replicas: 0 })]);
+    assert!(run(&mut bench, "k", put(Acks::Living), &[A], &[A]).is_err());
+}
+
 #[test]
 fn metadata_needs_only_its_one_replica() {
     let mut bench = with_quorum(3);
