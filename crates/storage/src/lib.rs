@@ -36,6 +36,7 @@ pub mod codec;
 pub mod collector;
 pub mod conformance;
 pub mod direct;
+pub mod direct_commits;
 pub mod excerpts;
 pub mod format_watch;
 mod garbage;
@@ -639,6 +640,11 @@ pub trait Storage: Send + Sync + 'static {
     /// lose acknowledged commits. Reads continue.
     fn commit_refusal(&self) -> Option<String> {
         None
+    }
+
+    /// Like [`commit_refusal`](Self::commit_refusal), but without the reasons that fail only some commits, on all nodes alike.
+    fn commit_obstacle(&self) -> Option<String> {
+        self.commit_refusal()
     }
 
     /// Why this store has not been able to read the commits of other nodes for some time, or `None` if it can read

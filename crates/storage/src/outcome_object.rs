@@ -90,7 +90,10 @@ impl ValueLocation {
         name: impl Fn(u32) -> String,
     ) -> Self {
         let position = position(commit, key);
-        match values.iter().find(|value| Some(value.position) == position) {
+        let is_wanted = |value: &&PackedValue| Some(value.position) == position;
+        // The values are in the order of the keys. A search through all of them would make the reads of a commit quadratic.
+        let place = values.partition_point(|value| Some(value.position) < position);
+        match values.get(place).filter(is_wanted).or_else(|| values.iter().find(is_wanted)) {
             Some(value) if value.apart => Self::OutOfLine(name(value.position)),
             Some(value) => Self::Inline(value.value.clone()),
             None => Self::Missing,

@@ -13,6 +13,7 @@ from aft._wire import anna_pb2
 
 from anna import IP, THREADS, ReaderAt, Server, ours
 from daemon import Daemon, until
+from door import Door
 from ports import free_anna_offset, free_offset
 from wire import COMMITTED, RUNNING, Failed, Raw
 from workload import Workload
@@ -109,6 +110,15 @@ class Pair:
     def timeouts(self) -> float:
         """Number of timeouts in all sidecars."""
         return sum(daemon.counter("aft_store_timeouts_total") for daemon in self.sidecars.values())
+
+
+def unready_of(sidecar: Daemon) -> str:
+    """Why callers should prefer other sidecars. Empty until the sidecar serves."""
+    try:
+        with Door(sidecar.ipc) as door:
+            return str(door.ask(wants_limits=True).limits.unready)
+    except OSError:
+        return ""
 
 
 def touch_all_threads(pair: Pair, prefix: str) -> None:
@@ -261,7 +271,7 @@ def test_with_any_what_was_not_told_dies_with_its_server(
 
 
 def test_all_waits_for_the_dead_one_until_routing_names_it_no_more(
-    replicas: Replicas, start: Callable[..., Daemon], prefix: str
+    replicas: Replicas, start: Callable[..., Daemon], launch: Callable[..., Daemon], prefix: str
 ) -> None:
     pair = Pair(replicas, start, "all")
     with Raw(pair.sidecars["one"].ipc) as raw:
@@ -272,7 +282,10 @@ def test_all_waits_for_the_dead_one_until_routing_names_it_no_more(
         ended = raw.commit(tid)
         assert ended.status == RUNNING
         assert ended.detail
+    # The sidecar serves reads, but it is not ready until it can commit.
+    pair.start_one = launch
     pair.restart("two")
+    until(lambda: "commit log" in unready_of(pair.sidecars["two"]), 60)
     with Raw(pair.sidecars["two"].ipc) as raw:
         until(lambda: raw.get(prefix + "before") == {prefix + "before": b"v"})
         other = raw.start().id
@@ -280,6 +293,7 @@ def test_all_waits_for_the_dead_one_until_routing_names_it_no_more(
         assert raw.commit(other).status == RUNNING
         replicas.two.post("/depart", member=f"{IP}+{replicas.one.offset}")
         assert until(lambda: raw.commit(other).status) == COMMITTED
+    pair.sidecars["two"].wait_until_ready()
     with Raw(pair.sidecars["one"].ipc) as raw:
         assert until(lambda: raw.commit(tid).status) == COMMITTED
     read_everywhere(pair, {prefix + name: b"v" for name in ["before", "after", "other"]})

@@ -41,7 +41,7 @@ use aft_tools::transfer::handout;
 use aft_transport::{OutboxLimits, Sockets, TooFewDescriptors, TransportError, check_descriptors};
 use aft_unix_zeromq::{DirectoryError, Frontend, RequestLimits, SocketDirectory, ZEROMQ_SOCKETS};
 
-/// How often the start checks whether the node knows another clock.
+/// How often the start checks whether the node can commit.
 const LOOKS_EACH: Duration = Duration::from_millis(10);
 
 /// A start, get, put or continue is answered within this time.
@@ -358,8 +358,10 @@ pub(super) fn serve(
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());
     let gateway = gateway.map(|ports| gateway::Running::start(ports, handle.service())).transpose();
     let gateway = gateway.map_err(system("threads for the network"))?;
-    if config.cluster.is_clustered() {
-        runtime.spawn(announce_when_clocks_are_known(handle.clone(), ready));
+    // On Anna, the start is over only when the log is registered. But the parent of a child needs the line even for reads.
+    let awaited = (is_daemon && config.store.kind == StorageKind::Anna).then(|| store.clone());
+    if config.cluster.is_clustered() || awaited.is_some() {
+        runtime.spawn(announce_when_able_to_commit(handle.clone(), awaited, ready));
     } else {
         announce(ready);
     }
@@ -462,7 +464,14 @@ pub(super) fn ready(config: &Config, admin: Option<SocketAddr>, commits: usize) 
 }
 
 /// Announces the sidecar when the node can commit. A node of a cluster first waits for the reading of another clock.
-async fn announce_when_clocks_are_known(worker: Handle, ready: String) {
+async fn announce_when_able_to_commit(
+    worker: Handle,
+    awaited: Option<Arc<dyn Storage>>,
+    ready: String,
+) {
+    while awaited.as_ref().is_some_and(|store| store.commit_obstacle().is_some()) {
+        tokio::time::sleep(LOOKS_EACH).await;
+    }
     while let Some((node, _)) = worker.status().await {
         if node.clock_off.is_none_or(|off| !off.from.is_empty()) {
             return announce(ready);

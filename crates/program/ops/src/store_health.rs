@@ -107,7 +107,7 @@ impl MonitoredStore {
             let failure = self.storage.log_read_failure();
             failure.or_else(|| self.health.log_failure_after(LOG_LATE_AFTER))
         };
-        let failure = self.health.failure().or_else(|| self.storage.commit_refusal());
+        let failure = self.health.failure().or_else(|| self.storage.commit_obstacle());
         failure.or_else(|| follows_log.then(late_log).flatten())
     }
 }

@@ -147,6 +147,7 @@ impl AnnaStore {
                 let own = self.log();
                 self.copy_live_commits(&contents, u64::MAX).await?;
                 self.ensure_copies_count(&own).await?;
+                self.sweep_plan.lock().owe_comparisons();
                 expected = number + 1;
                 write_max(&*self.kv, &log.first(), expected).await?;
                 delete(&*self.kv, contents.objects_to_delete).await?;

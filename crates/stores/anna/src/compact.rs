@@ -41,6 +41,9 @@ impl AnnaStore {
     /// versions never name a deleted version.
     pub(super) async fn delete(&self, garbage: &Garbage) -> Result<Deleted, StorageError> {
         latest_versions::set(&*self.kv, &garbage.newest).await?;
+        for gone in &garbage.superseded {
+            self.recent_outcomes.lock().forget(&gone.commit.version);
+        }
         let (held, in_own_log) = self.delete_held(&garbage.superseded).await?;
         let mut apart = Vec::new();
         for gone in

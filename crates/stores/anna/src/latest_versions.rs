@@ -93,7 +93,7 @@ impl AnnaStore {
             if head.commit.is_some() {
                 return Ok(head.commit);
             }
-            let found = self.read_packs([&head.version].into()).await?.remove(&head.version);
+            let found = self.recall_packs([&head.version].into()).await?.remove(&head.version);
             let commit = found.and_then(|found| found.commit().cloned());
             if let Some(commit) = commit.filter(|commit| commit.written(key).is_some()) {
                 return Ok(Some(commit));

@@ -98,6 +98,7 @@ mod plain;
 mod publish;
 mod read;
 mod recent_buckets;
+mod recent_outcomes;
 mod recover;
 mod registration;
 mod retire;
@@ -106,6 +107,7 @@ mod salvage;
 mod signal;
 mod single_use;
 mod sweep;
+mod sweep_plan;
 mod tombstones;
 mod unlogged;
 mod upgrade;
@@ -260,6 +262,8 @@ pub struct AnnaStore {
     /// Held while closed buckets of the log are compacted or reduced.
     compacting: tokio::sync::Mutex<()>,
     sweep_cursor: Mutex<SweepCursor>,
+    sweep_plan: Mutex<sweep_plan::SweepPlan>,
+    recent_outcomes: Mutex<recent_outcomes::RecentOutcomes>,
     last_scan: read::LastScan,
     /// Number of complete scans of all logs so far.
     followed: AtomicU64,
@@ -360,6 +364,8 @@ impl AnnaStore {
             upgrade: Mutex::default(),
             compacting: tokio::sync::Mutex::default(),
             sweep_cursor: Mutex::default(),
+            sweep_plan: Mutex::default(),
+            recent_outcomes: Mutex::default(),
             last_scan: read::LastScan::default(),
             followed: AtomicU64::new(0),
             lacks_commits: AtomicBool::new(false),
@@ -405,12 +411,17 @@ impl Storage for AnnaStore {
         };
         if let Outcome::Committed(commit) = &outcome {
             self.remember_ending(commit);
+            self.sweep_plan.lock().note_written([commit]);
         }
         Ok(outcome)
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.exclusion().or_else(|| self.outage_cause()).or_else(|| self.unserved_log())
+        self.exclusion().or_else(|| self.outage_cause()).or_else(|| self.unregistered_log())
+    }
+
+    fn commit_obstacle(&self) -> Option<String> {
+        self.exclusion().or_else(|| self.missing_majority()).or_else(|| self.unregistered_log())
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
@@ -458,6 +469,7 @@ impl Storage for AnnaStore {
             self.watch(&moved, Vec::new());
             page.commits.extend(moved);
         }
+        self.sweep_plan.lock().note_written(&page.commits);
         Ok(page)
     }
 
@@ -620,6 +632,7 @@ impl Storage for AnnaStore {
 
     async fn maintain(&self) -> Result<(), StorageError> {
         self.look_ahead_for_others();
+        self.recent_outcomes.lock().age();
         let signal = async {
             let refreshed = self.signal.refresh(&*self.kv).await;
             refreshed.and(self.ask_witnesses().await)

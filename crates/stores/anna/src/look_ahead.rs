@@ -21,6 +21,8 @@ const NEXT_PERIOD_NS: u64 = 24 * 3_600 * 1_000_000_000;
 const OTHERS_NAMES_PER_RUN: u64 = 256;
 const UNSERVED_LOG: &str = "Anna does not answer for the names of a new commit log; if one of its storage nodes is dead, start that \
                             node again, or another one at its address";
+const UNREGISTERED_LOG: &str = "commits wait until Anna confirms the registration of this sidecar's commit log; if one of its storage \
+                                nodes is dead, start that node again, or another one at its address";
 
 /// How far this incarnation has looked ahead.
 #[derive(Default)]
@@ -68,10 +70,11 @@ impl AnnaStore {
         served
     }
 
-    /// Why this incarnation cannot commit, if its log waits for names.
-    pub(super) fn unserved_log(&self) -> Option<String> {
-        let is_delayed = self.look_ahead.delays_registration.load(Ordering::Relaxed);
-        (is_delayed && !self.is_registered()).then(|| UNSERVED_LOG.to_owned())
+    /// Why this incarnation cannot commit, if its log is not registered yet. A process that only reads registers none.
+    pub(super) fn unregistered_log(&self) -> Option<String> {
+        let lacks_names = self.look_ahead.delays_registration.load(Ordering::Relaxed);
+        let why = if lacks_names { UNSERVED_LOG } else { UNREGISTERED_LOG };
+        (self.duties.is_some() && !self.is_registered()).then(|| why.to_owned())
     }
 
     /// Looks up the addresses of the names that other logs will take. Beside a dead node, the client has no room for such look-ups.

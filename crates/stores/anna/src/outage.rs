@@ -50,8 +50,12 @@ impl Outage {
 impl AnnaStore {
     /// Why commits fail because of Anna's nodes, if they do.
     pub(super) fn outage_cause(&self) -> Option<String> {
-        let no_majority = self.kv.lacks_majority().then(|| NO_MAJORITY.to_owned());
-        no_majority.or_else(|| self.outage.lock().cause())
+        self.missing_majority().or_else(|| self.outage.lock().cause())
+    }
+
+    /// Why commits wait, if too few replicas answer.
+    pub(super) fn missing_majority(&self) -> Option<String> {
+        self.kv.lacks_majority().then(|| NO_MAJORITY.to_owned())
     }
 
     /// Reads new names after a storage thread has fallen silent, until Anna answers for all of them.

@@ -15,6 +15,8 @@ use aft_storage::{CommitBatch, StorageError, codec, remains};
 use aft_wire::{PackedValue, StoredOutcome};
 
 const LIMITS: PackLimits = PackLimits { total_bytes: 128 * 1024, value_bytes: 32 * 1024 };
+/// Memory of a decoded key and its value without their bytes.
+const KEY_OVERHEAD_BYTES: usize = 160;
 
 /// Distributes the values of a commit between the outcome object and out-of-line objects.
 pub(super) fn pack(batch: &CommitBatch) -> PackedCommit {
@@ -107,6 +109,22 @@ impl DecodedOutcome {
     /// Total size in bytes of the values in the outcome object.
     pub(super) fn bytes(&self) -> usize {
         self.values.iter().map(|value| value.value.len()).sum()
+    }
+
+    /// Approximate memory of a [`detached`](Self::detached) copy, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let keys = self.commit().into_iter().flat_map(|commit| &commit.keys);
+        let key_bytes = keys.map(|written| written.key.as_str().len() + KEY_OVERHEAD_BYTES);
+        key_bytes.sum::<usize>() + self.bytes()
+    }
+
+    /// A copy whose values do not keep Anna's response in memory, which may hold many other outcomes.
+    pub(super) fn detached(&self) -> Self {
+        let mut copy = self.clone();
+        for packed in &mut copy.values {
+            packed.value = Bytes::copy_from_slice(&packed.value);
+        }
+        copy
     }
 
     /// Whether the version of the key at this position of the write set exists.

@@ -359,13 +359,18 @@ async fn advance(
     let numbers = cursor.unfinished.keys().copied().chain(was_next..near).collect();
     let log = &extent.chain.name.log;
     let mut found = read_buckets(proposer, &extent.chain, cursor, numbers).await?;
-    let goes_on = found.iter().any(|(number, part)| *number >= was_next && part.is_some());
-    if goes_on {
-        // Most reads find nothing new, so the buckets further ahead are read only now.
-        let far = (near..near + PAGE_BUCKETS as u64).collect();
-        found.extend(read_buckets(proposer, &extent.chain, cursor, far).await?);
+    let goes_on = last_found(&found).is_some_and(|last| last >= was_next);
+    // Anna keeps the time of each read, so the reader goes only as far as it must to see the end of the log.
+    let mut unread = near;
+    while let Some(last) = last_found(&found) {
+        let end = (last + 1 + READ_AHEAD).min(near + PAGE_BUCKETS as u64);
+        if end <= unread {
+            break;
+        }
+        found.extend(read_buckets(proposer, &extent.chain, cursor, (unread..end).collect()).await?);
+        unread = end;
     }
-    let last = found.iter().filter(|(_, part)| part.is_some()).map(|(number, _)| *number).max();
+    let last = last_found(&found);
     for (number, part) in found {
         // A missing bucket before an existing one is still being written.
         if last.is_none_or(|last| number > last) {
@@ -389,6 +394,11 @@ async fn advance(
     }
     cursor.next = cursor.next.max(last.map_or(0, |last| last + 1));
     Ok(cursor.next < was_next + PAGE_BUCKETS as u64 && extent.after_gap(cursor.next).is_none())
+}
+
+/// The greatest number of a bucket that exists.
+fn last_found(found: &[(u64, Option<Part>)]) -> Option<u64> {
+    found.iter().filter(|(_, part)| part.is_some()).map(|(number, _)| *number).max()
 }
 
 /// Reads the buckets with these numbers and returns the part of each that the reader has not received before. The entry

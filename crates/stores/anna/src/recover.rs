@@ -105,6 +105,7 @@ impl AnnaStore {
         }
         delete(&*self.kv, contents.objects_to_delete).await?;
         self.dead.lock().clear();
+        self.sweep_plan.lock().owe_comparisons();
         let late = contents.live.into_iter().filter(|(_, state, _)| *state == LogState::Open);
         Ok(late.map(|(commit, ..)| commit).collect())
     }

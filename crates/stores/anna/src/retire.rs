@@ -95,7 +95,12 @@ impl AnnaStore {
         // A missing bucket is given up here, so each replica must answer.
         let all = &self.all_replicas();
         let extent = read::extent(all, log).await?;
-        let kept_from = self.first_bucket_to_keep(&extent, sweep).await?;
+        let before = sweep.superseded_before;
+        if self.sweep_plan.lock().is_left_in_place(log, extent.first, before) {
+            return self.take_over_tombstones(log, false).await;
+        }
+        let kept = self.first_bucket_to_keep(&extent, sweep).await?;
+        let kept_from = kept.map(|(number, _)| number);
         let mut first = extent.first;
         let mut next = first;
         while let Some(mut buckets) = read::next_buckets(all, &extent, &mut next).await? {
@@ -103,6 +108,13 @@ impl AnnaStore {
             let Some((last, _)) = buckets.last() else { break };
             first = last + 1;
             self.move_buckets(&extent, buckets, first, sweep).await?;
+        }
+        if let Some((_, expires)) = kept {
+            self.sweep_plan.lock().leave_in_place((log, first), expires, before);
+        }
+        // While the futures of a log expire, each pass moves a few entries. These only count as writes.
+        if kept.is_none() && first > extent.first {
+            self.sweep_plan.lock().owe_comparisons();
         }
         // If another process has moved the start, the buckets that it has deleted may have looked like the end.
         if kept_from.is_some() || read_max(all, &log.first()).await? != first {

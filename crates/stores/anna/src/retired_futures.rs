@@ -26,6 +26,8 @@ struct Weight {
     future_bytes: usize,
     /// Whether an entry was left open without a commit. Scans would ask for its outcome for as long as it stays.
     is_unsettled: bool,
+    /// When the first of the futures expires.
+    expires: Option<Timestamp>,
 }
 
 impl Weight {
@@ -40,6 +42,7 @@ impl Weight {
             futures: self.futures + other.futures,
             future_bytes: self.future_bytes + other.future_bytes,
             is_unsettled: self.is_unsettled || other.is_unsettled,
+            expires: self.expires.into_iter().chain(other.expires).min(),
         }
     }
 }
@@ -59,7 +62,7 @@ fn weigh(entry: &LogEntry, resolved: Resolved, before: Timestamp) -> Result<Weig
     let Resolved::Committed(commit, held) = resolved else {
         return Ok(Weight { is_unsettled: entry.state() == LogState::Open, ..weight });
     };
-    let (futures, others): (Vec<_>, Vec<_>) =
+    let (futures, others): (Vec<&WrittenKey>, Vec<_>) =
         commit.keys.iter().partition(|written| is_waiting_future(written, before));
     if futures.is_empty() {
         return Ok(weight);
@@ -73,16 +76,17 @@ fn weigh(entry: &LogEntry, resolved: Resolved, before: Timestamp) -> Result<Weig
             }
         }
     }
-    Ok(Weight { futures: 1, future_bytes, ..weight })
+    let expires = futures.iter().map(|written| written.expires).min();
+    Ok(Weight { futures: 1, future_bytes, expires, ..weight })
 }
 
 impl AnnaStore {
-    /// The bucket from which on a retired log stays in place. `None` if all of it moves.
+    /// The bucket from which on a retired log stays in place, and when the first future there expires. `None` if all of it moves.
     pub(super) async fn first_bucket_to_keep(
         &self,
         extent: &Extent,
         sweep: &Sweep,
-    ) -> Result<Option<u64>, StorageError> {
+    ) -> Result<Option<(u64, Timestamp)>, StorageError> {
         let mut weights = Vec::new();
         let mut next = extent.first;
         while let Some(buckets) = read::next_buckets(&*self.kv, extent, &mut next).await? {
@@ -97,7 +101,7 @@ impl AnnaStore {
             // Each log costs each start some reads, so a few futures are cheaper to copy.
             let is_large = rest.futures > self.options.bucket_entries;
             if is_large && weight.is_worth_keeping() && rest.is_worth_keeping() {
-                kept_from = Some(number);
+                kept_from = Some((number, rest.expires.unwrap_or(Timestamp::NEVER)));
             }
         }
         Ok(kept_from)

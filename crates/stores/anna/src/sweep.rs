@@ -9,6 +9,8 @@
 //! A latest version may still be too young to count as superseding. It then hides older versions that do supersede
 //! others. So for keys with such a latest version, the sweep remembers from one pass to the next which other versions
 //! it has seen.
+//!
+//! Most passes leave this comparison out, and only delete what has expired (`sweep_plan.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,8 +18,9 @@ use std::sync::Arc;
 use super::objects::delete;
 use super::pack::DecodedOutcome;
 use super::read::{self, Resolved};
+use super::sweep_plan::Filling;
 use super::{AnnaStore, latest_versions, single_use, together, tombstones};
-use aft_core::{Commit, Key, Timestamp, TransactionId, Version};
+use aft_core::{Commit, Key, Timestamp, TransactionId, Version, WrittenKey};
 use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{Garbage, StorageError, Superseded, Sweep, Swept, remains};
 use aft_wire::{Grave, LogEntry, LogState};
@@ -50,6 +53,12 @@ struct Seen {
 }
 
 impl SweepCursor {
+    /// Prepares the next pass. Only a pass that has compared has seen versions.
+    fn rewind(&mut self, has_compared: bool) {
+        let before = std::mem::take(if has_compared { &mut self.seen } else { &mut self.before });
+        *self = Self { before, ..Self::default() };
+    }
+
     /// Remembers a version and the latest version `head` that supersedes it. Returns whether the version is garbage.
     /// Versions with a timestamp before `old` are old enough to supersede others.
     fn is_garbage(&mut self, key: &Key, version: &Version, head: Version, old: Timestamp) -> bool {
@@ -89,6 +98,8 @@ impl AnnaStore {
     pub(super) async fn sweep_own(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
         let mut swept = Swept::default();
         let entries_max = u64::try_from(sweep.entries_max).unwrap_or(u64::MAX);
+        let log = self.log();
+        let compares = self.sweep_plan.lock().pass(&log.name, log.first(), sweep.superseded_before);
         loop {
             let next = self.sweep_cursor.lock().next.max(self.log().first());
             if next > self.log().current() {
@@ -97,14 +108,11 @@ impl AnnaStore {
             if swept.looked_at >= entries_max {
                 return Ok(swept);
             }
-            pass_over_damage(self.sweep_bucket(next, sweep, &mut swept).await)?;
+            pass_over_damage(self.sweep_bucket(next, compares, sweep, &mut swept).await)?;
             self.sweep_cursor.lock().next = next + 1;
         }
-        {
-            let sweep_cursor = &mut *self.sweep_cursor.lock();
-            let before = std::mem::take(&mut sweep_cursor.seen);
-            *sweep_cursor = SweepCursor { before, ..SweepCursor::default() };
-        }
+        self.sweep_cursor.lock().rewind(compares);
+        self.sweep_plan.lock().end_pass();
         // If the write of a reduced bucket has failed, its entries are dead in memory, and no deletion comes back to them.
         self.log().flush_all(&*self.kv).await?;
         pass_over_damage(self.compact().await)?;
@@ -119,10 +127,19 @@ impl AnnaStore {
     async fn sweep_bucket(
         &self,
         number: u64,
+        compares: bool,
         sweep: &Sweep,
         swept: &mut Swept,
     ) -> Result<(), StorageError> {
         let log = self.log();
+        let before = sweep.superseded_before;
+        let filling = match number < log.current() {
+            true => Filling::Closed,
+            false => Filling::Open(log.in_memory(number).map_or(0, |entries| entries.len())),
+        };
+        if !self.sweep_plan.lock().is_due(number, filling, before) {
+            return Ok(());
+        }
         let entries = match log.in_memory(number) {
             Some(entries) => entries,
             None => {
@@ -133,10 +150,23 @@ impl AnnaStore {
         swept.looked_at += entries.len() as u64;
         let entries = log.alive(number, entries);
         let commits = together(entries.iter().map(|entry| self.committed(entry))).await?;
-        let before = sweep.superseded_before;
-        let old = commits.into_iter().flatten().filter(|c| c.version.timestamp < before);
-        let old: Vec<_> = old.collect();
-        let superseded = together(old.iter().map(|commit| self.superseded(commit, before))).await?;
+        let old = commits.iter().flatten().filter(|commit| commit.version.timestamp < before);
+        let old: Vec<_> = old.cloned().collect();
+        self.sweep_commits(&old, compares, before, swept).await?;
+        self.sweep_plan.lock().note_swept((number, filling), &commits, before);
+        Ok(())
+    }
+
+    /// Deletes the garbage among commits from before the time `before`.
+    async fn sweep_commits(
+        &self,
+        old: &[Arc<Commit>],
+        compares: bool,
+        before: Timestamp,
+        swept: &mut Swept,
+    ) -> Result<(), StorageError> {
+        let superseded =
+            together(old.iter().map(|commit| self.superseded(commit, compares, before))).await?;
         let mut garbage = Garbage::default();
         for (commit, (keys, newest)) in old.iter().zip(superseded) {
             garbage.newest.extend(newest.into_iter().map(|key| (key, commit.clone())));
@@ -196,16 +226,19 @@ impl AnnaStore {
     }
 
     /// Returns two lists of keys of a commit: the keys whose version was superseded before the time `before`, and the
-    /// keys whose latest-version object is older than the commit or missing.
+    /// keys whose latest-version object is older than the commit or missing. A pass that does not compare finds only expired keys.
     async fn superseded(
         &self,
         commit: &Commit,
+        compares: bool,
         before: Timestamp,
     ) -> Result<(Vec<Key>, Vec<Key>), StorageError> {
         let mut superseded = self.retire_single_use(commit, before).await?;
-        // Only one call writes a single-use key, so that key needs no latest version.
+        // Only one call writes a future or another single-use key, so that key needs no latest version.
+        let has_one_writer =
+            |written: &WrittenKey| single_use::ends(written) || written.key.is_future();
         let others: Vec<_> =
-            commit.keys.iter().filter(|written| !single_use::ends(written)).collect();
+            commit.keys.iter().filter(|written| compares && !has_one_writer(written)).collect();
         let found = others.iter().map(|written| latest_versions::get(&*self.kv, &written.key));
         let found = together(found).await?;
         let mut newest = Vec::new();

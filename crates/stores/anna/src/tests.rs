@@ -13,6 +13,7 @@ mod futures;
 mod garbage;
 mod held;
 mod isolation;
+mod large_commits;
 mod look_ahead;
 mod losses;
 mod newer_format;
@@ -20,6 +21,7 @@ mod published;
 mod registration;
 mod retirement;
 mod silent_replica;
+mod sweeps;
 
 use super::*;
 use aft_core::{AttemptId, Timestamp, WrittenKey};

@@ -1,6 +1,7 @@
 //! Reads the values of commits, and reads and writes plain values.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use aft_core::{Key, Timestamp, TransactionId, Version};
 use aft_storage::outcome_object::ValueLocation;
@@ -12,7 +13,7 @@ use futures_util::future::try_join;
 use super::catalog::Search;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
-use super::{AnnaStore, names, original, plain, salvage, together};
+use super::{AnnaStore, names, original, plain, recent_outcomes, salvage, together};
 
 impl AnnaStore {
     /// Reads the outcome object of an id from one replica.
@@ -66,6 +67,24 @@ impl AnnaStore {
             }
         }
         self.read_own_objects(&left, &mut found).await?;
+        Ok(found)
+    }
+
+    /// Like [`Self::read_packs`], but an outcome may be a recent copy, from before a collection.
+    pub(super) async fn recall_packs(
+        &self,
+        mut versions: BTreeSet<&Version>,
+    ) -> Result<BTreeMap<Version, Arc<DecodedOutcome>>, StorageError> {
+        let mut found = BTreeMap::new();
+        for version in &versions {
+            let copy = self.recent_outcomes.lock().get(version);
+            found.extend(copy.map(|copy| ((*version).clone(), copy)));
+        }
+        versions.retain(|version| !found.contains_key(*version));
+        for (version, outcome) in self.read_packs(versions).await? {
+            self.recent_outcomes.lock().keep(&version, &outcome);
+            found.insert(version, Arc::new(outcome));
+        }
         Ok(found)
     }
 
@@ -126,9 +145,9 @@ impl AnnaStore {
         let stored =
             versions.into_iter().filter(|version| !salvage::is_stand_in(version)).collect();
         let checks = wanted.iter().map(|(key, version)| self.is_superseded_by_lost(key, version));
-        let (found, withheld) = try_join(self.read_packs(stored), together(checks)).await?;
+        let (found, withheld) = try_join(self.recall_packs(stored), together(checks)).await?;
         let values = wanted.iter().zip(withheld).map(|((key, version), is_withheld)| {
-            self.read_or_salvage(key, version, found.get(version), is_withheld)
+            self.read_or_salvage(key, version, found.get(version).map(Arc::as_ref), is_withheld)
         });
         together(values).await
     }
@@ -147,6 +166,15 @@ impl AnnaStore {
         // A collection leaves an outcome that no longer names the value.
         let is_named =
             |found: &DecodedOutcome| matches!(found.location(key), ValueLocation::OutOfLine(_));
+        let may_be_old = |found| recent_outcomes::is_worth_keeping(found) && is_named(found);
+        let current;
+        let found = if value.is_none() && found.is_some_and(may_be_old) {
+            self.recent_outcomes.lock().forget(version);
+            current = self.recall_packs([version].into()).await?.remove(version);
+            current.as_deref()
+        } else {
+            found
+        };
         let is_lost = value.is_none() && found.is_none_or(is_named);
         // A check or an export must report the loss.
         if !is_lost || self.duties.is_none() || self.was_deleted_at_expiry(key, found).await? {
@@ -203,7 +231,8 @@ impl AnnaStore {
     }
 
     pub(super) async fn read_plain(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {
-        if !plain::may_be_read(key) {
+        // Each get of a missing key also reads the keys of its set, and no other program writes those.
+        if !plain::may_be_read(key) || key.as_str().starts_with(aft_core::reserved::SETS) {
             return Ok(None);
         }
         if let Some(kept) = self.foreign.lock().kept(key) {

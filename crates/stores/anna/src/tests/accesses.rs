@@ -61,6 +61,24 @@ async fn a_scan_that_finds_nothing_lists_the_logs_once() {
 }
 
 #[tokio::test]
+async fn a_scan_reads_eight_buckets_beyond_the_last_one_that_it_finds() {
+    for buckets in [1, 3, 8, 20] {
+        let kv = Arc::new(Objects::default());
+        let writer = open_with(&kv, AnnaOptions { bucket_entries: 1, ..options("a", "1") }).await;
+        let reader = node(&kv, "b").await;
+        for number in 0..buckets {
+            let one = batch(&format!("t{number}"), 5, &[("k", Bytes::from_static(b"v"))]);
+            writer.commit(one).await.unwrap();
+        }
+        accesses(&kv);
+
+        assert_eq!(scan(&reader, &mut LogPosition::default()).await, buckets);
+        let reads = kv.gets.lock().iter().filter(|name| name.starts_with("aft~l~a~")).count();
+        assert_eq!(reads, buckets + 8);
+    }
+}
+
+#[tokio::test]
 async fn a_scan_finds_the_log_of_a_node_that_has_come_since_the_last_scan() {
     let kv = Arc::new(Objects::default());
     let reader = node(&kv, "b").await;

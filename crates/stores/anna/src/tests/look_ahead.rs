@@ -149,6 +149,7 @@ async fn a_log_is_registered_only_when_anna_serves_all_its_names() {
     kv.factors.are_lost.store(true, Ordering::Relaxed);
     let restarted = open(&kv, "2").await;
     assert!(restarted.commit_refusal().is_some_and(|why| why.contains("new commit log")));
+    assert_eq!(restarted.commit_obstacle(), restarted.commit_refusal());
     assert_eq!(log(&healthy).await, []);
 
     kv.factors.are_lost.store(false, Ordering::Relaxed);
@@ -156,4 +157,17 @@ async fn a_log_is_registered_only_when_anna_serves_all_its_names() {
     assert_eq!(restarted.commit_refusal(), None);
     commit_all(&restarted, 0..1).await;
     assert_eq!(log(&healthy).await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_log_whose_registration_is_unconfirmed_is_an_obstacle_but_not_for_a_reader() {
+    let kv = Arc::new(Objects::default());
+    *kv.unconfirmed.lock() = Some("aft~n~");
+    let store = open(&kv, "1").await;
+    assert!(store.commit_obstacle().is_some_and(|why| why.contains("registration")));
+    assert_eq!(AnnaStore::open_to_read(kv.clone(), options("reader", "")).commit_refusal(), None);
+
+    *kv.unconfirmed.lock() = None;
+    store.maintain().await.unwrap();
+    assert_eq!(store.commit_obstacle(), None);
 }
