@@ -351,6 +351,8 @@ class Store:
         # The commit would hide the set from functions, and Anna would hide the commit from clients.
         if transaction.has_just_put(key):
             raise Refused(f"cannot write a set to {key!r}, which has another kind of value")
+        # A commit that is still in progress may have put such a value, too.
+        transaction.follow_commits([key])
         # Only the list tells an empty set from a missing key.
         if not lattice.reveal():
             list_for_fill(self._put_alone, key)

@@ -56,14 +56,14 @@ class _Sockets:
                 self._for_retries[scheduler] = control.connect(self._context, scheduler, sndhwm=0)
             control.send(self._for_retries[scheduler], *frames)
 
-    def begin(self, kind: bytes, *more: bytes, name: bytes = b"") -> bytes:
+    def begin(self, kind: bytes, *more: bytes) -> bytes:
         """Send a question to all schedulers, and return its name for `decisions`."""
         with self.lock:
             if self.silent:
                 self.silent = {
                     ip for ip in self.silent if not list(control.receive(self.by_scheduler[ip]))
                 }
-            name = name or self.next_name()
+            name = self.next_name()
             self._decided[name] = {}
             self.tell(kind, name, *more)
             return name

@@ -138,6 +138,7 @@ class Transaction:
                     self._summary,
                     self._function,
                     self._keys_used,
+                    lambda: self.after,
                     self._follow_merge,
                 )
                 self._sets = kind(scope, self._lock)

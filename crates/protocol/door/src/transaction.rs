@@ -158,7 +158,9 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
 impl Request<'_> {
     async fn serve(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
-        if !plan.is_caught_up && !matches!(plan.target, Target::New(_) | Target::Resumed) {
+        // A beginning catches up by itself, but a direct merge has none.
+        let begins = matches!(plan.target, Target::New(_) | Target::Resumed);
+        if !plan.is_caught_up && (!begins || plan.may_merge_directly) {
             Box::pin(self.task.catch_up(&plan.after)).await?;
         }
         if plan.is_fresh {

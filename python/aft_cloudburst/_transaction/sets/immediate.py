@@ -21,6 +21,7 @@ class ImmediateSets(Sets):
 
     def __init__(self, scope: Scope, lock: "threading.RLock") -> None:
         super().__init__(scope, lock)
+        self._scope = scope
         self._merged: Set[MemberDigest] = set(scope.before.merged_members)
         #: What failed tries have left, and this one has not put yet. JSON has made lists of the pairs.
         self._orphaned = {(key, digest) for key, digest in scope.context.retry.orphaned_members}
@@ -42,7 +43,7 @@ class ImmediateSets(Sets):
                 self._child_notes.add(key, ())
             # A sibling may have read the set.
             self._note_put(key, members, may_be_read=has_read or self._context.shape.has_branches)
-        self._on_merge(self._sidecar.add_members(wire.Merge(key=key, members=members)).token)
+        self._scope.merge_now(wire.Merge(key=key, members=members))
         return False
 
     def check_merged_members(self) -> None:

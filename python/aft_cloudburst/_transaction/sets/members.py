@@ -57,7 +57,7 @@ class Members:
     def new_among(self, key: str, members: Set[bytes]) -> Set[MemberDigest]:
         """Leave out the members that the try has read or put before, and only puts back."""
         # A trigger does not have the members that an earlier function has read.
-        read = self._last_reads.get(key) or self._scope.sidecar.get([key])[0]
+        read = self._last_reads.get(key) or self._scope.sidecar.get([key], self._scope.after())[0]
         return digests_of(key, members - members_in(read) - self.buffered.get(key, set())) - self.merged
 
     def _has_grown(self, key: str, entry: Any) -> bool:
@@ -97,11 +97,10 @@ class Members:
     def _send(self, merge: Any) -> bool:
         """Return whether the store has taken the step."""
         try:
-            token = self._scope.sidecar.add_members(merge).token
+            self._scope.merge_now(merge)
         except MemberExists:
             return False
         self.won |= digests_of(merge.key, merge.claims)
-        self._scope.on_merge(token)
         return True
 
     def lost_among(self, claims: Set[MemberDigest]) -> Set[MemberDigest]:

@@ -38,8 +38,14 @@ class Scope(NamedTuple):
     before: TrySummary
     function: str
     keys_used: ReadWriteSet
+    #: Gives the session tokens of the commits that the function must read.
+    after: Callable[[], Sequence[str]]
     #: Takes the session token of each merge before the commit.
     on_merge: Callable[[bytes], None]
+
+    def merge_now(self, merge: Any) -> None:
+        """Take a ``Merge`` before the commit. The sidecar must know of commits that hide the set."""
+        self.on_merge(self.sidecar.add_members(merge, self.after()).token)
 
 
 class Sets(abc.ABC):
@@ -50,7 +56,6 @@ class Sets(abc.ABC):
         self._link = scope.link
         self._context = scope.context
         self._keys_used = scope.keys_used
-        self._on_merge = scope.on_merge
         #: The lock of the transaction.
         self.lock = lock
         #: The keys under which the function has read a set.
