@@ -10,6 +10,7 @@ use super::{CopyOptions, Item, Required, TransferError};
 use crate::offline::{OpenStore, patiently};
 use aft_storage::clock::since_boot;
 use aft_storage::direct::{DirectKeys, DirectWrite, Role};
+use aft_storage::direct_commits::Conversion;
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{Storage, StorageError};
 
@@ -159,27 +160,43 @@ fn unanswered(key: &str) -> StorageError {
     ))
 }
 
-/// Unwraps the records among the items of an import, if the new store takes direct writes. Other stores keep the records.
+/// Unwraps the records among the items of an import: into direct writes if the new store takes them, and otherwise into commits.
+/// An embedded store keeps the records, because it may be a backup that goes back into Anna.
 pub(super) struct Restorer<'a> {
     store: &'a OpenStore,
     waiting: Vec<DirectWrite>,
+    conversion: Conversion,
 }
 
 impl<'a> Restorer<'a> {
     pub(super) fn new(store: &'a OpenStore) -> Self {
-        Self { store, waiting: Vec::new() }
+        Self { store, waiting: Vec::new(), conversion: Conversion::default() }
     }
 
-    /// Returns whether the item is a record that this restorer will write.
-    pub(super) fn take(&mut self, item: &SnapshotItem) -> Result<bool, TransferError> {
-        let SnapshotItem::Commit(batch) = item else { return Ok(false) };
-        if !self.store.storage.profile().has_plain_keys {
-            return Ok(false);
+    /// Gives the item that the store gets now. `None` if this restorer keeps it for later.
+    pub(super) fn take(
+        &mut self,
+        item: SnapshotItem,
+    ) -> Result<Option<SnapshotItem>, TransferError> {
+        let profile = self.store.storage.profile();
+        let batch = match item {
+            SnapshotItem::Commit(batch) if profile.is_shared => batch,
+            other => return Ok(Some(other)),
+        };
+        if !profile.has_plain_keys {
+            let converted = self.conversion.convert(batch).map_err(TransferError::of_source)?;
+            return Ok(converted.map(SnapshotItem::Commit));
         }
-        let write = DirectWrite::from_record(batch).map_err(TransferError::of_source)?;
+        let write = DirectWrite::from_record(&batch).map_err(TransferError::of_source)?;
         let is_record = write.is_some();
         self.waiting.extend(write);
-        Ok(is_record)
+        Ok((!is_record).then_some(SnapshotItem::Commit(batch)))
+    }
+
+    /// Gives the commits of the sets, after the last item.
+    pub(super) fn sets(self) -> impl Iterator<Item = Item> {
+        let commits = self.conversion.finish();
+        commits.map(|batch| batch.map(SnapshotItem::Commit).map_err(TransferError::of_source))
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -76,14 +76,14 @@ pub(super) fn copy(
     for item in items {
         let item = item?;
         totals.add(&item);
-        if restorer.take(&item)? {
+        let Some(item) = restorer.take(item)? else {
             // A store that may be the wrong one gets no direct writes, either.
             if restorer.is_full() && !must_overlap {
                 restorer.flush()?;
                 progress(&totals);
             }
             continue;
-        }
+        };
         let checkpoint = match item {
             SnapshotItem::Checkpoint(checkpoint) => Some(checkpoint),
             // A store that may be the wrong one stays as it is. Any other one must keep the first commits for these times.
@@ -111,6 +111,9 @@ pub(super) fn copy(
     }
     write_group(store, group, &mut must_overlap)?;
     restorer.flush()?;
+    for set in restorer.sets() {
+        write_group(store, vec![set?], &mut must_overlap)?;
+    }
     last_items.iter().try_for_each(|item| store.block_on(write(&*store.storage, item)))?;
     Ok(totals)
 }
