@@ -19,6 +19,7 @@ pub(super) const EXECUTORS: u8 = 2;
 pub(super) const ROUTING_THREADS: &str = "4";
 /// JSON is YAML, too.
 const CONFIGURATION_FILE: &str = "conf.yml";
+const OWN_OPTIONS: [&str; 3] = ["--bind", "--ipc-dir", "--serve-anna"];
 
 /// The Cloudburst of a cluster.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +27,21 @@ pub(super) struct Cloudburst {
     pub(super) installation: Installation,
     /// Number of executors on each node.
     pub(super) executors: u8,
+    /// The user's options for the adapter.
+    #[serde(default)]
+    pub(super) options: Vec<String>,
+}
+
+/// Refuses the options of the adapter that the cluster has to choose itself.
+pub(super) fn check_options(options: &[String]) -> Result<()> {
+    let names = options.iter().filter_map(|option| option.split('=').next());
+    // The adapter takes each abbreviation of a name.
+    for name in names.filter(|name| name.len() > "--".len()) {
+        if let Some(own) = OWN_OPTIONS.iter().find(|own| own.starts_with(name)) {
+            return Err(Failure(format!("aft cluster sets the adapter's option {own} itself")));
+        }
+    }
+    Ok(())
 }
 
 impl Cloudburst {
@@ -51,12 +67,17 @@ impl Cloudburst {
             command.args(["executor", CONFIGURATION_FILE, "--restart"]);
             Member::Node(node)
         } else {
-            let routing = cluster.ip(Member::Store);
+            let routing =
+                cluster.ip(if cluster.serves_anna() { Member::Scheduler } else { Member::Store });
             configuration["scheduler"] =
                 json!({ "routing_address": routing, "policy": "locality" });
             command.args(["scheduler", CONFIGURATION_FILE, "--pin-everywhere"]);
+            command.args(cluster.serves_anna().then_some("--serve-anna"));
             Member::SchedulerSidecar
         };
+        if !self.options.is_empty() {
+            command.arg("--skip-other-role").args(&self.options);
+        }
         fs::create_dir_all(&place)
             .and_then(|()| {
                 fs::write(place.join(CONFIGURATION_FILE), format!("{configuration:#}\n"))
@@ -90,6 +111,13 @@ impl Cloudburst {
     pub(super) fn drain(&self, cluster: &Cluster, number: u8) -> Result<()> {
         let mut command = self.adapter(cluster)?;
         command.args(["drain", &cluster.ip(Member::Scheduler), &cluster.ip(Member::Node(number))]);
+        ask(command, cluster, &[Member::Scheduler])
+    }
+
+    /// Makes the scheduler take no further calls, and waits until it has no unfinished one.
+    pub(super) fn finish_calls(&self, cluster: &Cluster) -> Result<()> {
+        let mut command = self.adapter(cluster)?;
+        command.args(["finish", &cluster.ip(Member::Scheduler)]);
         ask(command, cluster, &[Member::Scheduler])
     }
 

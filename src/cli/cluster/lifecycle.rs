@@ -7,7 +7,8 @@ use crate::cli::output;
 
 /// Starts the dead processes of these nodes, and those that the nodes need. Returns when all of them serve.
 pub(super) fn start(cluster: &mut Cluster, numbers: &[u8]) -> Result<()> {
-    start_daemons(cluster, &[Member::Store])?;
+    cluster.state.is_stopped = false;
+    start_daemons(cluster, cluster.own_store().as_slice())?;
     cluster.remember_store_offset()?;
     let nodes = numbers.iter().map(|&number| Member::Node(number));
     let sidecars: Vec<_> = nodes.chain(cluster.scheduler_sidecar()).collect();
@@ -117,8 +118,36 @@ fn end_processes(cluster: &Cluster, number: u8) -> Result<()> {
     cluster.running(Member::Node(number)).map_or(Ok(()), Process::stop)
 }
 
-/// Kills all processes, because their data is removed anyway.
+/// Ends all processes in order, and waits until the disk has the data.
+pub(super) fn stop(cluster: &mut Cluster) -> Result<()> {
+    // Only the scheduler knows the calls that wait, so they would be lost.
+    if let Some(cloudburst) = &cluster.state.cloudburst
+        && cluster.running(Member::Scheduler).is_some()
+        && let Err(why) = cloudburst.finish_calls(cluster)
+    {
+        output::print_error(format_args!(
+            "{why}; the cluster stops anyway, so these calls are lost"
+        ));
+    }
+    end_in_order(cluster)?;
+    cluster.state.draining.clear();
+    cluster.remember_stop()
+}
+
+fn end_in_order(cluster: &Cluster) -> Result<()> {
+    let is_cloudburst =
+        |member: &Member| matches!(member, Member::Scheduler | Member::Executor { .. });
+    // The scheduler goes first, so that it takes no further call.
+    kill(cluster, cluster.scheduler())?;
+    kill(cluster, cluster.members().filter(is_cloudburst))?;
+    cluster.members().filter_map(|member| cluster.running(member)).try_for_each(Process::stop)
+}
+
+/// Removes the cluster. Its processes are simply killed if their data is removed, too.
 pub(super) fn down(cluster: Cluster) -> Result<()> {
+    if cluster.own_store().is_none() {
+        end_in_order(&cluster)?;
+    }
     kill(&cluster, cluster.members())?;
     cluster.state.network.remove(cluster.state.nodes)?;
     cluster.remove()

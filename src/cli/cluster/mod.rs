@@ -2,10 +2,13 @@
 //!
 //! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends one, and
 //! `lifecycle.rs` does so for nodes. `up.rs` makes a cluster, `network.rs` gives it addresses, `store.rs` chooses its
-//! store, and `status.rs` shows it. `check.rs` examines a checkout of Cloudburst, and `cloudburst.rs` runs it.
+//! store unless that is the user's (`external_store.rs`), and `status.rs` shows it.
+//! `check.rs` examines a checkout of Cloudburst, and `cloudburst.rs` runs it.
 
 mod check;
 mod cloudburst;
+mod external_store;
+mod files;
 mod lifecycle;
 mod network;
 mod process;
@@ -29,8 +32,8 @@ const NODES_MAX: i64 = 16;
 
 /// Run several nodes and a store on this machine, with or without Cloudburst, and let them fail.
 ///
-/// The cluster is for examples and experiments: its store does not wait for the disk. The
-/// processes run until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log. The nodes
+/// A store that the cluster starts does not wait for the disk until aft cluster stop. The
+/// processes run until that command, or until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log. The nodes
 /// use the cluster key DIR/cluster.pem.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES)]
@@ -48,6 +51,8 @@ pub struct ClusterArgs {
 const EXAMPLES: &str = "Examples:
   aft cluster up 3
   aft cluster up 3 --cloudburst ~/src/cloudburst
+  aft cluster up 3 --cloudburst ~/src/cloudburst --store redis -- --future-lifetime 3600
+  aft cluster stop && aft cluster up
   aft cluster kill 2 && aft cluster restart 2
   aft cluster add && aft cluster drain 1
   aft cluster down
@@ -56,7 +61,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Subcommand)]
 enum Action {
     /// Start a store and the nodes, and wait until they serve. Running processes stay as they are
-    Up(UpArgs),
+    Up(Box<UpArgs>),
     /// Show the nodes, and Cloudburst's scheduler and executors
     Status,
     /// Print the shell commands that point clients to the cluster, for eval
@@ -73,7 +78,9 @@ enum Action {
     Partition(NodeArg),
     /// Connect a node again after a partition
     Heal(NodeArg),
-    /// End all processes, and remove their files and data
+    /// Let Cloudburst's calls finish, end all processes, and sync the data. aft cluster up continues with it
+    Stop,
+    /// End all processes, and remove their files and data. The data in a store of your own stays
     Down,
 }
 
@@ -160,8 +167,14 @@ fn act(path: &Path, action: &Action) -> Result<Option<Cluster>> {
         Action::Drain(node) => drain(existing()?, node.number).map(Some),
         Action::Partition(node) => set_partitioned(existing()?, node.number, true).map(Some),
         Action::Heal(node) => set_partitioned(existing()?, node.number, false).map(Some),
+        Action::Stop => stop(existing()?).map(Some),
         Action::Down => Cluster::open(path)?.map_or(Ok(()), lifecycle::down).map(|()| None),
     }
+}
+
+fn stop(mut cluster: Cluster) -> Result<Cluster> {
+    lifecycle::stop(&mut cluster)?;
+    Ok(cluster)
 }
 
 fn scheduler_of(cluster: &Cluster) -> Result<Member> {

@@ -81,6 +81,11 @@ impl Network {
         (1..=nodes).try_for_each(|number| self.add_node(number))
     }
 
+    /// Creates the namespaces again if a reboot has removed them.
+    pub(super) fn restore(&self, nodes: u8) -> Result<()> {
+        if exists(&self.namespace(Member::Store)) { Ok(()) } else { self.create(nodes) }
+    }
+
     /// Creates the namespace of a node, if the network has any.
     pub(super) fn add_node(&self, number: u8) -> Result<()> {
         if self.has_namespaces {
@@ -120,13 +125,17 @@ impl Network {
         let members = (1..=nodes).map(Member::Node).chain([Member::Store]);
         members
             .map(|member| self.namespace(member))
-            .filter(|name| self.has_namespaces && Path::new("/run/netns").join(name).exists())
+            .filter(|name| self.has_namespaces && exists(name))
             .try_for_each(|name| ip(&format!("netns delete {name}")))
     }
 
     fn namespace(&self, member: Member) -> String {
         format!("aft-{:08x}-{}", self.id, member.name())
     }
+}
+
+fn exists(namespace: &str) -> bool {
+    Path::new("/run/netns").join(namespace).exists()
 }
 
 pub(super) fn require_root() -> Result<()> {

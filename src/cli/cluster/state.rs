@@ -13,10 +13,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::cloudburst::{Cloudburst, ROUTING_THREADS};
+use super::external_store::ExternalStore;
 use super::network::Network;
 use super::process::{self, Process};
 use super::store::{REDIS_PORT, Redis, StoreKind};
-use super::{Failure, Result};
+use super::{Failure, Result, files};
 use crate::cli::cluster_key;
 
 const STATE_FILE: &str = "cluster.json";
@@ -86,9 +87,14 @@ pub(super) struct State {
     pub(super) draining: BTreeSet<u8>,
     /// Port offset of all nodes.
     port_offset: u16,
-    /// `None` if the store is Anna.
+    /// Whether `aft cluster stop` has ended the processes.
+    #[serde(default)]
+    pub(super) is_stopped: bool,
+    /// Both are `None` if the store is Anna.
     #[serde(default)]
     pub(super) redis: Option<Redis>,
+    #[serde(default)]
+    pub(super) external: Option<ExternalStore>,
     #[serde(default)]
     pub(super) anna_isolation: bool,
     #[serde(default)]
@@ -109,7 +115,9 @@ impl State {
             drained: BTreeSet::new(),
             draining: BTreeSet::new(),
             port_offset,
+            is_stopped: false,
             redis: None,
+            external: None,
             anna_isolation: false,
             cloudburst: None,
             store_offset: None,
@@ -198,7 +206,7 @@ impl Cluster {
         let file = self.directory.path.join(STATE_FILE);
         let new = file.with_extension("new");
         let text = serde_json::to_vec_pretty(&self.state).map_err(io::Error::from);
-        let written = text.and_then(|text| fs::write(&new, text));
+        let written = text.and_then(|text| files::write_private(&new, &text));
         written.and_then(|()| fs::rename(&new, &file)).map_err(Failure::of_file(&file))
     }
 
@@ -275,14 +283,25 @@ impl Cluster {
 
     pub(super) fn scheduler_sidecar(&self) -> Option<Member> {
         let cloudburst = self.state.cloudburst.as_ref()?;
-        cloudburst.installation.scheduler_needs_sidecar().then_some(Member::SchedulerSidecar)
+        let is_needed = cloudburst.installation.scheduler_needs_sidecar() || self.serves_anna();
+        is_needed.then_some(Member::SchedulerSidecar)
+    }
+
+    /// Whether a scheduler has to serve Anna's protocol itself.
+    pub(super) fn serves_anna(&self) -> bool {
+        self.store_kind() != StoreKind::Anna
+    }
+
+    /// The store's process, unless the store is the user's.
+    pub(super) fn own_store(&self) -> Option<Member> {
+        self.state.external.is_none().then_some(Member::Store)
     }
 
     /// All members, each before those that it depends on.
     pub(super) fn members(&self) -> impl Iterator<Item = Member> {
         let executors = (1..=self.state.nodes).flat_map(|node| self.executors(node));
         let sidecars = self.nodes().chain(self.scheduler_sidecar());
-        executors.chain(self.scheduler()).chain(sidecars).chain([Member::Store])
+        executors.chain(self.scheduler()).chain(sidecars).chain(self.own_store())
     }
 
     /// The node with a number that the user has given.
@@ -325,6 +344,14 @@ impl Cluster {
         self.save()
     }
 
+    /// Records that all processes have ended in order. After a reboot, others may have their ids.
+    pub(super) fn remember_stop(&mut self) -> Result<()> {
+        self.state.processes.clear();
+        self.state.is_stopped = true;
+        self.save()?;
+        files::sync_tree(self.directory.path()).map_err(Failure::of_file(self.directory.path()))
+    }
+
     /// Records the ports of the store, which must be ready.
     pub(super) fn remember_store_offset(&mut self) -> Result<()> {
         self.state.store_offset = process::announced(&self.place(Member::Store), "port-offset");
@@ -332,7 +359,11 @@ impl Cluster {
     }
 
     pub(super) fn store_kind(&self) -> StoreKind {
-        if self.state.redis.is_some() { StoreKind::Redis } else { StoreKind::Anna }
+        match (&self.state.redis, &self.state.external) {
+            (Some(_), _) => StoreKind::Redis,
+            (_, Some(_)) => StoreKind::External,
+            _ => StoreKind::Anna,
+        }
     }
 
     /// The command that starts a member. Sidecars need a store that is ready.
@@ -366,7 +397,9 @@ impl Cluster {
         if self.key_file().exists() {
             command.arg("--cluster-key").arg(self.key_file());
         }
-        if let Some(redis) = &self.state.redis {
+        if let Some(external) = &self.state.external {
+            external.configure(&mut command);
+        } else if let Some(redis) = &self.state.redis {
             command
                 .args(["--storage", "redis"])
                 .env("AFT_REDIS_URL", redis.url(self.redis_address()?));

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::cloudburst::Cloudburst;
+use super::external_store::ExternalStore;
 use super::process;
 use super::state::{Cluster, Member};
 use crate::cli::dev;
@@ -18,6 +19,12 @@ const PROCESS_HEADINGS: [&str; 6] = ["cloudburst", "node", "state", "address", "
 pub(super) struct Status {
     /// Process id of the store. `None` if the store does not run.
     store_pid: Option<u32>,
+    /// Names the store if it is the user's. It then has no process id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_store: Option<String>,
+    /// Whether `aft cluster stop` has ended the processes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_stopped: bool,
     nodes: Vec<NodeStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cloudburst: Option<CloudburstStatus>,
@@ -40,7 +47,7 @@ struct ProcessStatus {
     role: &'static str,
     node: Option<u8>,
     thread: Option<u8>,
-    /// `up`, `dead`, `draining` or `drained`.
+    /// `up`, `dead`, `stopped`, `draining` or `drained`.
     state: &'static str,
     address: String,
     pid: Option<u32>,
@@ -52,7 +59,7 @@ struct ProcessStatus {
 #[derive(Serialize)]
 struct NodeStatus {
     node: u8,
-    /// `up`, `dead`, `draining`, `drained`, `partitioned`, or `silent` for a process that does not answer.
+    /// `up`, `dead`, `stopped`, `draining`, `drained`, `partitioned`, or `silent` for a process that does not answer.
     state: &'static str,
     address: String,
     ipc_dir: PathBuf,
@@ -72,6 +79,8 @@ pub(super) fn of(cluster: Option<&Cluster>) -> Status {
     let Some(cluster) = cluster else { return Status::default() };
     Status {
         store_pid: cluster.running(Member::Store).map(|process| process.pid),
+        external_store: cluster.state.external.as_ref().map(ExternalStore::describe),
+        is_stopped: cluster.state.is_stopped,
         nodes: (1..=cluster.state.nodes).map(|number| of_node(cluster, number)).collect(),
         cloudburst: cluster.state.cloudburst.as_ref().map(|one| of_cloudburst(cluster, one)),
     }
@@ -85,6 +94,7 @@ fn of_node(cluster: &Cluster, number: u8) -> NodeStatus {
     let count = |name: &str| answer.as_ref()?["node"][name].as_u64();
     let state = match (pid, &answer) {
         (None, _) if cluster.state.drained.contains(&number) => "drained",
+        (None, _) if cluster.state.is_stopped => "stopped",
         (None, _) => "dead",
         _ if cluster.state.draining.contains(&number) => "draining",
         _ if cluster.state.partitioned.contains(&number) => "partitioned",
@@ -137,6 +147,7 @@ fn of_process(cluster: &Cluster, member: Member) -> ProcessStatus {
         Some(_) if node.is_some_and(|node| cluster.state.draining.contains(&node)) => "draining",
         Some(_) => "up",
         None if node.is_some_and(|node| cluster.state.drained.contains(&node)) => "drained",
+        None if cluster.state.is_stopped => "stopped",
         None => "dead",
     };
     let address = cluster.ip(member);
@@ -185,7 +196,13 @@ impl Status {
         if self.nodes.iter().any(|node| node.state == "draining") {
             text += "A drain or a restart was interrupted. To finish it, run aft cluster up\n";
         }
-        if self.store_pid.is_none() {
+        if let Some(store) = &self.external_store {
+            text += &format!("The store is {store}\n");
+        }
+        if self.is_stopped {
+            text +=
+                "The cluster is stopped, and has kept its data. To continue, run aft cluster up\n";
+        } else if self.store_pid.is_none() && self.external_store.is_none() {
             text += "The store does not run. To start it, run aft cluster up\n";
         }
         text

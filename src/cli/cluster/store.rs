@@ -1,13 +1,12 @@
-//! The store of a local cluster: a Redis server, or `aft anna-server`.
+//! The store that a local cluster starts: a Redis server, or `aft anna-server`.
 
 use std::fs;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, Result};
+use super::{Failure, Result, files};
 use crate::cli::token;
 
 /// Programs that serve Redis's protocol. Debian's `redis-tools` has the server under the last name, without a service.
@@ -17,12 +16,40 @@ pub(super) const REDIS_PORT: u16 = 6450;
 const INSTALL: &str = "install Redis or Valkey, on Debian with: apt-get install redis-tools";
 
 /// A kind of store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoreKind {
-    /// The Redis or Valkey that is installed. It supports all isolation levels
+    /// The Redis or Valkey that is installed.
     Redis,
-    /// aft anna-server. Without --anna-isolation, it supports read-atomic transactions only
+    /// `aft anna-server`.
     Anna,
+    /// A server of the user's.
+    External,
+}
+
+/// The value of `--store`.
+#[derive(Clone)]
+pub(super) enum StoreArg {
+    Own(StoreKind),
+    Url(String),
+}
+
+impl StoreArg {
+    /// The parser's error would quote the text, so it takes each one that may have a password.
+    pub(super) fn parse(text: &str) -> std::result::Result<Self, &'static str> {
+        match text {
+            "redis" => Ok(Self::Own(StoreKind::Redis)),
+            "anna" => Ok(Self::Own(StoreKind::Anna)),
+            _ if text.contains([':', '@', '=']) => Ok(Self::Url(text.to_owned())),
+            _ => Err("expected redis, anna, or the URL of a Redis or a PostgreSQL"),
+        }
+    }
+
+    pub(super) fn kind(&self) -> StoreKind {
+        match self {
+            Self::Own(kind) => *kind,
+            Self::Url(_) => StoreKind::External,
+        }
+    }
 }
 
 /// The Redis server of a cluster.
@@ -34,10 +61,10 @@ pub(super) struct Redis {
 }
 
 impl Redis {
-    /// The server for a new cluster. `None` stands for Anna.
+    /// The server for a new cluster. `None` stands for another store.
     pub(super) fn choose(wanted: Option<StoreKind>) -> Result<Option<Self>> {
         match (wanted, find_program()) {
-            (Some(StoreKind::Anna), _) | (None, None) => Ok(None),
+            (Some(StoreKind::Anna | StoreKind::External), _) | (None, None) => Ok(None),
             (Some(StoreKind::Redis), None) => Err(Failure(format!("cannot use Redis; {INSTALL}"))),
             (_, Some(program)) => {
                 Ok(Some(Self { program, password: token::random_text().map_err(Failure)? }))
@@ -55,7 +82,7 @@ impl Redis {
         let _ = fs::remove_file(&link);
         let written = fs::create_dir_all(place)
             .and_then(|()| std::os::unix::fs::symlink(&self.program, &link))
-            .and_then(|()| fs::write(&file, text));
+            .and_then(|()| files::write_private(&file, text.as_bytes()));
         written.map(|()| [link, file]).map_err(Failure::of_file(place))
     }
 

@@ -6,10 +6,11 @@ use clap::Args;
 
 use super::check::{self, Installation};
 use super::cloudburst::{self, Cloudburst};
+use super::external_store::{ExternalStore, NamespaceArgs};
 use super::network::{self, Network};
 use super::process::Process;
 use super::state::{Cluster, Directory, State};
-use super::store::{Redis, StoreKind};
+use super::store::{Redis, StoreArg, StoreKind};
 use super::{Failure, NODES_MAX, Result, lifecycle};
 use crate::cli::output;
 
@@ -24,9 +25,22 @@ pub(super) struct UpArgs {
     /// Give each node a network namespace of its own, so that aft cluster partition works. Needs root and iproute2
     #[arg(long)]
     namespaces: bool,
-    /// Store of a new cluster [default: redis if Redis or Valkey is installed, else anna]
-    #[arg(long, value_name = "STORE", value_enum)]
-    store: Option<StoreKind>,
+    /// Store of a new cluster: redis, anna, or the URL of your own Redis or PostgreSQL [default: anna with --cloudburst,
+    /// else redis if Redis or Valkey is installed, else anna]
+    ///
+    /// With redis, the cluster starts the Redis or Valkey that is installed. With anna, it starts aft anna-server, which
+    /// without --anna-isolation supports read-atomic transactions only. A URL with a password belongs in the variable,
+    /// because all users of the machine can see a command line.
+    #[arg(
+        long,
+        env = "AFT_CLUSTER_STORE",
+        hide_env_values = true,
+        value_name = "STORE",
+        value_parser = StoreArg::parse
+    )]
+    store: Option<StoreArg>,
+    #[command(flatten)]
+    namespace: NamespaceArgs,
     /// Use Anna with all isolation levels. If a cluster on Anna is up without them, its sidecars restart, and its data
     /// stays
     #[arg(long)]
@@ -38,8 +52,8 @@ pub(super) struct UpArgs {
     ///
     /// Without a value, the checkout is the working directory, or else the Cloudburst that Python can import. Anna's
     /// Python client must be installed or on PYTHONPATH. The command first checks all that Cloudburst needs, and starts
-    /// nothing if a part is missing. The store is Anna with all isolation levels, and all processes listen only on
-    /// loopback. See docs/cloudburst.md.
+    /// nothing if a part is missing. Without --store, the store is Anna with all isolation levels. All processes
+    /// listen only on loopback. See docs/cloudburst.md.
     #[arg(long, value_name = "CHECKOUT", help_heading = "Cloudburst")]
     cloudburst: Option<Option<PathBuf>>,
     /// The Python that has Cloudburst's libraries [default: python3]
@@ -54,38 +68,70 @@ pub(super) struct UpArgs {
         help_heading = "Cloudburst"
     )]
     executors: Option<u8>,
+    /// Options of the adapter, such as --future-lifetime 3600. A stopped cluster keeps its own, unless you give others
+    #[arg(last = true, value_name = "ADAPTER OPTIONS", help_heading = "Cloudburst")]
+    adapter_options: Vec<String>,
 }
 
 impl UpArgs {
+    fn store_kind(&self) -> Option<StoreKind> {
+        self.store.as_ref().map(StoreArg::kind)
+    }
+
+    fn wants_other_store_than_anna(&self) -> bool {
+        self.store_kind().is_some_and(|kind| kind != StoreKind::Anna)
+    }
+
     fn wants_anna_isolation(&self) -> bool {
-        self.anna_isolation || self.cloudburst.is_some()
+        self.anna_isolation || (self.cloudburst.is_some() && !self.wants_other_store_than_anna())
     }
 
     fn refuse_contradictions(&self) -> Result<()> {
-        let wants_redis = self.store == Some(StoreKind::Redis);
-        let why = if self.cloudburst.is_some() && wants_redis {
-            "Cloudburst's scheduler and clients read from Anna, so --cloudburst does not work with --store redis"
-        } else if self.cloudburst.is_some() && self.namespaces {
+        let why = if self.cloudburst.is_some() && self.namespaces {
             "a client could not reach a scheduler in another network namespace, so --cloudburst does not work \
              with --namespaces"
-        } else if self.anna_isolation && wants_redis {
+        } else if self.namespaces && self.store_kind() == Some(StoreKind::External) {
+            "the nodes could not reach your store from their network namespaces, so --store URL does not work \
+             with --namespaces"
+        } else if self.anna_isolation && self.store_kind() == Some(StoreKind::Redis) {
             "Redis has all levels, and takes no --anna-isolation"
+        } else if self.anna_isolation && self.wants_other_store_than_anna() {
+            "Redis and PostgreSQL have all levels, and take no --anna-isolation"
         } else {
-            return Ok(());
+            return cloudburst::check_options(&self.adapter_options);
         };
         Err(Failure(why.to_owned()))
     }
 
+    /// The store that a URL names, with the sidecar's own prefix or schema.
+    fn named_store(&self) -> Result<Option<ExternalStore>> {
+        let Some(StoreArg::Url(url)) = &self.store else { return Ok(None) };
+        ExternalStore::at(url).map(Some)
+    }
+
+    /// The user's store for a new cluster.
+    fn external_store(&self) -> Result<Option<ExternalStore>> {
+        let mut store = self.named_store()?;
+        let chosen = self.namespace.chosen_for(store.as_ref())?.cloned();
+        if let Some(store) = &mut store {
+            let default = self.cloudburst.as_ref().map(|_| store.cloudburst_namespace());
+            store.namespace = chosen.or(default);
+        }
+        Ok(store)
+    }
+
     fn check_cloudburst(&self) -> Result<Option<Cloudburst>> {
-        let Some(checkout) = &self.cloudburst else { return Ok(None) };
+        let Some(checkout) = &self.cloudburst else {
+            return self.adapter_options.is_empty().then_some(None).ok_or_else(needs_cloudburst);
+        };
         let installation = Installation::check(checkout.as_deref(), self.python.as_deref())?;
         let executors = self.executors.unwrap_or(cloudburst::EXECUTORS);
-        Ok(Some(Cloudburst { installation, executors }))
+        Ok(Some(Cloudburst { installation, executors, options: self.adapter_options.clone() }))
     }
 
     /// How a running cluster differs from these options, in a way that only a new cluster can change.
     fn difference(&self, cluster: &Cluster) -> Option<&'static str> {
-        let store = self.store.or(self.anna_isolation.then_some(StoreKind::Anna));
+        let store = self.store_kind().or(self.anna_isolation.then_some(StoreKind::Anna));
         if self.namespaces && !cluster.state.network.has_namespaces() {
             return Some("without namespaces");
         }
@@ -113,6 +159,12 @@ impl UpArgs {
     }
 }
 
+fn needs_cloudburst() -> Failure {
+    Failure(
+        "the options after -- are those of Cloudburst's adapter, and need --cloudburst".to_owned(),
+    )
+}
+
 pub(super) fn up(path: &Path, args: &UpArgs) -> Result<Cluster> {
     args.refuse_contradictions()?;
     if args.namespaces {
@@ -121,21 +173,28 @@ pub(super) fn up(path: &Path, args: &UpArgs) -> Result<Cluster> {
     if let Some(cluster) = Cluster::open(path)? {
         return complete(cluster, args);
     }
+    let external = args.external_store()?;
     let cloudburst = args.check_cloudburst()?;
     let directory = Directory::create(path)?;
     match directory.load()? {
         // Another command has been quicker.
         Some(state) => complete(Cluster { directory, state }, args),
-        None => create(directory, args, cloudburst),
+        None => create(directory, args, cloudburst, external),
     }
 }
 
 /// Starts a new cluster. If one process cannot start, nothing stays.
-fn create(directory: Directory, args: &UpArgs, cloudburst: Option<Cloudburst>) -> Result<Cluster> {
+fn create(
+    directory: Directory,
+    args: &UpArgs,
+    cloudburst: Option<Cloudburst>,
+    external: Option<ExternalStore>,
+) -> Result<Cluster> {
     let network = Network::new(directory.path(), args.namespaces);
     let mut state = State::new(network, args.nodes.unwrap_or(3), args.port_offset);
     state.anna_isolation = args.wants_anna_isolation();
-    state.redis = if state.anna_isolation { None } else { Redis::choose(args.store)? };
+    state.redis = if state.anna_isolation { None } else { Redis::choose(args.store_kind())? };
+    state.external = external;
     state.cloudburst = cloudburst;
     let mut cluster = Cluster::new(directory, state)?;
     let connected = cluster.state.network.create(cluster.state.nodes);
@@ -156,6 +215,9 @@ fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
             "another cluster of {count} is up already, {difference}; run aft cluster down first, which removes its data"
         )));
     }
+    update_external_store(&mut cluster, args)?;
+    update_adapter_options(&mut cluster, &args.adapter_options)?;
+    cluster.state.network.restore(cluster.state.nodes)?;
     lifecycle::finish_draining(&mut cluster)?;
     if let Some(wanted) = args.nodes {
         resize(&mut cluster, wanted)?;
@@ -168,6 +230,44 @@ fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
     }
     start_missing(&mut cluster)?;
     Ok(cluster)
+}
+
+/// A stopped cluster takes a new URL, because a password or a host may have changed.
+fn update_external_store(cluster: &mut Cluster, args: &UpArgs) -> Result<()> {
+    let chosen = args.namespace.chosen_for(cluster.state.external.as_ref())?;
+    let Some(current) = &mut cluster.state.external else { return Ok(()) };
+    let named = args.named_store()?.filter(|named| !named.has_url_of(current));
+    let has_other_namespace = chosen.is_some() && chosen != current.namespace.as_ref();
+    if has_other_namespace || named.as_ref().is_some_and(|named| !named.is_kind_of(current)) {
+        let store = current.describe();
+        return Err(Failure(format!("this cluster uses {store}; run aft cluster down first")));
+    }
+    if let Some(mut named) = named {
+        if !cluster.state.is_stopped {
+            return Err(needs_stop("another URL of the store"));
+        }
+        named.namespace = current.namespace.take();
+        *current = named;
+    }
+    Ok(())
+}
+
+fn update_adapter_options(cluster: &mut Cluster, options: &[String]) -> Result<()> {
+    if options.is_empty() {
+        return Ok(());
+    }
+    let cloudburst = cluster.state.cloudburst.as_mut().ok_or_else(needs_cloudburst)?;
+    if cloudburst.options != options && !cluster.state.is_stopped {
+        return Err(needs_stop("other options of the adapter"));
+    }
+    cloudburst.options = options.to_vec();
+    Ok(())
+}
+
+fn needs_stop(what: &str) -> Failure {
+    Failure(format!(
+        "the cluster is up with {what}; run aft cluster stop first, which keeps its data"
+    ))
 }
 
 /// Gives a cluster `wanted` nodes that are not drained. Drained nodes come back before new ones are added.
