@@ -11,6 +11,7 @@ from ._client import commands
 from ._client.responses import set_default_timeout
 from ._executor.kvs_client import Outside, Store
 from ._executor.serve import serve as serve_executor
+from ._front.process import CannotServe, start_front
 from ._protocol.errors import UnknownCloudburst
 from ._scheduler.admission.admission import Limits
 from ._scheduler.serve import serve as serve_scheduler
@@ -20,7 +21,15 @@ from ._upstream.patches import IPC_CLIENT, supply_module
 from ._upstream.variants import load
 
 _ROLES = {"executor": serve_executor, "scheduler": serve_scheduler}
-_OF_SCHEDULER = "client_id", "future_lifetime", "backlog_calls", "backlog_mib", "pin_everywhere"
+_OF_SCHEDULER = (
+    "client_id",
+    "future_lifetime",
+    "backlog_calls",
+    "backlog_mib",
+    "pin_everywhere",
+    "serve_anna",
+)
+_OF_EXECUTOR = "outside_function", "outside_prefix", "restart"
 _DEADLINE_MAX_S = 3600
 _LIFETIME_MAX_S = 366 * 24 * 3600
 
@@ -30,7 +39,7 @@ def main(program: str = "python -m aft_cloudburst") -> None:
     if sys.argv[1:2] == ["client"]:
         _run_client(program)
         return
-    if sys.argv[1:2] in (["wait"], ["drain"]):
+    if sys.argv[1:2] in (["wait"], ["drain"], ["finish"]):
         _ask_scheduler(program, sys.argv[1])
         return
     options = _options(program)
@@ -51,6 +60,11 @@ def main(program: str = "python -m aft_cloudburst") -> None:
         sys.exit(f"{program}: cannot read Cloudburst's configuration: {error}")
     if options.pin_everywhere and conf["mgmt_ip"]:
         sys.exit(f"{program}: --pin-everywhere needs local mode, but {options.conf} has a mgmt_ip")
+    if options.serve_anna:
+        try:
+            start_front(store.sidecar, conf, cloudburst.utils.BIND_ADDR_TEMPLATE, options.deadline)
+        except CannotServe as error:
+            sys.exit(f"{program}: cannot use --serve-anna: {error}")
     sys.stderr.write(
         f"{options.role} of Cloudburst ({cloudburst.variant}), sidecar in {options.ipc_dir}\n"
     )
@@ -83,12 +97,17 @@ def _run_client(program: str) -> None:
 
 
 def _ask_scheduler(program: str, command: str) -> None:
-    """Run the command ``wait`` or ``drain``."""
+    """Run the command ``wait``, ``drain`` or ``finish``."""
     parser = argparse.ArgumentParser(prog=f"{program} {command}")
     parser.add_argument("scheduler", metavar="SCHEDULER", type=_ip, help="the scheduler's address")
     if command == "wait":
         parser.description = "Wait until a scheduler can place calls on these executors."
         parser.add_argument("what", metavar="IP:THREAD", nargs="+", help="an ip and a thread_id")
+    elif command == "finish":
+        parser.description = (
+            "Wait until a scheduler has no unfinished call, so that you can stop it. New callers wait "
+            "while this command runs, and for five seconds after it."
+        )
     else:
         parser.description = (
             "Make a scheduler place no further calls on the executors of a node until they restart, "
@@ -103,9 +122,12 @@ def _ask_scheduler(program: str, command: str) -> None:
         help="how long to wait before exiting with status 1 (default: 60)",
     )
     options = parser.parse_args(sys.argv[2:])
-    ask = commands.wait_for if command == "wait" else commands.drain
     try:
-        ask(options.scheduler, options.what, options.timeout)
+        if command == "finish":
+            commands.finish(options.scheduler, options.timeout)
+        else:
+            ask = commands.wait_for if command == "wait" else commands.drain
+            ask(options.scheduler, options.what, options.timeout)
     except commands.Unfinished as error:
         sys.exit(str(error))
 
@@ -113,6 +135,9 @@ def _ask_scheduler(program: str, command: str) -> None:
 def _options(program: str) -> argparse.Namespace:
     parser = _parser(program)
     options = parser.parse_args()
+    if options.skip_other_role:
+        for name in _OF_SCHEDULER if options.role == "executor" else _OF_EXECUTOR:
+            setattr(options, name, parser.get_default(name))
     for name in _OF_SCHEDULER if options.role == "executor" else ():
         if getattr(options, name) is not None:
             parser.error(f"--{name.replace('_', '-')} is an option of the scheduler")
@@ -128,7 +153,8 @@ def _parser(program: str) -> argparse.ArgumentParser:
         prog=program,
         description="Run Cloudburst so that each call is one transaction of aft.",
         epilog=f"`{program} client PROGRAM.py [ARGUMENT...]` runs a client whose put_object commits. "
-        "The commands `wait` and `drain` wait for executors, and take those of a node out of service.",
+        "The commands `wait` and `drain` wait for executors, and take those of a node out of service. "
+        "`finish` waits for all calls of a scheduler.",
     )
     parser.add_argument("role", choices=sorted(_ROLES), help="the process of Cloudburst to run")
     parser.add_argument(
@@ -181,6 +207,13 @@ def _parser(program: str) -> argparse.ArgumentParser:
         "that join later (default: on one, as Cloudburst does)",
     )
     parser.add_argument(
+        "--serve-anna",
+        action="store_true",
+        default=None,
+        help="scheduler: serve Anna's protocol from the sidecar in --ipc-dir, so that Cloudburst runs "
+        "on Redis or PostgreSQL; routing_address must name the schedulers",
+    )
+    parser.add_argument(
         "--outside-function",
         metavar="NAME",
         action="append",
@@ -218,6 +251,8 @@ def _parser(program: str) -> argparse.ArgumentParser:
         type=_count,
         help=f"scheduler: the same for the size of the waiting calls (default: {Limits().size >> 20})",
     )
+    # `aft cluster` gives both roles the same options.
+    parser.add_argument("--skip-other-role", action="store_true", help=argparse.SUPPRESS)
     return parser
 
 

@@ -22,6 +22,7 @@ MAY_IMPORT = {
     "_transaction": {"_protocol", "_sidecar"},
     "_executor": {"_protocol", "_sidecar", "_upstream", "_transaction"},
     "_scheduler": {"_protocol", "_upstream"},
+    "_front": {"_protocol", "_sidecar"},
     "_client": {"_protocol", "_upstream"},
 }
 

@@ -1,8 +1,8 @@
-"""The commands with which an operator waits for executors, and drains those of a node."""
+"""The commands with which an operator waits for executors, drains those of a node, or ends all calls."""
 
 import time
 import uuid
-from typing import Callable, Collection, Dict, List
+from typing import Any, Callable, Collection, Dict, List
 
 import zmq
 
@@ -22,7 +22,7 @@ def wait_for(scheduler: str, executors: Collection[str], timeout_s: float) -> No
     def unready(states: Dict[str, str]) -> List[str]:
         return [one for one in executors if states.get(one) != control.READY]
 
-    _poll(scheduler, [control.WANTS_EXECUTORS], unready, timeout_s, "are not ready")
+    _poll(scheduler, [control.WANTS_EXECUTORS], unready, timeout_s, "these executors are not ready")
 
 
 def drain(scheduler: str, ip: str, timeout_s: float) -> None:
@@ -34,13 +34,22 @@ def drain(scheduler: str, ip: str, timeout_s: float) -> None:
             raise Unfinished(f"the scheduler {scheduler} knows no executor at {ip}")
         return [one for one, state in own.items() if state != control.DRAINED]
 
-    _poll(scheduler, [control.DRAIN, ip.encode()], busy, timeout_s, "still have calls")
+    _poll(scheduler, [control.DRAIN, ip.encode()], busy, timeout_s, "these executors still have calls")
+
+
+def finish(scheduler: str, timeout_s: float) -> None:
+    """Make a scheduler take no new calls for now, and return when it has no unfinished one."""
+
+    def unfinished(count: int) -> List[str]:
+        return [f"about {count}"] if count else []
+
+    _poll(scheduler, [control.FINISH], unfinished, timeout_s, "calls are still unfinished")
 
 
 def _poll(
     scheduler: str,
     question: List[bytes],
-    awaited: Callable[[Dict[str, str]], List[str]],
+    awaited: Callable[[Any], List[str]],
     timeout_s: float,
     problem: str,
 ) -> None:
@@ -56,6 +65,6 @@ def _poll(
             left = awaited(control.unpack(last[2]))
             if not left:
                 return
-            why = f"these executors {problem}: {', '.join(sorted(left))}"
+            why = f"{problem}: {', '.join(sorted(left))}"
             time.sleep(_POLL_S)
     raise Unfinished(f"after {timeout_s:g} s, {why}")

@@ -66,7 +66,9 @@ def _committing(module: Any, original: Callable[..., Any]) -> Callable[..., Any]
     def put_object(connection: Any, key: str, value: Any) -> Any:
         if isinstance(value, set):
             _list_once(connection, key)
-        if not _commit(module, connection, key, value):
+        # An empty set has nothing to commit, but the store must learn that the key has a set.
+        is_empty_set = isinstance(value, set) and not value
+        if is_empty_set or not _commit(module, connection, key, value):
             return original(connection, key, value)
         return {key: True}
 

@@ -33,7 +33,7 @@ class RegisteredCode:
     def __init__(
         self, retrieve: Callable[[str, Any, Any], Any], store: Store, is_committed: bool
     ) -> None:
-        #: Whether a registration is a commit, and not a direct write to Anna.
+        #: Whether the scheduler commits a registration itself, as on the branch aft-support.
         self._is_committed = is_committed
         self._retrieve = retrieve
         self._store = store
@@ -57,8 +57,7 @@ class RegisteredCode:
         versions = []
 
         def get(key: str, **_: Any) -> Dict[str, Any]:
-            # Gossip may not have brought a commit yet. But a fresh read waits for all commits in flight.
-            entry = self._store.sidecar.get([key], is_fresh=self._is_committed)[0]
+            entry = self._store.sidecar.get_registered(key, self._is_committed)
             versions.append((entry.timestamp_ns, hashlib.sha256(entry.value).digest()))
             # Known code is not decoded again, so a registered class keeps its instance.
             is_known = known is not None and known.version == versions[-1]

@@ -7,7 +7,7 @@ takes their roll calls and recalls.
 import logging
 import threading
 import time
-from typing import Any, Callable, Sequence
+from typing import Any, Callable, Dict, Sequence
 
 import zmq
 
@@ -23,6 +23,8 @@ from .witness import Witness
 _PRESENT_S, _AWAY_S = 0.7, 0.1
 #: An attempt gets this many requests within the sidecar's time-out.
 _SIGNS_OF_LIFE = 4
+#: The time between two lists of references. Cloudburst's policy reads them about as often.
+_REFERENCES_S = 4.0
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -40,6 +42,9 @@ class Watcher:
         self._keep_alive_s = _PRESENT_S
         #: The transactions that ran at the last look.
         self._seen: Sequence[Any] = ()
+        #: The keys of the executor's latest references, and when the schedulers get them next.
+        self.referenced: Dict[str, None] = {}
+        self._references_at = 0.0
 
     def starting_after(self, bind: Callable[..., None], witness: Witness) -> Callable[..., None]:
         """Wrap the library's constructor, which binds the last of the executor's ports.
@@ -73,6 +78,7 @@ class Watcher:
                     self._look()
                     witness.report(has_sidecar=not self.is_away, has_isolation=self._has_isolation)
                     self._keep_alive()
+                    self._tell_references(witness)
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
                     kind, *frames = socket.recv_multipart()
                     if kind == control.OFFER:
@@ -111,6 +117,11 @@ class Watcher:
         seen, self._seen = self._seen, self._store.running()
         for transaction in self._seen if self._seen is seen else ():
             transaction.keep_alive()
+
+    def _tell_references(self, witness: Witness) -> None:
+        if self.referenced and time.monotonic() >= self._references_at:
+            self._references_at = time.monotonic() + _REFERENCES_S
+            witness.tell_references(list(self.referenced))
 
     def _put(
         self,

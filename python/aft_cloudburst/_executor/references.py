@@ -3,7 +3,7 @@
 import logging
 import time
 from collections import OrderedDict
-from typing import Any, Callable, Dict, List, NamedTuple, Tuple
+from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Tuple
 
 from .._protocol.errors import MissingReferences
 from .._sidecar.requests import COMMITS_BEGIN, has_value
@@ -20,6 +20,8 @@ _BYTES_MAX = 512 << 20
 #: Other programs can write two values with one timestamp. So such a value is read again after this
 #: time, and then whenever its age has doubled.
 _FOREIGN_KEPT_S = 2.0
+#: The schedulers learn this many of the latest keys, for Cloudburst's policy ``locality``.
+_REPORTED_MAX = 256
 
 #: A key, and whether the function gets the decoded value.
 _Name = Tuple[str, bool]
@@ -50,6 +52,8 @@ class References:
         self._bytes = 0
         #: What the running function has got of these.
         self._lent: List[_Name] = []
+        #: The keys of the latest references, oldest first. Another thread may copy this.
+        self.latest: Dict[str, None] = {}
 
     def resolve(self, references: List[Any], *_: Any) -> Dict[str, Any]:
         """Replace Cloudburst's ``_resolve_ref_normal``: read the references in the transaction."""
@@ -71,6 +75,7 @@ class References:
             self._keep(name, one)
             values[name[0]] = one.value
         self._lent = [name for name in names if name in self._kept]
+        self._note_latest(values)
         return values
 
     def forget_written(self, has_written: Callable[[str], bool]) -> None:
@@ -84,6 +89,13 @@ class References:
         """Drop all values. A function that has failed may have changed them."""
         self._kept.clear()
         self._bytes = 0
+
+    def _note_latest(self, keys: Iterable[str]) -> None:
+        for key in keys:
+            self.latest.pop(key, None)
+            self.latest[key] = None
+            if len(self.latest) > _REPORTED_MAX:
+                del self.latest[next(iter(self.latest))]
 
     def _decode(self, name: _Name, entry: Any, now: float) -> _Kept:
         version, before = entry.timestamp_ns, self._kept.get(name)

@@ -74,6 +74,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     store.session = link.ask_for_session
     store.is_coming = link.is_polled_future_coming
     functions = Functions(cloudburst, store, committer.wait_until_started)
+    watcher.referenced = functions.references.latest
     answers = Answers(sidecar, link, store.deadline_s, committer.answer)
     waiting = Waiting(sidecar.another(), Link(schedulers, location, ledger), store.deadline_s)
     copies = Copies(sidecar, options.ipc_dir)

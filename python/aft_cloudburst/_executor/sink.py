@@ -19,6 +19,7 @@ from .._protocol.errors import (
     Refused,
     TemporaryError,
 )
+from .._protocol.lattices import FILL_LIST
 from .._protocol.retry_policy import GaveUp
 from .._protocol.roll_call import RETURNED
 from .._protocol.session_tokens import decode, encode
@@ -33,7 +34,6 @@ from .._protocol.try_summary import (
 from .._sidecar.requests import ID_REUSED, Sidecar, has_value
 from .._transaction.sets.members import members_in
 from .._transaction.transaction import Transaction, large_result
-from .._upstream.anna_failover import FILL_LIST
 from .._upstream.variants import Cloudburst, error_tuple
 from .answers import Answer, Answers
 from .commit import Commits, Details

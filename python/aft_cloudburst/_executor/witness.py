@@ -55,6 +55,11 @@ class Witness:
         for socket in self.sockets:
             control.send(socket, control.REPORT, control.pack(report))
 
+    def tell_references(self, keys: Sequence[str]) -> None:
+        """Send the keys of the executor's latest references to each scheduler."""
+        for socket in self.sockets:
+            control.send(socket, control.REFERENCES, self._blank.location.encode(), control.pack(keys))
+
     def answer(self, socket: Any, name: bytes, question: bytes) -> None:
         """Answer a roll call. Without an answer, the scheduler asks again."""
         roll_call = RollCall(*control.unpack(question))

@@ -83,10 +83,22 @@ PUT_IF_MISSING = b"put if missing"
 MERGE = b"merge"
 #: To a scheduler, with the name of a put, and then the timestamp of its commit, or the text of an error.
 STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
+#: To a scheduler, from a front, with a name. The decision lists the other schedulers.
+WANTS_SCHEDULERS = b"wants schedulers"
+#: The same, with a name, the key of a future, and `UNTIL_END` or an empty frame. The decision has the
+#: session tokens, or is `UNFINISHED`. `UNTIL_END` holds it back until the call ends, or for this long.
+WANTS_FUTURE, UNTIL_END, UNFINISHED = b"wants future", b"until end", b"unfinished"
+FUTURE_HELD_S = 0.5
+#: To a scheduler, with ``ip:thread`` and the keys that the executor has last got as references.
+REFERENCES = b"references"
+#: To a scheduler, from a front, with a name and the address of a node. The decision lists its keys.
+WANTS_REFERENCES = b"wants references"
 #: To a scheduler, from an operator, with a name. The decision maps each ``ip:thread`` to its state.
 WANTS_EXECUTORS = b"wants executors"
 #: The same, with a name and the address of a node, whose executors get no calls until they restart.
 DRAIN = b"drain"
+#: The same, with a name: take no new calls for this long. The decision counts the unfinished ones.
+FINISH, CLOSED_S = b"finish", 5.0
 #: The states. An executor that has none is dead, has no sidecar, or has not reported yet.
 READY, DRAINING, DRAINED = "ready", "draining", "drained"
 

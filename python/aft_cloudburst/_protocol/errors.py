@@ -18,6 +18,11 @@ class TemporaryError(Exception):
         #: An entry for `TrySummary.causes`, if the error has a reason.
         self.causes = {reason: subject} if reason else {}
 
+    @property
+    def is_conflict(self) -> bool:
+        """Whether another transaction has come first."""
+        return CONFLICT in self.causes
+
 
 class Yielded(TemporaryError):
     """A scheduler has foreseen a conflict."""

@@ -124,7 +124,8 @@ SCHEMA: Schema = {
 }
 
 
-def _classes(package: str, schema: Schema) -> Dict[str, Any]:
+def classes_of(package: str, schema: Schema) -> Dict[str, Any]:
+    """Make the classes of these messages."""
     kinds = descriptor_pb2.FieldDescriptorProto
     # In protobuf 3.6, only this syntax tells an empty value from none.
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto2")
@@ -142,7 +143,7 @@ def _classes(package: str, schema: Schema) -> Dict[str, Any]:
     return {name: made[f"{package}.{name}"] for name in schema}
 
 
-_CLASSES = _classes("aft_cloudburst", SCHEMA)
+_CLASSES = classes_of("aft_cloudburst", SCHEMA)
 CommitToken = _CLASSES["CommitToken"]
 Entry = _CLASSES["Entry"]
 KeyRequest = _CLASSES["KeyRequest"]
@@ -157,4 +158,4 @@ TransactRequest = _CLASSES["TransactRequest"]
 TransactResponse = _CLASSES["TransactResponse"]
 #: A field that Cloudburst's messages lack. It carries the context of a ``FunctionCall``, and names the
 #: call in a direct response.
-Note = _classes("aft_cloudburst_note", {"Note": [("text", 2000, "string")]})["Note"]
+Note = classes_of("aft_cloudburst_note", {"Note": [("text", 2000, "string")]})["Note"]

@@ -5,7 +5,7 @@ Each message has all claims, and is repeated, so a lost one or a dead scheduler 
 
 import time
 import uuid
-from typing import Any, Dict, Iterable
+from typing import Any, Dict, Iterable, List
 
 from .._protocol import control
 from .admission.key_reservations import KeyReservations
@@ -33,6 +33,10 @@ class ClaimSender:
             if ip != self._ip and ip not in self._sockets:
                 # Claims for a scheduler that is down would be outdated when it gets them.
                 self._sockets[ip] = control.connect(control.shared_context(), ip, immediate=1)
+
+    def others(self) -> List[str]:
+        """Name the other schedulers."""
+        return list(self._sockets)
 
     def send_changes(self) -> None:
         """Send the claims if they have changed."""

@@ -22,6 +22,7 @@ from .._upstream.ports import endpoints_of
 from .claims import ClaimSender
 from .probes import Probes
 from .put_relay import Relay
+from .referenced_keys import ReferencedKeys
 from .roster import Roster
 from .rules import Question, Rules
 
@@ -98,6 +99,7 @@ class Dispatcher:
         self._claims = ClaimSender(ip, rules.admission.reservations)
         self._relay = Relay(self._socket, rules.membership)
         self._roster = Roster(rules)
+        self._referenced = ReferencedKeys()
         self._handlers = self._make_handlers()
 
     def start(self) -> None:
@@ -188,6 +190,7 @@ class Dispatcher:
                 rules.check(self._may_be_connected, self._probes.is_reachable)
                 self._probes.keep_only(rules.membership.unreported.locations())
                 self._claims.repeat()
+                self._referenced.expire()
                 self._pushers.close_idle()
                 self._to_clients.close_idle()
             if self._relay.has_jobs():
@@ -197,11 +200,19 @@ class Dispatcher:
             while rules.sessions:
                 question, tokens = rules.sessions.pop()
                 control.send(self._socket, question.socket, control.NOTED, question.name, _frame(tokens))
+            self._send_future_states()
             while rules.recalls:
                 location, recall = rules.recalls.pop()
                 socket = rules.membership.socket_of(location)
                 if socket is not None:
                     control.send(self._socket, socket, control.RECALL, control.pack(recall))
+
+    def _send_future_states(self) -> None:
+        due = self._rules.admission.future_waits.due
+        while due:
+            question, is_unfinished = due.pop()
+            state = control.UNFINISHED if is_unfinished else _frame(self._session(()))
+            control.send(self._socket, question.socket, control.NOTED, question.name, state)
 
     def _send_roll_calls(self) -> None:
         rescue = self._rules.rescue
@@ -235,6 +246,7 @@ class Dispatcher:
             ),
             control.DRAIN: self._on_drain,
             control.ENDED: lambda _, name: rules.end_try(name.decode()),
+            control.FINISH: self._on_finish,
             control.MERGING: self._on_merge,
             control.NOT_STORED: lambda _, *frames: relay.answered(control.NOT_STORED, *frames),
             control.PRESENT: lambda sender, location, *_: rules.membership.refuse(
@@ -242,6 +254,9 @@ class Dispatcher:
             ),
             control.PUT: lambda _, *frames: self._on_answer(control.PUT, *frames),
             control.PUT_IF_MISSING: lambda _, *frames: self._on_answer(control.PUT_IF_MISSING, *frames),
+            control.REFERENCES: lambda _, location, keys: self._referenced.note(
+                location.decode(), unpack(keys)
+            ),
             control.REFUSED: lambda _, *frames: relay.answered(control.REFUSED, *frames),
             control.REPORT: self._on_report,
             control.RETRY_DAG: lambda _, *frames: self._on_retry(control.RETRY_DAG, *frames),
@@ -258,9 +273,16 @@ class Dispatcher:
                 name.decode()
             ).encode(),
             control.WANTS_EXECUTORS: lambda *_: self._executors_frame(),
+            control.WANTS_FUTURE: lambda sender, name, key, waits: rules.admission.future_waits.ask(
+                Question(sender, name), key.decode(), bool(waits)
+            ),
             control.WANTS_FUTURES: lambda _, __, query: control.pack(
                 rules.admission.futures.coming(*unpack(query))
             ),
+            control.WANTS_REFERENCES: lambda _, __, ip: control.pack(
+                self._referenced.of_node(ip.decode())
+            ),
+            control.WANTS_SCHEDULERS: lambda *_: control.pack(self._claims.others()),
             control.WANTS_SESSION: lambda sender, name, digests: rules.ask_for_session(
                 Question(sender, name), unpack(digests)
             ),
@@ -282,6 +304,11 @@ class Dispatcher:
     def _on_drain(self, _sender: bytes, _name: bytes, ip: bytes) -> bytes:
         self._rules.membership.drain(ip.decode())
         return self._executors_frame()
+
+    def _on_finish(self, _sender: bytes, _name: bytes) -> bytes:
+        self._rules.admission.close_for(control.CLOSED_S)
+        self._hooks.wake()
+        return control.pack(self._roster.unfinished_calls() + self._relay.has_jobs())
 
     def _on_claims(self, _sender: bytes, scheduler: bytes, claims: bytes) -> None:
         # Executors may know this scheduler under a second address.

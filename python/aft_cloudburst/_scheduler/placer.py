@@ -81,8 +81,10 @@ class Placer:
         return 0.0
 
     def takes_calls(self) -> bool:
-        """Whether the backlog has room."""
+        """Whether the backlog has room, and no operator waits for the last call."""
         admission = self._rules.admission
+        if not admission.is_open():
+            return False
         if not admission.is_full:
             return True
         if time.monotonic() >= self._full_logged_at + _FULL_S:

@@ -1,4 +1,4 @@
-"""What a scheduler tells its operator about the executors."""
+"""What a scheduler tells its operator about the executors and their work."""
 
 import sys
 from typing import Callable, Collection, Dict, Set
@@ -32,6 +32,14 @@ class Roster:
         """Name the executors that a running call needs."""
         tries = self._rules.tries.running.values()
         return {location for placed in tries for location in placed.locations.values()}
+
+    def unfinished_calls(self) -> int:
+        """Estimate how many calls would be lost with the scheduler. The result 0 is exact."""
+        rules = self._rules
+        admission = rules.admission
+        # The main loop may be taking a call just now, and a continuation may be on its way.
+        may_arrive = admission.is_taking_calls or admission.futures.expects_continuation
+        return admission.waiting_calls + len(rules.tries.running) + len(rules.failures) + may_arrive
 
     def states(self, is_connected: Callable[[bytes], bool], known: Collection[str]) -> Dict[str, str]:
         """Give the state of each executor. ``known`` names those that Cloudburst's policy can choose."""

@@ -2,7 +2,7 @@
 
 import sys
 import time
-from typing import Any, Callable, List, Sequence, Tuple
+from typing import Any, Callable, List, Optional, Sequence, Tuple
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
@@ -78,6 +78,7 @@ class Sidecar:
         self._next_id, self._next_id_until = "", 0.0
         self._level = 0
         self._level_until = 0.0
+        self._has_only_commits: Optional[bool] = None
         #: The sidecar's ``--txn-timeout``, once it is known.
         self.idle_s = float("inf")
         #: The sidecar's ``--message-bytes-max``, once it is known.
@@ -114,10 +115,17 @@ class Sidecar:
             self.note_limits(self.ask(wire.TransactRequest(wants_limits=True)).limits)
         return self._level >= wire.ISOLATION_UPDATE_ATOMIC
 
+    def has_only_commits(self) -> bool:
+        """Whether Cloudburst's own writes are commits, too. That holds on each store but Anna."""
+        if self._has_only_commits is None:
+            self.note_limits(self.ask(wire.TransactRequest(wants_limits=True)).limits)
+        return bool(self._has_only_commits)
+
     def note_limits(self, limits: Any) -> None:
         """Take note of the limits that the sidecar has just named. Refuses a sidecar without sets."""
         if "sets" not in limits.features:
             raise Refused("the sidecar is older than 0.9.0, and cannot commit sets; upgrade it first")
+        self._has_only_commits = "commits_only" in limits.features
         self._level = limits.isolation
         self.idle_s = limits.idle_ms / 1000
         self._message_bytes_max = limits.message_bytes_max or sys.maxsize
@@ -168,9 +176,16 @@ class Sidecar:
         add_get(request, keys, known)
         return list(self.ask(request).results[0].entries)
 
+    def get_registered(self, key: str, is_committed: bool) -> Any:
+        """Read what a scheduler has stored, through its own sidecar if ``is_committed``."""
+        # Gossip may not have brought a commit yet. But a fresh read waits for all commits in flight.
+        return self.get([key], is_fresh=is_committed or self.has_only_commits())[0]
+
     def put(self, key: str, value: bytes, after: Sequence[str], replaces: bool = True) -> Any:
         """Write a key in a transaction of its own that follows ``after``. Returns the response."""
         self.check_size(value)
+        if not replaces and self.has_only_commits():
+            return self._put_if_missing(key, value)
         if not replaces and has_value(self.get([key], is_fresh=True)[0]):
             return wire.TransactResponse()
         # A commit of the result may land just now. Any commit is newer than the write of a future.
@@ -180,6 +195,18 @@ class Sidecar:
         request = request_after(after)
         add_change(request.steps.add().put.changes, key, value)
         return self.ask(request, OUTCOME_S)
+
+    def _put_if_missing(self, key: str, value: bytes) -> Any:
+        """Write a key that has no value. The store refuses that if another commit has come first."""
+        request = wire.TransactRequest(fresh=True, isolation=wire.ISOLATION_UPDATE_ATOMIC)
+        request.begin.SetInParent()
+        add_get(request, [key], ())
+        read = self.ask(request)
+        ending = wire.TransactRequest(attempt=read.attempt)
+        ending.commit.SetInParent()
+        if not has_value(read.results[0].entries[0]):
+            add_change(ending.steps.add().put.changes, key, value)
+        return self.ask(ending, OUTCOME_S)
 
     def put_future(self, key: str, value: bytes) -> bytes:
         """Write the future of a call without writes. The session token is empty on Anna."""

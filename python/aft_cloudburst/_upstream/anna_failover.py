@@ -15,7 +15,7 @@ from typing import Any, Callable, Dict, Iterable, List, Optional
 import zmq
 
 from .._protocol.future_keys import is_generated
-from .._protocol.lattices import is_set
+from .._protocol.lattices import FILL_LIST, is_set
 from .replica_read import ReplicaRead
 
 #: The scheduler can do without the caches' reports, so it waits this long for one.
@@ -31,8 +31,6 @@ _AVOIDED_S = 30.0
 #: Cloudburst polls for a future without a pause, and keeps Anna from the commit that it waits for.
 _POLL_PAUSE_S = 0.001
 _FUNCTIONS = "funcs/index-allfuncs"
-#: The set in which `aft anna-fill` finds the keys that no sidecar has seen: DAGs, and uploaded sets.
-FILL_LIST = "aft-cloudburst/dags"
 #: Cloudburst's error for a request that it cannot serve now.
 _NO_RESOURCES = 5
 _log = logging.getLogger("aft_cloudburst")

@@ -12,6 +12,7 @@ from typing import Collection, Dict, List, NamedTuple, Optional, Sequence, Tuple
 from ..._protocol.call_context import CallContext
 from .call import Call, CallState, Clock
 from .duplicates import Duplicates
+from .future_waits import FutureWaits
 from .futures import Futures
 from .key_reservations import Claims, KeyReservations
 from .windows import Windows
@@ -35,6 +36,7 @@ class Admission:
         self._clock = clock
         self.duplicates = Duplicates(deadline_s, clock)
         self.futures = Futures(clock)
+        self.future_waits = FutureWaits(clock)
         self.reservations = KeyReservations(deadline_s, clock, tie_breaker)
         self._windows = Windows(deadline_s, clock)
         self._numbers = itertools.count()
@@ -49,6 +51,18 @@ class Admission:
         self.waiting_size = 0
         #: Grows whenever `take_next` may have a further call.
         self.version = 0
+        #: Until when new callers must wait for an operator's sake, and whether the main loop knows that.
+        self._closed_until = float("-inf")
+        self.is_taking_calls = True
+
+    def close_for(self, seconds: float) -> None:
+        """Let new callers wait."""
+        self._closed_until = self._clock() + seconds
+
+    def is_open(self) -> bool:
+        """In the main loop, between two calls: whether `close_for` lets it take the next one."""
+        self.is_taking_calls = self._clock() >= self._closed_until
+        return self.is_taking_calls
 
     @property
     def is_full(self) -> bool:
@@ -59,6 +73,7 @@ class Admission:
         """Take a new call, or the retry of a call from before this scheduler's start."""
         call.number = next(self._numbers)
         self.futures.add(call)
+        self.future_waits.add(call)
         self._set_waiting(call, True)
         if self.duplicates.admit(call):
             self._queue(call)
@@ -128,6 +143,7 @@ class Admission:
         self._end_try(call)
         self._windows.end(call)
         self.futures.end(call)
+        self.future_waits.end(call)
         self._set_waiting(call, False)
         duplicate = self.duplicates.end(call)
         if duplicate is not None:
@@ -170,6 +186,7 @@ class Admission:
         since = self._clock() - _BLOCKED_S
         self._blocked_at = {location: at for location, at in self._blocked_at.items() if at > since}
         self.futures.expire()
+        self.future_waits.expire()
         self._windows.expire()
         self.reservations.expire()
         self._give_turns()

@@ -27,6 +27,11 @@ class Futures:
         #: The keys of ended calls with a continuation, each with the time until which it counts.
         self._continued: Deque[Tuple[float, str]] = collections.deque()
 
+    @property
+    def expects_continuation(self) -> bool:
+        """Whether a call has just ended whose future a continuation will write."""
+        return bool(self._continued)
+
     def add(self, call: Call) -> None:
         """Take note of a new call."""
         if not call.response_address:
