@@ -131,12 +131,14 @@ def test_a_run_changes_only_the_marked_parts_of_the_manual(bench, tmp_path):
     (tmp_path / "docs").mkdir()
     for page in pages:
         shutil.copy(ROOT / page, tmp_path / page)
-    results = results_of(bench, ("alone", "", 4), ("aft", "", 5), ("isolation", "", 8))
+    times = {"alone": 4, "aft": 5, "isolation": 8, "redis": 2, "postgres": 10}
+    results = results_of(bench, *((setup, "", ms) for setup, ms in times.items()))
     bench.report.write(tmp_path, dict.fromkeys(bench.rows.ROWS, results), "Machine: none.")
 
     [headlines], [table] = (MARKED.findall((tmp_path / page).read_text()) for page in pages)
-    assert "takes 4 ms on Cloudburst alone, 5 ms with `aft`, and 8 ms with" in headlines
-    assert "with a direct response | 4 ms | 5 ms | 1.25 | 8 ms | 2.00 |" in table
+    assert "takes 4 ms on Cloudburst alone, and 5 ms with `aft`" in headlines
+    assert "8 ms on Anna, 2 ms on Redis and 10 ms on PostgreSQL" in headlines
+    assert "with a direct response | 4 ms | 5 ms | 1.25 | 8 ms | 2.00 | 2 ms | 0.50 | 10 ms |" in table
     assert "of eight clients | 250/s | 200/s | 0.80 | 125/s | 0.50 |" in table
     assert table.count("\n|") == 2 + len(bench.rows.ROWS)
     for page in pages:

@@ -28,6 +28,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 #: Number of DAGs in each round of the test with failing sidecars.
@@ -262,6 +263,7 @@ def test_sets_are_merged_outside_of_the_transaction(cloudburst: Cloudburst, pref
 
 
 @pytest.mark.parametrize("verb", ["put", "put in child"])
+@only_anna
 def test_a_repeated_id_does_not_find_the_member_of_its_failed_call(cloudburst, prefix, verb):
     dag = cloudburst.dag("ac bc")
     steps = {"b": [["get", prefix], ["end at", prefix, [1]], [verb, prefix, {1}], ["raise", "no luck"]]}
@@ -334,7 +336,7 @@ def test_put_object_wins_through_the_adapter(cloudburst: Cloudburst, prefix: str
         assert printed == "True new\n"
     for _ in cloudburst.nodes:
         read = cloudburst.result(cloudburst.single([["get", prefix]]))["read"]
-        assert read == {prefix: "old" if how == "raw" else "new"}
+        assert read == {prefix: "old" if how == "raw" and not cloudburst.other_store else "new"}
 
 
 def test_what_no_transaction_can_run_is_refused(cloudburst: Cloudburst, prefix: str) -> None:

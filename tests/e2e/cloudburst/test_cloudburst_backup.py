@@ -1,4 +1,4 @@
-"""A backup brings the tutorial's application back on a new Anna."""
+"""A backup brings the tutorial's application back on a new Anna, or on another store."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ import subprocess
 
 import pytest
 
+import cloudburst_stores
 from anna import Server, ours
 from cloudburst_cluster import PATIENCE_S, Installation, checkout
 from daemon import BINARY
 from pages import blocks_of
 
-pytestmark = ours
+pytestmark = [ours, cloudburst_stores.in_one_run]
 
 CONNECT = """
 import os
@@ -63,10 +64,12 @@ assert connection.call_dag("reporting", {}).get() == ["ann", "bob", "blue", "red
 class Deployment:
     """A sidecar, a scheduler and an executor on one machine."""
 
-    def __init__(self, installation, place, ip, routing):
+    def __init__(self, installation, place, ip, other_store=()):
         place.mkdir()
-        self.installation, self.place, self.ip, self.routing = installation, place, ip, routing
-        self.store = ["--storage", "anna", "--anna-routing", routing, "--ip", ip]
+        self.installation, self.place, self.ip = installation, place, ip
+        self.store = [*(other_store or ["--storage", "anna", "--anna-routing", ip]), "--ip", ip]
+        self.levels = [] if other_store else ["--anna-isolation"]
+        self.options = {"scheduler": ["--serve-anna"] if other_store else [], "executor": []}
         own = {"AFT_IPC_DIR": str(place / "ipc"), "CLOUDBURST_SCHEDULER": ip}
         own |= {"STANDIN_SCHEDULER": ip, "STANDIN_ANNA_APART": "1"}
         self.environment = installation.environment(place) | own
@@ -74,17 +77,17 @@ class Deployment:
     @contextlib.contextmanager
     def running(self):
         roles = {
-            "scheduler": {"routing_address": self.routing, "policy": "locality"},
+            "scheduler": {"routing_address": self.ip, "policy": "locality"},
             "executor": {"scheduler_ips": [self.ip], "thread_id": 0},
         }
         with contextlib.ExitStack() as cleanup:
-            sidecar = [BINARY, "sidecar", *self.store, "--anna-isolation"]
+            sidecar = [BINARY, "sidecar", *self.store, *self.levels]
             started = self._start(cleanup, sidecar, stdout=subprocess.PIPE)
             assert started.stdout.readline().startswith(b"ready")
             for role, settings in roles.items():
                 file = self.place / f"{role}.yml"
                 file.write_text(json.dumps({"ip": self.ip, "mgmt_ip": None, role: settings}))
-                self._start(cleanup, self.installation.command(role, str(file)))
+                self._start(cleanup, self.installation.command(role, str(file), *self.options[role]))
             self.run(self.installation.command("wait", self.ip, f"{self.ip}:0"))
             yield
 
@@ -117,7 +120,7 @@ def back_up(old, backup):
 
 def restore(new, backup):
     export = new.run([BINARY, "export", "--store", backup])
-    new.run([BINARY, "import", *new.store, "--anna-isolation"], export)
+    new.run([BINARY, "import", *new.store, *new.levels], export)
     with new.running():
         new.client(CONNECT + AFTER)
 
@@ -129,6 +132,19 @@ def test_a_restored_application_needs_only_register_dag_and_takes_changes(place,
     for step, ip in [(back_up, "127.0.0.2"), (restore, "127.0.0.3")]:
         server = Server(ip=ip, offset="0", routing_threads=4)
         try:
-            step(Deployment(installation, place / step.__name__, ip, ip), place / "backup")
+            step(Deployment(installation, place / step.__name__, ip), place / "backup")
         finally:
             server.kill()
+
+
+@pytest.mark.own_network
+@pytest.mark.parametrize("kind", ["stand-in", "checkout"])
+@pytest.mark.parametrize("store", cloudburst_stores.OTHERS)
+def test_an_application_moves_from_anna_to_another_store(place, store, kind):
+    installation = checkout() if kind == "checkout" else Installation()
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(Server(ip="127.0.0.2", offset="0", routing_threads=4).kill)
+        back_up(Deployment(installation, place / "old", "127.0.0.2"), place / "backup")
+    with contextlib.ExitStack() as cleanup:
+        options = cloudburst_stores.start(store, place, cleanup).options
+        restore(Deployment(installation, place / "new", "127.0.0.3", options), place / "backup")

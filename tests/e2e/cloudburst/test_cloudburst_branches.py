@@ -15,6 +15,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 DIAMOND = "ab ac bd cd"
@@ -42,6 +43,7 @@ def test_branches_that_update_one_key_run_again_in_a_row(cloudburst, prefix, lin
     "effect", [["put", "outside/key", 1], ["put", "a set", {1}], ["send"]], ids=["put", "set", "message"]
 )
 @pytest.mark.parametrize("letter", "ace")
+@only_anna
 def test_a_call_with_side_effects_names_the_key_instead(cloudburst, prefix, tmp_path, effect, letter):
     steps = {"b": [["count", prefix]], "c": [["count", prefix]]}
     steps[letter] = [*steps.get(letter, []), effect, ["note", str(tmp_path / "notes")]]
@@ -73,6 +75,7 @@ def test_a_branch_reads_what_was_committed_during_its_wait(cloudburst, prefix, t
 
 
 @pytest.mark.parametrize("links", [DIAMOND, "ab bc cd", "ad bd cd"])
+@only_anna
 def test_a_call_gets_through_beside_a_writer_without_the_adapter(cloudburst, prefix, tmp_path, links):
     keys = [f"{prefix}{number}" for number in range(6)]
     reads = [["get", key] for key in keys]
@@ -97,6 +100,7 @@ def test_a_call_gets_through_beside_a_writer_without_the_adapter(cloudburst, pre
     assert result["read"] == {**result["inputs"][-1]["read"], keys[0]: "own"}
 
 
+@only_anna
 def test_the_log_names_a_set_that_keeps_the_member_of_a_failed_call(cloudburst, prefix):
     steps = {"a": [["get", prefix], ["put", prefix, {"job"}]], "b": [["raise", "no luck"]]}
     assert "no luck" in error_of(cloudburst.run(cloudburst.dag("ab").call(steps)))

@@ -26,6 +26,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from cluster import Node, on_this_machine
 from daemon import until
 
@@ -251,6 +252,7 @@ def test_copies_spare_gets_and_hide_no_commit_of_their_node(cloudburst: Cloudbur
         until(lambda value=value: is_read_from_copies(value), PATIENCE_S)
 
 
+@only_anna
 def test_no_copies_are_made_for_a_call_with_a_foreign_value(cloudburst: Cloudburst, prefix: str) -> None:
     dag, foreign = cloudburst.dag("a"), prefix + "foreign"
     cloudburst.store.put_object(foreign, dump("model").SerializeToString())
@@ -262,6 +264,7 @@ def test_no_copies_are_made_for_a_call_with_a_foreign_value(cloudburst: Cloudbur
     assert requests(cloudburst, "get") - before == 10
 
 
+@only_anna
 def test_the_future_of_a_call_without_writes_is_no_commit(cloudburst: Cloudburst) -> None:
     dag = cloudburst.dag("ab")
     for future in (cloudburst.submit(dag.call({})), cloudburst.single([])):

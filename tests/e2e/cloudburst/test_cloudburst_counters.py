@@ -16,6 +16,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 
@@ -342,6 +343,7 @@ def test_a_set_as_a_result_joins_the_set_under_its_output_key(cloudburst, prefix
     assert set(read[prefix]) == members(cloudburst, prefix) == {0, 1, 2}
 
 
+@only_anna
 def test_an_update_of_a_future_fails_at_its_first_try(cloudburst, tmp_path):
     key = cloudburst.single([["return", 1]])
     cloudburst.result(key)
@@ -353,6 +355,7 @@ def test_an_update_of_a_future_fails_at_its_first_try(cloudburst, tmp_path):
     assert "output_key" in error
 
 
+@only_anna
 def test_put_object_lists_a_set_for_a_fill(cloudburst, prefix):
     upload_set(cloudburst, prefix, "1").check_returncode()
     assert members(cloudburst, prefix) == {1}

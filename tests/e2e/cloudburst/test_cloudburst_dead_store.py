@@ -12,6 +12,7 @@ from aft._wire.anna_pb2 import SET
 
 from anna import ReaderAt, Server, ours
 from cloudburst_cluster import FILES, PATIENCE_S, Cloudburst, Installation, dump, gate, messages, runs
+from cloudburst_stores import only_anna
 from cluster import on_this_machine
 from daemon import until
 
@@ -61,6 +62,7 @@ def test_a_counter_stays_exact_while_one_of_two_replicas_is_away(prefix, tmp_pat
             assert cloudburst.run_directly(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 8}
 
 
+@only_anna
 def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path) -> None:
     installation = Installation()
     ips = [ip for ip, *_ in on_this_machine(2)]

@@ -17,6 +17,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 
@@ -125,6 +126,7 @@ def test_a_call_does_not_pin_a_function_that_went_with_another_dag(tmp_path):
         assert "again, because it has no executor" not in cloudburst.logs("scheduler")
 
 
+@only_anna
 def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("a")
     process = process_of(cloudburst, dag, "a")

@@ -21,7 +21,9 @@ from cloudburst_faults.deployment import Deployment
 from cloudburst_faults.faults import KINDS
 from cloudburst_faults.machines import Site
 from cloudburst_faults.run import Plan, Run
+from cloudburst_stores import in_one_run
 
+pytestmark = in_one_run
 CALLS = int(os.environ.get("AFT_TEST_CALLS", "500"))
 SHOWN_OF_A_RULE = 5
 
@@ -42,11 +44,22 @@ PLATFORMS = {
     "standin-anna_server": (Installation, stores.anna_server),
     "checkout-anna_server": (checkout, stores.anna_server),
     "checkout-real_anna": (checkout, stores.real_anna),
+    "standin-redis": (Installation, stores.redis),
+    "checkout-redis": (checkout, stores.redis),
+    "standin-postgres": (Installation, stores.postgres),
+    "checkout-postgres": (checkout, stores.postgres),
+}
+#: Only Anna can lack the isolation levels.
+RUNS = {
+    f"{platform}-{name}": (*PLATFORMS[platform], scenario)
+    for platform in PLATFORMS
+    for name, scenario in SCENARIOS.items()
+    if scenario.has_isolation or "anna" in platform
 }
 
 
-def plan_of(scenario):
-    kinds = {kind.name: kind for kind in KINDS}
+def plan_of(scenario, store):
+    kinds = {kind.name: kind for kind in KINDS if not (kind.needs_front and store.routing)}
     wanted = dict.fromkeys(os.environ.get("AFT_TEST_FAULTS", "").split() or kinds)
     assert wanted.keys() <= kinds.keys(), f"AFT_TEST_FAULTS may have only {' '.join(kinds)}"
     seed = int(os.environ.get("AFT_TEST_SEED", scenario.seed))
@@ -73,12 +86,11 @@ def site(network, place, request):
 
 
 @pytest.mark.timeout(1500 + CALLS // 5)
-@pytest.mark.parametrize("scenario", SCENARIOS.values(), ids=SCENARIOS)
-@pytest.mark.parametrize(("cloudburst", "start_store"), PLATFORMS.values(), ids=PLATFORMS)
+@pytest.mark.parametrize(("cloudburst", "start_store", "scenario"), RUNS.values(), ids=RUNS)
 def test_the_history_under_faults_keeps_the_promises(cloudburst, start_store, scenario, site, capsys):
     installation = cloudburst()
-    plan = plan_of(scenario)
     store = start_store(site, scenario.has_isolation)
+    plan = plan_of(scenario, store)
     adapter = os.environ.get("AFT_TEST_ADAPTER", "")
     deployment = Deployment(site, store, installation, scenario.schedulers, adapter)
     clients = site.machine("clients")

@@ -19,6 +19,7 @@ from cloudburst_cluster import (
     running,
 )
 from cloudburst_habits import run
+from cloudburst_stores import only_anna
 
 _CALL_FUNCTION, _CALL_DAG = 5002, 5005
 
@@ -92,6 +93,7 @@ def test_a_path_that_needs_a_shell_is_refused(path):
     assert "write the whole path" in ended.stderr
 
 
+@only_anna
 def test_the_first_calls_after_a_suspension_commit(prefix, tmp_path, monkeypatch):
     [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
     offset = tmp_path / "offset"

@@ -17,6 +17,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 ISOLATION = ["--anna-isolation"]
@@ -74,6 +75,7 @@ def test_a_batch_on_one_key_commits_from_its_start(cloudburst, prefix, tmp_path)
     assert runs(tmp_path / "runs") < 2.2 * 200
 
 
+@only_anna
 def test_a_few_hundred_calls_outlive_their_scheduler(prefix, tmp_path):
     with running(Installation()) as cloudburst:
         dag = cloudburst.dag("ab")

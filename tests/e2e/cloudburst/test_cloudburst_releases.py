@@ -6,6 +6,7 @@ import pickle
 import pytest
 
 from cloudburst_cluster import PATIENCE_S, Cloudburst, Installation, dump, error_of
+from cloudburst_stores import only_anna
 from daemon import until
 from releases import extract
 
@@ -64,6 +65,7 @@ def test_a_scheduler_refuses_an_earlier_executor_until_it_is_upgraded(mixed, pre
 
 
 @pytest.mark.parametrize("version", ["0.7.0", "0.8.0"])
+@only_anna
 def test_an_executor_refuses_an_earlier_scheduler(mixed, prefix, version):
     cloudburst = mixed(version, "scheduler0")
     assert_refused(cloudburst, prefix, f"the scheduler {cloudburst.ip}")
@@ -79,6 +81,7 @@ def test_calls_avoid_an_earlier_executor(mixed):
     assert {cloudburst.run(dag.call({}))["process"] for _ in range(10)} == {new}
 
 
+@only_anna
 def test_a_call_can_be_repeated_after_an_upgrade_and_with_other_pickles(mixed, prefix):
     cloudburst = mixed("0.8.0", "scheduler0", "executor1")
     dag = cloudburst.dag("a")

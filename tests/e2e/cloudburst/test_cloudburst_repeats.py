@@ -19,6 +19,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 
@@ -96,6 +97,7 @@ def test_a_direct_call_can_wait_for_longer_than_a_second(cloudburst: Cloudburst,
     assert printed == "slow\n"
 
 
+@only_anna
 def test_the_scheduler_lists_its_dags_for_a_fill(cloudburst: Cloudburst) -> None:
     key = f"dags/{cloudburst.dag('a').name}"
     assert cloudburst.store.lww(key)

@@ -17,6 +17,7 @@ import zmq
 from aft_cloudburst._protocol import control
 
 from cloudburst_cluster import FILES, OLD_PYTHON, PATIENCE_S, ROOT, Installation, checkout, running
+from cloudburst_stores import only_anna
 from daemon import BINARY, until
 from local_cluster import LocalCluster, column
 
@@ -34,9 +35,12 @@ class Cluster(LocalCluster):
         self.environment["STANDIN_ALL_INTERFACES"] = "1"
         self.environment["PYTHONPATH"] = os.pathsep.join([*others, str(ROOT / "python")])
 
-    def up(self, nodes: int):
-        options = ["--cloudburst", self.checkout, "--python", self.python, "--executors", "1"]
-        return self.state("up", str(nodes), *options)
+    @property
+    def options(self):
+        return ["--cloudburst", self.checkout, "--python", self.python, "--executors", "1"]
+
+    def up(self, nodes: int, *more: str):
+        return self.state("up", str(nodes), *self.options, *more)
 
     def executors(self, *command: str):
         return column(self.state(*command)["cloudburst"]["processes"][1:], "state")
@@ -200,6 +204,7 @@ def test_without_the_option_a_scheduler_listens_where_cloudburst_does(monkeypatc
         assert {str(one) for one in until(lambda: listening([pid])[pid], PATIENCE_S)} == {"0.0.0.0"}
 
 
+@only_anna
 def test_a_scheduler_warns_once_of_a_store_without_isolation_levels():
     with running(Installation()) as cloudburst:
         until(lambda: "--anna-isolation" in cloudburst.logs("scheduler"), PATIENCE_S)
@@ -238,7 +243,6 @@ def test_all_missing_parts_are_named_at_once(cluster):
 @pytest.mark.parametrize(
     ("options", "says"),
     [
-        (["--store", "redis"], "does not work with --store redis"),
         (["--namespaces"], "does not work with --namespaces"),
         (["/nonexistent"], "has no folder cloudburst/server"),
         ([], "name its checkout"),

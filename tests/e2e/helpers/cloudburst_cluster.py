@@ -28,12 +28,14 @@ import pytest
 import zmq
 from google.protobuf import descriptor_pb2, message_factory
 
+import cloudburst_stores
 from anna import EXTERNAL, Reader, ReaderAt, Server
-from cluster import Cluster, on_this_machine
+from cluster import Cluster, Node, on_this_machine
 from daemon import Daemon, until
 from places import temporary_place
 
 T = TypeVar("T")
+Machines = Sequence[tuple[str, Sequence[str]]]
 
 ROOT = Path(__file__).parents[3]
 FILES = ROOT / "tests/cloudburst"
@@ -142,6 +144,8 @@ class Cloudburst:
         *sidecars: str,
         replicas: int = 1,
         of_first_node: Mapping[str, str] | None = None,
+        store: str = cloudburst_stores.DEFAULT,
+        is_durable: bool = False,
     ) -> None:
         """`of_first_node` has further variables for the first sidecar."""
         if EXTERNAL:
@@ -149,20 +153,50 @@ class Cloudburst:
         self.installation, self._cleanup = installation, cleanup
         self.place = cleanup.enter_context(temporary_place("aft-"))
         self.environment = installation.environment(self.place)
-        machines = on_this_machine(2)
+        machines = on_this_machine(3)
         #: The address of the scheduler and of the store. Cloudburst's ports are fixed.
         self.ip = machines[0][0]
         self.schedulers = [self.ip]
         self._variables = {f"node{self.ip}": of_first_node or {}}
-        self.replicas = self._start_replicas([ip for ip, _ in machines[:replicas]])
-        self.server = server = self.replicas[0]
-        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1", *sidecars)
-        cleanup.callback(self.nodes.close)
-        self.store = cleanup.enter_context(ReaderAt(server) if replicas > 1 else Reader(server.routing))
+        #: The store and the schedulers' sidecar, unless the store is Anna.
+        self.other_store: cloudburst_stores.OtherStore | None = None
+        self.front_node: Node | None = None
+        if store == cloudburst_stores.ANNA:
+            self._start_on_anna(machines[:2], replicas, sidecars)
+        elif replicas > 1:
+            pytest.skip("specific to Anna")
+        else:
+            self.other_store = cloudburst_stores.start(store, self.place, cleanup, is_durable)
+            self._start_on_other_store(machines, sidecars)
         self._processes: dict[Path, subprocess.Popen[bytes]] = {}
         self._dags: dict[str, Any] = {}
         self._responses = self.store.context.socket(zmq.PULL)
         self._response_port = self._responses.bind_to_random_port("tcp://127.0.0.1")
+        self.response_address = f"tcp://127.0.0.1:{self._response_port}"
+
+    @property
+    def server(self) -> Server:
+        """The first server of Anna."""
+        if self.other_store:
+            pytest.skip("specific to Anna")
+        return self.replicas[0]
+
+    def _start_on_anna(self, machines: Machines, replicas: int, sidecars: Sequence[str]) -> None:
+        self.replicas = self._start_replicas([ip for ip, _ in machines[:replicas]])
+        server = self.server
+        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1", *sidecars)
+        self._cleanup.callback(self.nodes.close)
+        reader = ReaderAt(server) if replicas > 1 else Reader(server.routing)
+        self.store = self._cleanup.enter_context(reader)
+
+    def _start_on_other_store(self, machines: Machines, sidecars: Sequence[str]) -> None:
+        options = cloudburst_stores.without_annas(sidecars)
+        self.nodes = Cluster(self._launch, self.other_store.options, machines, *options)
+        # The schedulers' sidecar belongs to no node, so a test can kill those of all nodes.
+        self.front_node = self.nodes.nodes.pop()
+        self._cleanup.callback(self.nodes.close)
+        self._cleanup.callback(self.front_node.close)
+        self.store = self._cleanup.enter_context(cloudburst_stores.FrontReader(self.ip))
 
     def start(
         self,
@@ -184,9 +218,9 @@ class Cloudburst:
         own = {"routing_address": self.ip, "policy": "locality"}
         self.schedulers = [node.name for node in self.nodes][:schedulers]
         for ip, node in zip(self.schedulers, self.nodes, strict=False):
-            self._run(
-                "scheduler", {**conf, "ip": ip, "scheduler": own}, node.daemon, [*options, *of_scheduler]
-            )
+            sidecar = (self.front_node or node).daemon
+            given = [*options, *of_scheduler, *["--serve-anna"] * bool(self.front_node)]
+            self._run("scheduler", {**conf, "ip": ip, "scheduler": own}, sidecar, given)
         for node, thread in places:
             executor = {
                 "scheduler_ips": [scheduler_at] if scheduler_at else self.schedulers,
@@ -255,7 +289,7 @@ class Cloudburst:
         self._processes.pop(log).send_signal(how)
 
     def committer_of(self, pid: int) -> int:
-        """The process id of an executor's committer, which shares its working directory."""
+        """The process id of an executor's committer or a scheduler's front, by its directory."""
         home = Path(f"/proc/{pid}/cwd").readlink()
         for process in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
@@ -272,6 +306,28 @@ class Cloudburst:
         self.environment["STANDIN_EXECUTORS"] = ""
         with self.without_executor(self.scheduler().pid):
             pass
+
+    def all_nodes(self) -> list[Node]:
+        """The nodes, and the sidecar of the schedulers if they have one."""
+        return [*self.nodes, *filter(None, [self.front_node])]
+
+    def restart_everything(self) -> None:
+        """Kill the store, the sidecars and all processes of Cloudburst at once, and start them again."""
+        server = self.other_store.server
+        children = [self.committer_of(process.pid) for process in self._processes.values()]
+        sidecars = [node.daemon.process for node in self.all_nodes()]
+        for process in [server.process, *sidecars, *self._processes.values()]:
+            process.kill()
+        for pid in children:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        server.kill()
+        server.start()
+        for node in self.all_nodes():
+            node.restart()
+        for log, process in list(self._processes.items()):
+            process.wait()
+            self._spawn(log.parent, process.args)
 
     def register_again(self, dag: Dag) -> bool:
         """Repeat the registration of a DAG, and return whether that has succeeded."""
@@ -363,7 +419,7 @@ class Cloudburst:
 
     def submit_directly(self, call: Any) -> None:
         """Call a DAG, and ask for a direct response."""
-        call.response_address = f"tcp://127.0.0.1:{self._response_port}"
+        call.response_address = self.response_address
         if call.continuation.name:
             call.continuation.call.response_address = call.response_address
         self.submit(call)
@@ -441,10 +497,14 @@ def gate(place: Path) -> Steps:
 
 @contextlib.contextmanager
 def running(
-    installation: Installation, *options: str, of_sidecars: Sequence[str] = (), **how: Any
+    installation: Installation,
+    *options: str,
+    of_sidecars: Sequence[str] = (),
+    store: str = cloudburst_stores.DEFAULT,
+    **how: Any,
 ) -> Iterator[Cloudburst]:
     """Run Cloudburst with these options of aft's command."""
     with contextlib.ExitStack() as cleanup:
-        cloudburst = Cloudburst(installation, cleanup, *of_sidecars)
+        cloudburst = Cloudburst(installation, cleanup, *of_sidecars, store=store)
         cloudburst.start(*options, **how)
         yield cloudburst

@@ -69,13 +69,18 @@ class Cluster:
     def __init__(
         self,
         launch: Callable[..., Daemon],
-        server: Server,
+        store: Server | Sequence[str],
         machines: Sequence[tuple[str, Sequence[str]]],
         *options: str,
     ) -> None:
-        """`machines` has the name of each node, and the command that runs commands on its machine."""
+        """`machines` has the name of each node, and the command that runs commands on its machine.
+
+        A `store` other than Anna is given as its options.
+        """
+        if isinstance(store, Server):
+            store = ("--storage", "anna", "--anna-routing", store.routing)
         names = ",".join(name for name, _ in machines)
-        shared = ("--storage", "anna", "--anna-routing", server.routing, "--peer", names, *options)
+        shared = (*store, "--peer", names, *options)
         self.nodes = [Node(name, (*shared, *at(name)), launch, on) for name, on in machines]
         for node in self.nodes:
             node.daemon.wait_until_ready()

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 import zmq
 
-from anna import Reader
 from cloudburst_cluster import load, messages
+from cloudburst_faults.future_readers import AnyReplica, AnyScheduler
 from cloudburst_faults.history import Answer, Call, Outcome, Read
 from cloudburst_faults.workload import Request
 
@@ -22,13 +22,6 @@ _CLIENTS = 6
 _WAIT_S = 1.0
 _CALLS_OF_AN_ID_MAX = 4
 _AFTER_REFUSAL_S = 0.2
-
-
-class _AnyReplica(Reader):
-    """Asks one replica at random, as Anna's own client does."""
-
-    def thread_of(self, key: str) -> str:
-        return random.choice(self.threads_of(key))
 
 
 @dataclass
@@ -49,7 +42,7 @@ class Clients:
         self._now = clock
         self._random = random.Random(f"clients {seed}")
         self._lock = threading.Lock()
-        self._store = _AnyReplica(routing, ip)
+        self._store = AnyReplica(routing, ip) if routing else AnyScheduler(schedulers, ip)
         self._responses = self._store.context.socket(zmq.PULL)
         self._address = f"tcp://{ip}:{self._responses.bind_to_random_port(f'tcp://{ip}')}"
         self._queue: deque[Request] = deque()
@@ -99,13 +92,16 @@ class Clients:
         for call in self.calls:
             if call.name and not call.is_direct:
                 with self._lock:
-                    self._read_future(call)
+                    self._take_futures()
+                    if stored := self._store.lww(call.name):
+                        self._note_future(call, stored.value)
 
     def step(self) -> None:
         with self._lock:
             self._take_replies()
             self._take_responses()
             self._poll_futures()
+            self._take_futures()
             self._send_next()
         time.sleep(0.002)
 
@@ -172,13 +168,16 @@ class Clients:
             now = self._now()
             if call.name and not call.is_direct and now >= awaited.poll_at:
                 awaited.poll_at = now + min(0.01 + (now - call.began) / 5, 1)
-                self._read_future(call)
+                self._store.poll(call.name)
 
-    def _read_future(self, call: Call) -> None:
-        if stored := self._store.lww(call.name):
-            answer = self._answer(stored.value)
-            if not call.answers or call.answers[-1]._replace(at=answer.at) != answer:
-                self._note(call, answer)
+    def _take_futures(self) -> None:
+        for name, value in self._store.arrived():
+            self._note_future(self._by_name[name], value)
+
+    def _note_future(self, call: Call, value: bytes) -> None:
+        answer = self._answer(value)
+        if not call.answers or call.answers[-1]._replace(at=answer.at) != answer:
+            self._note(call, answer)
 
     def _note(self, call: Call, answer: Answer) -> None:
         call.answers.append(answer)

@@ -46,17 +46,22 @@ class Deployment:
         # Otherwise numpy starts a thread for each processor in each process of the real Cloudburst.
         self._variables["OPENBLAS_NUM_THREADS"] = "1"
         self._key = str(site.place / "cluster.pem")
-        self.schedulers = [self._scheduler(site.machine(f"scheduler{n}")) for n in range(schedulers)]
-        self.scheduler_ips = [scheduler.machine.ip for scheduler in self.schedulers]
+        fronts = [site.machine(f"scheduler{number}") for number in range(schedulers)]
         machines = [site.machine(f"node{number}") for number in range(_NODES)]
-        peers = ",".join(machine.ip for machine in machines)
-        self.nodes = [self._node(machine, peers) for machine in machines]
+        with_sidecar = [] if store.routing else fronts
+        self._peers = ",".join(machine.ip for machine in [*machines, *with_sidecar])
+        #: The sidecar of each scheduler that serves Anna's protocol.
+        self.front_sidecars = [self._sidecar(machine) for machine in with_sidecar]
+        self.schedulers = [self._scheduler(machine) for machine in fronts]
+        self.scheduler_ips = [machine.ip for machine in fronts]
+        self.nodes = [self._node(machine) for machine in machines]
 
     def start(self) -> None:
         subprocess.run([BINARY, "keys", "new", self._key], check=True, capture_output=True)
+        for sidecar in [*(node.sidecar for node in self.nodes), *self.front_sidecars]:
+            sidecar.start()
+            until(lambda one=sidecar: one.check() or "\nready" in f"\n{one.output()}", PATIENCE_S)
         for node in self.nodes:
-            node.sidecar.start()
-            until(lambda one=node.sidecar: one.check() or "\nready" in f"\n{one.output()}", PATIENCE_S)
             node.supervisor.start()
         for scheduler in self.schedulers:
             scheduler.start()
@@ -103,17 +108,25 @@ class Deployment:
             return messages().GenericResponse.FromString(socket.recv())
 
     def _scheduler(self, machine: Machine) -> Process:
-        settings = {"routing_address": self.store.routing, "policy": "locality"}
-        return self._cloudburst(machine, "scheduler", settings, "--pin-everywhere")
+        settings = {"routing_address": self.store.routing or machine.ip, "policy": "locality"}
+        front = [] if self.store.routing else ["--serve-anna", *self._sockets(machine)]
+        return self._cloudburst(machine, "scheduler", settings, "--pin-everywhere", *front)
 
-    def _node(self, machine: Machine, peers: str) -> Node:
-        sockets = ("--ipc-dir", str(self._site.place / f"{machine.name}-ipc"))
-        cluster = ("--ip", machine.ip, "--peer", peers, "--cluster-key", self._key)
-        options = (*self.store.sidecar_options, *cluster, *sockets)
-        sidecar = self._site.process(machine, f"{machine.name}-sidecar", BINARY, "sidecar", *options)
+    def _node(self, machine: Machine) -> Node:
+        sidecar = self._sidecar(machine)
         settings = {"scheduler_ips": self.scheduler_ips, "thread_id": 0}
-        supervisor = self._cloudburst(machine, "executor", settings, "--restart", *sockets)
+        supervisor = self._cloudburst(
+            machine, "executor", settings, "--restart", *self._sockets(machine)
+        )
         return Node(machine, sidecar, supervisor)
+
+    def _sidecar(self, machine: Machine) -> Process:
+        cluster = ("--ip", machine.ip, "--peer", self._peers, "--cluster-key", self._key)
+        options = (*self.store.sidecar_options, *cluster, *self._sockets(machine))
+        return self._site.process(machine, f"{machine.name}-sidecar", BINARY, "sidecar", *options)
+
+    def _sockets(self, machine: Machine) -> tuple[str, str]:
+        return "--ipc-dir", str(self._site.place / f"{machine.name}-ipc")
 
     def _cloudburst(self, machine: Machine, role: str, settings: object, *options: str) -> Process:
         name = machine.name if role == "scheduler" else f"{machine.name}-{role}"

@@ -26,6 +26,8 @@ class Victims:
         self.scheduler_number = chance.randrange(len(deployment.schedulers))
         self.scheduler = deployment.schedulers[self.scheduler_number]
         self.store = deployment.store.machines
+        self.durable_server = deployment.store.durable
+        self.front_sidecars = deployment.front_sidecars
 
     def executor(self) -> int | None:
         return self.node.supervisor.newest_descendant(is_child=True)
@@ -90,6 +92,8 @@ class Kind(NamedTuple):
     seconds: tuple[float, float] = (2, 9)
     silences_scheduler: bool = False
     kills_scheduler: bool = False
+    #: Whether it is only for the stores on which the schedulers serve Anna's protocol.
+    needs_front: bool = False
 
 
 _BRIEF = (0, 3)
@@ -119,6 +123,13 @@ KINDS = [
         silences_scheduler=True,
     ),
     Kind("kill-sidecar", lambda at: _killed(at.node.sidecar), (0, 5)),
+    Kind(
+        "kill-front-sidecar",
+        lambda at: _killed(at.front_sidecars[at.scheduler_number]),
+        (0, 5),
+        needs_front=True,
+    ),
+    Kind("kill-store", lambda at: _killed(at.durable_server), (0, 5), needs_front=True),
     Kind("kill-committer", lambda at: _crashed(at.node.machine, at.committer()), _BRIEF),
     Kind("kill-executor", lambda at: _crashed(at.node.machine, at.executor()), _BRIEF),
     Kind(

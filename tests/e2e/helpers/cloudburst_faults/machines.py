@@ -144,7 +144,7 @@ class Site:
         self.place = place
         self.machines: list[Machine] = []
         self._network = network
-        self._cleanup = cleanup
+        self.cleanup = cleanup
 
     def machine(self, name: str) -> Machine:
         self.machines.append(Machine(self._network, name, len(self.machines) + 1))
@@ -155,7 +155,7 @@ class Site:
     ) -> Process:
         """Define a process, without starting it."""
         process = Process(machine, self.place / name, command, variables)
-        self._cleanup.callback(process.kill)
+        self.cleanup.callback(process.kill)
         return process
 
     def check(self) -> None:

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 import pytest
 
 from cloudburst_cluster import PATIENCE_S
-from cloudburst_faults.machines import Machine, Site
+from cloudburst_faults.machines import Machine, Process, Site
 from daemon import BINARY, until
+from postgres_server import Postgres
 
 #: Cloudburst's clients choose among this many routing threads.
 _ROUTING_THREADS = 4
@@ -21,9 +22,12 @@ _REPLICAS = 3
 class Store:
     #: A cut from the store is a cut from all of these machines.
     machines: Sequence[Machine]
-    #: The address of Anna's routing tier, through which Cloudburst and its clients read.
+    #: The address of Anna's routing tier, through which Cloudburst and its clients read. Empty if the
+    #: schedulers serve Anna's protocol.
     routing: str
     sidecar_options: Sequence[str]
+    #: The server, if it keeps all its data when it is killed.
+    durable: Process | None = None
 
 
 #: Starts a store, with isolation levels if the second argument is true.
@@ -59,6 +63,32 @@ def real_anna(site: Site, has_isolation: bool) -> Store:
                 PATIENCE_S,
             )
     return _anna(machines, has_isolation)
+
+
+def redis(site: Site, has_isolation: bool) -> Store:
+    """One Redis that syncs each write."""
+    assert has_isolation
+    machine = site.machine("redis")
+    durability = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
+    server = site.process(machine, "redis", "redis-server", "--protected-mode", "no", *durability)
+    server.start()
+    return Store([machine], "", ["--storage", "redis", "--redis-url", f"redis://{machine.ip}"], server)
+
+
+def postgres(site: Site, has_isolation: bool) -> Store:
+    """One PostgreSQL."""
+    assert has_isolation
+    machine, files = site.machine("postgres"), Postgres()
+    site.cleanup.callback(files.close)
+    with (files.place / "data/pg_hba.conf").open("a") as rules:
+        rules.write("host all all samenet trust\n")
+    ids = f"--reuid={files.user['user']}", f"--regid={files.user['group']}", "--clear-groups"
+    # The processes of a killed server may need a moment to end. Until then, no other can start.
+    start = f"cd /; until postgres -D {files.place}/data -h {machine.ip} -k ''; do sleep 0.1; done"
+    server = site.process(machine, "postgres", "setpriv", *ids, "sh", "-c", start)
+    server.start()
+    url = f"postgres://postgres@{machine.ip}/postgres"
+    return Store([machine], "", ["--storage", "postgres", "--postgres-url", url, "--create"], server)
 
 
 def _anna(machines: Sequence[Machine], has_isolation: bool) -> Store:

@@ -1,0 +1,142 @@
+"""An application that runs for long needs no more of anything than it did early on."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import statistics
+import time
+import uuid
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import zmq
+
+import cloudburst_stores
+from anna import Reader, cpu_seconds
+from cloudburst_cluster import PATIENCE_S, Installation, checkout, load, messages, running
+
+pytestmark = cloudburst_stores.in_one_run
+CALLS = int(os.environ.get("AFT_TEST_CALLS", "300000"))
+SECONDS_MAX = 25 * 60
+#: The rate is fixed, because the store keeps each future and each id for a fixed time.
+RATE = int(os.environ.get("AFT_TEST_RATE", "300"))
+CLIENTS, ACCOUNTS = 6, 1000
+SAMPLE_S = 5
+GROWTH_MAX = 1.2
+#: The outcome of an id stays for 100 s, and all other garbage for less.
+LIFETIMES = ("--txn-lifetime=5s", "--txn-timeout=4s", "--clock-bound=2s", "--retry-window=50s")
+FUTURE_LIFETIME = ("--future-lifetime", "30")
+
+
+class Client:
+    """Half of its calls have a future and an id. The others get a direct response."""
+
+    def __init__(self, cloudburst, dag, number):
+        self.cloudburst, self.dag, self.number = cloudburst, dag, number
+        self.calls = 0
+
+    def run(self, end):
+        with Reader(self.cloudburst.ip) as self.store:
+            self.responses = self.store.context.socket(zmq.PULL)
+            self.address = f"tcp://127.0.0.1:{self.responses.bind_to_random_port('tcp://127.0.0.1')}"
+            self.scheduler = self.store.context.socket(zmq.REQ)
+            self.scheduler.connect(f"tcp://{self.cloudburst.ip}:5005")
+            self.scheduler.rcvtimeo = self.responses.rcvtimeo = 1000 * PATIENCE_S
+            due = time.monotonic()
+            while self.calls < CALLS / CLIENTS and time.monotonic() < end:
+                # After a stall, a burst would distort the live data.
+                due = max(due + CLIENTS / RATE, time.monotonic() - 1)
+                time.sleep(max(0, due - time.monotonic()))
+                result = self._call()
+                assert isinstance(result, dict), result
+                self.calls += 1
+
+    def _call(self):
+        account = f"account {(self.calls * CLIENTS + self.number) % ACCOUNTS}"
+        call = self.dag.call({"a": [["count", account]]})
+        if self.calls % 2:
+            call.response_address = self.address
+        else:
+            call.client_id = uuid.uuid4().hex
+        self.scheduler.send(call.SerializeToString())
+        accepted = messages().GenericResponse.FromString(self.scheduler.recv())
+        assert accepted.success
+        if call.response_address:
+            return load(self.responses.recv())
+        deadline = time.monotonic() + PATIENCE_S
+        while not (stored := self.store.lww(accepted.response_id)):
+            assert time.monotonic() < deadline
+        return load(stored.value)
+
+
+def processes_of(cloudburst):
+    pids = {f"sidecar {node.name}": node.daemon.process.pid for node in cloudburst.all_nodes()}
+    scheduler = cloudburst.scheduler().pid
+    pids |= {"scheduler": scheduler, "front": cloudburst.committer_of(scheduler)}
+    for number, executor in enumerate(cloudburst.executors()):
+        pids[f"executor {number}"] = executor.pid
+        pids[f"committer {number}"] = cloudburst.committer_of(executor.pid)
+    return pids
+
+
+def levels_of(cloudburst, pids):
+    levels = {"bytes of live data": cloudburst.other_store.live_bytes()}
+    for name, pid in pids.items():
+        pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+        levels[f"MiB of {name}"] = pages * os.sysconf("SC_PAGE_SIZE") / 2**20
+        levels[f"files of {name}"] = len(list(Path(f"/proc/{pid}/fd").iterdir()))
+    return levels
+
+
+def watch(cloudburst, clients, runs):
+    """Give a series of samples for each figure."""
+    pids, series = processes_of(cloudburst), defaultdict(list)
+    calls, seconds = 0, 0.0
+    while not any(run.done() for run in runs):
+        time.sleep(SAMPLE_S)
+        for name, level in levels_of(cloudburst, pids).items():
+            series[name].append(level)
+        before = calls, seconds
+        calls = sum(client.calls for client in clients)
+        seconds = sum(map(cpu_seconds, pids.values())) + cloudburst.other_store.cpu_seconds()
+        series["ms of processor time per call"].append(
+            1000 * (seconds - before[1]) / max(1, calls - before[0])
+        )
+    return series
+
+
+def second_and_last_fifth(samples):
+    fifth = len(samples) // 5
+    return statistics.median(samples[fifth : 2 * fifth]), statistics.median(samples[-fifth:])
+
+
+@pytest.mark.own_network
+@pytest.mark.timeout(SECONDS_MAX + 600)
+@pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
+def test_data_memory_files_and_processor_time_stay_level(kind, capsys):
+    installation = checkout() if os.environ.get("AFT_TEST_CLOUDBURST") else Installation()
+    with contextlib.ExitStack() as cleanup:
+        cloudburst = cleanup.enter_context(
+            running(installation, of_sidecars=LIFETIMES, of_scheduler=FUTURE_LIFETIME, store=kind)
+        )
+        dag = cloudburst.dag("ab")
+        clients = [Client(cloudburst, dag, number) for number in range(CLIENTS)]
+        began = time.monotonic()
+        with ThreadPoolExecutor(CLIENTS) as pool:
+            runs = [pool.submit(client.run, began + SECONDS_MAX) for client in clients]
+            series = watch(cloudburst, clients, runs)
+        for run in runs:
+            run.result()
+        seconds = time.monotonic() - began
+        calls = sum(client.calls for client in clients)
+        assert sum(cloudburst.result(f"account {number}") for number in range(ACCOUNTS)) == calls
+
+    figures = {name: second_and_last_fifth(samples) for name, samples in series.items()}
+    with capsys.disabled():
+        print(f"\n{kind}: {calls} calls in {seconds:.0f} s")  # noqa: T201
+        for name, (early, late) in figures.items():
+            print(f"{name}: {early:.2f}, then {late:.2f}")  # noqa: T201
+    assert {name: pair for name, pair in figures.items() if pair[1] > GROWTH_MAX * pair[0]} == {}

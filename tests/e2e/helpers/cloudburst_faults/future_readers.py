@@ -1,0 +1,58 @@
+"""The ways in which the clients read futures."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Iterator, Sequence
+
+import zmq
+from aft._wire import anna_pb2 as anna
+
+from anna import Reader
+
+_STORAGE_PORT = 6200
+
+
+class AnyReplica(Reader):
+    """Asks one replica at random, as Anna's own client does."""
+
+    def __init__(self, routing: str, ip: str) -> None:
+        super().__init__(routing, ip)
+        self._found: list[tuple[str, bytes]] = []
+
+    def thread_of(self, key: str) -> str:
+        return random.choice(self.threads_of(key))
+
+    def poll(self, key: str) -> None:
+        """Look for the value of a key, which then is among those that have `arrived`."""
+        if stored := self.lww(key):
+            self._found.append((key, stored.value))
+
+    def arrived(self) -> Iterator[tuple[str, bytes]]:
+        while self._found:
+            yield self._found.pop(0)
+
+
+class AnyScheduler(Reader):
+    """Asks one scheduler at random. It does not wait, because that one may be dead."""
+
+    def __init__(self, schedulers: Sequence[str], ip: str) -> None:
+        super().__init__(schedulers[0], ip)
+        self._fronts = [self.context.socket(zmq.PUSH) for _ in schedulers]
+        for socket, scheduler in zip(self._fronts, schedulers, strict=True):
+            # Without these, a connection to a machine that has rebooted could stay silent for long.
+            socket.heartbeat_ivl, socket.heartbeat_timeout, socket.connect_timeout = 1000, 3000, 1000
+            socket.connect(f"tcp://{scheduler}:{_STORAGE_PORT}")
+
+    def poll(self, key: str) -> None:
+        request = anna.KeyRequest(type=anna.GET, tuples=[{"key": key}], response_address=self.address)
+        with contextlib.suppress(zmq.Again):
+            random.choice(self._fronts).send(request.SerializeToString(), zmq.DONTWAIT)
+
+    def arrived(self) -> Iterator[tuple[str, bytes]]:
+        while self.inbox.poll(0):
+            [found] = anna.KeyResponse.FromString(self.inbox.recv()).tuples
+            assert found.error in (anna.NO_ERROR, anna.KEY_DNE), found
+            if not found.error:
+                yield found.key, anna.LWWValue.FromString(found.payload).value
