@@ -164,6 +164,8 @@ def _serve(connect: Callable[..., Any], addresses: List[str], number: int, order
     random.seed(number)
     # The benchmark may be killed, and with it the parent.
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    # Cloudburst's client prints some of its retries, which must not pass for a report.
+    sys.stdout = sys.stderr
     try:
         connection = connect(*addresses, tid=number)
         connection.response_sock.RCVTIMEO = WAIT_MAX_S * 1000

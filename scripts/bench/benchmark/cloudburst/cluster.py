@@ -1,4 +1,4 @@
-"""One variant of Cloudburst on two nodes, with a scheduler, an Anna and clients of its own."""
+"""One variant of Cloudburst on two nodes, with a scheduler, a store and clients of its own."""
 
 from __future__ import annotations
 
@@ -8,17 +8,27 @@ import select
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from benchmark.cloudburst import stores
 from benchmark.cloudburst.machines import Machine, Machines
 from benchmark.cloudburst.prepared import Prepared
+from benchmark.cloudburst.stores import POSTGRES, REDIS
 
 CLIENTS = 8
 ALONE, AFT, ISOLATION = "alone", "aft", "isolation"
-SETUPS = {ALONE: "Cloudburst alone", AFT: "aft", ISOLATION: "with `--anna-isolation`"}
+SETUPS = {
+    ALONE: "Cloudburst alone",
+    AFT: "aft",
+    ISOLATION: "with `--anna-isolation`",
+    REDIS: "on Redis",
+    POSTGRES: "on PostgreSQL",
+}
+#: The setups that lose no update.
+EXACT = ISOLATION, REDIS, POSTGRES
 
 _BENCH = Path(__file__).resolve().parents[2]
 _WAIT_MAX_S = 90
@@ -54,8 +64,15 @@ class Cluster:
         self._prepared = prepared
         self._has_aft = variant.setup != ALONE
         self._variables = prepared.environment(*([variant.adapter] if self._has_aft else []))
-        self._anna = self._start_anna(delay_s)
         self._head = machines.add()
+        self._has_front = variant.setup in (REDIS, POSTGRES)
+        if self._has_front:
+            self._anna = self._head.ip
+            self._store_options = self._start_other_store(delay_s)
+        else:
+            self._anna = self._start_anna(delay_s)
+            levels = ["--anna-isolation"] if variant.setup == ISOLATION else []
+            self._store_options = ["--storage=anna", f"--anna-routing={self._anna}", *levels]
         self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
         nodes = [machines.add() for _ in range(_NODES)]
         nodes = self._start_sidecars(nodes) if self._has_aft else self._start_caches(nodes)
@@ -96,10 +113,7 @@ class Cluster:
         """Returns the address under which the others reach Anna."""
         anna = self.machines.add()
         # Anna announces its public address, so all requests pass the relay. Responses go directly.
-        public = self.machines.add() if delay_s else anna
-        if delay_s:
-            relay = [sys.executable, str(_BENCH / "benchmark/relay.py"), anna.ip, str(delay_s)]
-            self.machines.start(public, "relay", [*relay, *map(str, _ANNA_PORTS)], {})
+        public = self._behind_relay(anna, delay_s, _ANNA_PORTS)
         settings = _anna_settings(anna.ip, public.ip)
         self._start_of_anna(anna, "anna-route", self._prepared.anna_route, settings)
         self._start_of_anna(anna, "anna-kvs", self._prepared.anna_kvs, settings)
@@ -107,6 +121,23 @@ class Cluster:
         logs = [self.machines.folder("anna-route") / f"log_{n}.txt" for n in range(_ROUTING_THREADS)]
         self._wait_until(lambda: all(log.exists() and "join" in log.read_text() for log in logs), "Anna")
         return public.ip
+
+    def _start_other_store(self, delay_s: float) -> list[str]:
+        """Returns the options of the sidecars."""
+        setup, machine = self.variant.setup, self.machines.add()
+        server = stores.start(setup, self.machines, machine)
+        self._wait_until(lambda: "eady to accept" in self.machines.output(setup), setup)
+        public = self._behind_relay(machine, delay_s, [server.port])
+        creation = ["--create"] if setup == POSTGRES else []
+        return [f"--storage={setup}", f"--{setup}-url={server.url.format(public.ip)}", *creation]
+
+    def _behind_relay(self, store: Machine, delay_s: float, ports: Sequence[int]) -> Machine:
+        if not delay_s:
+            return store
+        public = self.machines.add()
+        relay = [sys.executable, str(_BENCH / "benchmark/relay.py"), store.ip, str(delay_s)]
+        self.machines.start(public, "relay", [*relay, *map(str, ports)], {})
+        return public
 
     def _start_of_anna(self, machine: Machine, name: str, program: str, settings: object) -> None:
         (self.machines.folder(f"{name}/conf") / "anna-config.yml").write_text(json.dumps(settings))
@@ -123,14 +154,10 @@ class Cluster:
     def _start_sidecars(self, nodes: list[Machine]) -> list[Machine]:
         key = self.machines.place / "cluster.pem"
         subprocess.run([self.variant.program, "keys", "new", key], capture_output=True, check=True)
-        shared = [
-            "--storage=anna",
-            f"--anna-routing={self._anna}",
-            f"--peer={','.join(node.ip for node in nodes)}",
-            f"--cluster-key={key}",
-            *(["--anna-isolation"] if self.variant.setup == ISOLATION else []),
-        ]
-        for number, node in enumerate(nodes):
+        machines = [*nodes, self._head] if self._has_front else nodes
+        peers = ",".join(machine.ip for machine in machines)
+        shared = [*self._store_options, f"--peer={peers}", f"--cluster-key={key}"]
+        for number, node in enumerate(machines):
             self._start_sidecar(node, f"sidecar{number}", shared)
         return nodes
 
@@ -152,9 +179,10 @@ class Cluster:
     def _start_role(self, machine: Machine, role: str, name: str, settings: object) -> None:
         conf = self.machines.folder(name) / "cloudburst.yml"
         conf.write_text(json.dumps({"ip": machine.ip, "mgmt_ip": self._head.ip, role: settings}))
-        with_aft = ["aft_cloudburst", role, str(conf), f"--ipc-dir={self._sockets(machine)}"]
-        alone = [f"cloudburst.server.{role}.server", str(conf)]
-        self._python(machine, name, "-m", *(with_aft if self._has_aft else alone))
+        with_aft = ["-m", "aft_cloudburst", role, str(conf), f"--ipc-dir={self._sockets(machine)}"]
+        with_aft += ["--serve-anna"] if self._has_front and role == "scheduler" else []
+        alone = [str(_BENCH / "in_cloudburst/alone.py"), f"cloudburst.server.{role}.server", str(conf)]
+        self._python(machine, name, *(with_aft if self._has_aft else alone))
 
     def _start_clients(self) -> subprocess.Popen[str]:
         machine = self.machines.add()

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from benchmark import marks
-from benchmark.cloudburst import report
+from benchmark.cloudburst import report, stores
 from benchmark.cloudburst.cluster import ALONE, SETUPS, Cluster, Variant
 from benchmark.cloudburst.machines import Machines
 from benchmark.cloudburst.prepared import SETTINGS, Prepared, faults_of_machine, option_of
@@ -85,6 +85,8 @@ def _faults(prepared: Prepared, variants: list[Variant], options: argparse.Names
             yield f"there is no row {name}: choose from {', '.join(ROWS)}"
     with tempfile.TemporaryDirectory() as place:
         yield from prepared.faults(place)
+    for setup in dict.fromkeys(variant.setup for variant in variants):
+        yield from stores.faults(setup)
     for adapter in sorted({variant.adapter for variant in variants}):
         if not Path(adapter, "aft_cloudburst").is_dir():
             yield f"{adapter} has no folder aft_cloudburst"
@@ -99,8 +101,8 @@ def _faults(prepared: Prepared, variants: list[Variant], options: argparse.Names
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
-        description="Measures Cloudburst alone, with aft, and with aft and --anna-isolation, in turns.\n"
-        "A whole run takes 4 minutes, and writes docs/performance.md and README.md. It needs root.",
+        description="Measures Cloudburst alone, and with aft on Anna, Redis and PostgreSQL, in turns.\n"
+        "A whole run takes 6 minutes, and writes docs/performance.md and README.md. It needs root.",
         epilog="rows:\n" + "\n".join(f"  {name:12}{row.title}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

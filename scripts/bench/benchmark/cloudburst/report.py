@@ -6,13 +6,17 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TypeAlias
 
-from benchmark.cloudburst.cluster import AFT, ALONE, ISOLATION, SETUPS, Variant
+from benchmark.cloudburst.cluster import ALONE, SETUPS, Variant
 from benchmark.cloudburst.rows import ROWS, Result, Row
 from benchmark.figure import RATE, Figure
 from benchmark.marks import PAGE, replace
 
 MARK = "cloudburst figures"
-_AMOUNTS = "{alone} on Cloudburst alone, {aft} with `aft`, and {isolation} with `--anna-isolation`."
+_AMOUNTS = (
+    "{alone} on Cloudburst alone, and {aft} with `aft`. With exact updates, that is "
+    "{isolation} on Anna, {redis} on Redis and {postgres} on PostgreSQL."
+)
+_WITH_AFT = [setup for setup in SETUPS if setup != ALONE]
 _HEADLINES = {
     "direct": f"A call of two functions with four gets and two puts takes {_AMOUNTS}",
     "rate": f"Eight clients make such calls at {_AMOUNTS}",
@@ -44,8 +48,8 @@ def write(root: Path, results: dict[str, Results], machine: str) -> None:
     """Write the table and the headlines of a run of all rows."""
     figures = {name: _plain_figures(row, results[name]) for name, row in ROWS.items()}
     table = [
-        f"| measure | {SETUPS[ALONE]} | {SETUPS[AFT]} | ratio | {SETUPS[ISOLATION]} | ratio |",
-        "| --- | ---: | ---: | ---: | ---: | ---: |",
+        f"| measure | {SETUPS[ALONE]} |" + "".join(f" {SETUPS[setup]} | ratio |" for setup in _WITH_AFT),
+        "| --- | ---: |" + " ---: | ---: |" * len(_WITH_AFT),
         *(_table_line(row, figures[name]) for name, row in ROWS.items()),
     ]
     replace(root / PAGE, MARK, "\n".join(["", machine, "", *table, ""]))
@@ -62,7 +66,7 @@ def _plain_figures(row: Row, results: Results) -> dict[str, float]:
 
 def _table_line(row: Row, figures: dict[str, float]) -> str:
     cells = [row.title, _amount(row, figures[ALONE])]
-    for setup in (AFT, ISOLATION):
+    for setup in _WITH_AFT:
         cells += [_amount(row, figures[setup]), f"{figures[setup] / figures[ALONE]:.2f}"]
     return f"| {' | '.join(cells)} |"
 

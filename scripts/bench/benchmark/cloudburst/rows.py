@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from benchmark.cloudburst.cluster import CLIENTS, ISOLATION, Cluster, Variant
+from benchmark.cloudburst.cluster import CLIENTS, EXACT, Cluster, Variant
 
 DELAY_S = 0.001
 _CALLS_OF_TURN = 10
@@ -29,9 +29,9 @@ class Row:
 
 ROWS = {
     "direct": Row("latency of a call with a direct response", "basic", 60),
-    "direct-far": Row("the same with Anna 1 ms away", "basic", 40, delay_s=DELAY_S),
+    "direct-far": Row("the same with the store 1 ms away", "basic", 40, delay_s=DELAY_S),
     "rate": Row("calls a second of eight clients", "basic", 24, CLIENTS),
-    "rate-far": Row("the same with Anna 1 ms away", "basic", 24, CLIENTS, DELAY_S),
+    "rate-far": Row("the same with the store 1 ms away", "basic", 24, CLIENTS, DELAY_S),
     "counter": Row("calls a second of eight clients on one counter", "counter", 12, CLIENTS),
     "future": Row("latency of a call with a future", "basic", 30, is_direct=False),
     "puts": Row("latency with eight puts", "puts", 25),
@@ -69,7 +69,7 @@ def measure(row: Row, clusters: Sequence[Cluster], effort: float) -> dict[Varian
             _take_turn(row, cluster, results[cluster.variant])
     for cluster in clusters:
         cluster.machines.check()
-        if cluster.variant.setup == ISOLATION:
+        if cluster.variant.setup in EXACT:
             check_counts(cluster.counts)
     return results
 
