@@ -18,6 +18,7 @@ nav:
       - Your first DAG: docs/cloudburst.md
       - Write functions: docs/cloudburst/functions.md
       - Deploy: docs/cloudburst/deploy.md
+      - On Redis or PostgreSQL: docs/cloudburst/stores.md
       - Handle failures: docs/cloudburst/failures.md
       - Options, differences and limits: docs/cloudburst/reference.md
       - Anna: docs/stores/anna.md
