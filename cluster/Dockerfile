@@ -1,6 +1,6 @@
 # The image of the sidecar, the manager and the load balancer, which also carries the adapter for Cloudburst.
 # Build it from the root of the repository:
-#   docker build --file cluster/Dockerfile --tag aft-sidecar:0.8.0 .
+#   docker build --file cluster/Dockerfile --tag aft-sidecar:0.9.0 .
 
 FROM rust:1.95-slim-bookworm AS build
 # libzmq is compiled from source.

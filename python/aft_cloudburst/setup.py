@@ -6,7 +6,7 @@ if __name__ == "__main__":
     setuptools = import_module("setuptools")
     setuptools.setup(
         name="aft-cloudburst",
-        version="0.8.0",
+        version="0.9.0",
         description="Runs Cloudburst's executors and schedulers on the aft sidecar",
         license="Apache-2.0",
         python_requires=">=3.6",
