@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import zmq
 
-from aft_cloudburst._protocol import pushers
+from aft_cloudburst._protocol import client_pushers, pushers
 from aft_cloudburst._protocol.control import Report
 from aft_cloudburst._scheduler.membership import Membership
 from aft_cloudburst._scheduler.pins.deployments import Deployments
@@ -33,6 +33,26 @@ def test_the_sockets_to_clients_are_bounded_and_still_deliver(monkeypatch, clien
     assert client.recv() == b"response"
     cache.close_idle()
     assert all(socket.closed for socket in sockets)
+
+
+def test_a_socket_stays_open_until_its_client_has_acknowledged_the_response(monkeypatch):
+    monkeypatch.setattr(client_pushers, "CLIENT_IDLE_S", 0)
+    monkeypatch.setattr(client_pushers, "_SWEEP_S", 0)
+    cache = client_pushers.ClientPushers(linger_s=60)
+    with zmq.Context() as context, context.socket(zmq.PULL) as client:
+        # A client that reads nothing stands for one that is cut off.
+        client.rcvhwm, client.rcvbuf, client.linger = 1, 4096, 0
+        endpoint = f"tcp://127.0.0.1:{client.bind_to_random_port('tcp://127.0.0.1')}"
+        pusher = cache.get(endpoint)
+        for _ in range(20):
+            pusher.send(bytes(1 << 20))
+        while endpoint not in client_pushers._unacknowledged():
+            time.sleep(0.01)
+        cache.close_idle()
+        assert not pusher.closed
+        assert [len(client.recv()) for _ in range(20)] == [1 << 20] * 20
+        while not pusher.closed:
+            cache.close_idle()
 
 
 def variables_of_loop(monkeypatch, **variables):

@@ -13,7 +13,7 @@ import time
 from typing import Any, Iterator, Sequence
 
 from .._protocol import control
-from .._protocol.pushers import CLIENT_IDLE_S, Pushers
+from .._protocol.client_pushers import CLIENT_IDLE_S, ClientPushers
 from .._sidecar.requests import Sidecar
 from .._upstream.variants import Cloudburst
 from .answers import Answer, Answers
@@ -46,7 +46,7 @@ class CommitterProcess:
         self._deadline_s = deadline_s
         self._lifeline = lifeline
         # A response waits for its client for as long as a call would wait for a partition to heal.
-        self._pushers = Pushers(CLIENT_IDLE_S, max(deadline_s, _LINGER_S))
+        self._pushers = ClientPushers(max(deadline_s, _LINGER_S))
         #: Guards the pushers.
         self._lock = threading.Lock()
 

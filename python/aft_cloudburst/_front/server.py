@@ -8,8 +8,8 @@ import zmq
 from google.protobuf.message import DecodeError
 
 from .._protocol import control
+from .._protocol.client_pushers import CLIENT_IDLE_S, ClientPushers
 from .._protocol.errors import Refused
-from .._protocol.pushers import CLIENT_IDLE_S, Pushers
 from . import messages
 from .reads import Reads
 from .receiver import Receiver
@@ -37,7 +37,7 @@ class Server:
         self._writes = writes
         #: Any front can answer, so a client's cached address never goes out of date.
         self._storage_address = f"tcp://{routing_address}:{STORAGE_PORT}"
-        self._to_clients = Pushers(CLIENT_IDLE_S, _LINGER_S)
+        self._to_clients = ClientPushers(_LINGER_S)
         self._waiting: Set["asyncio.Future[None]"] = set()
         self._waiting_bytes = 0
         routing = _listen([address_template % port for port in ROUTING_PORTS], _ROUTING_BYTES_MAX)

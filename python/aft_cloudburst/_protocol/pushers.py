@@ -12,8 +12,6 @@ from . import control
 
 #: For how long an executor or a scheduler keeps an unused socket to a peer, and a message for it.
 PEER_IDLE_S, PEER_LINGER_S = 30.0, 600.0
-#: For how long a socket to a client stays unused. Each client may have an address of its own.
-CLIENT_IDLE_S = 3.0
 _SOCKETS_MAX = 4096
 #: A socket takes two file descriptors, and half of the limit is left for other uses.
 _FILES_PER_SOCKET = 4

@@ -13,8 +13,9 @@ import zmq
 
 from .._protocol import control
 from .._protocol.call_context import CallContext
+from .._protocol.client_pushers import ClientPushers
 from .._protocol.future_keys import may_be_plain
-from .._protocol.pushers import CLIENT_IDLE_S, Pushers
+from .._protocol.pushers import Pushers
 from .._protocol.roll_call import Sighting
 from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import digest_of
@@ -95,7 +96,7 @@ class Dispatcher:
         #: Guards the rules, and all fields below.
         self._lock = threading.Lock()
         self._pushers = Pushers()
-        self._to_clients = Pushers(CLIENT_IDLE_S, deadline_s)
+        self._to_clients = ClientPushers(deadline_s)
         self._claims = ClaimSender(ip, rules.admission.reservations)
         self._relay = Relay(self._socket, rules.membership)
         self._roster = Roster(rules)
