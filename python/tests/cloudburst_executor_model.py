@@ -215,9 +215,10 @@ class Process(Queues):
             raise Abandoned
         if conflict := control.Conflict.among(decisions):
             raise Yielded(conflict.key)
-        if control.GRANTED not in decisions and not context.ids.transaction_id:
-            if self.world.commits.setdefault(context.ids.successor_id, commit_id) != commit_id:
-                raise Abandoned
+        is_unpermitted = control.GRANTED not in decisions and not context.ids.transaction_id
+        commits = self.world.commits
+        if is_unpermitted and commits.setdefault(context.ids.successor_id, commit_id) != commit_id:
+            raise Abandoned
 
     def _store(self, job, read, commit_id):
         world = self.world

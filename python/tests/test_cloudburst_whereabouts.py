@@ -1,4 +1,4 @@
-"""Each call gets one true answer in seeded schedules that lose messages, cut links and slow executors."""
+"""Each call gets one true answer in seeded schedules with lost messages, cuts and slow executors."""
 
 import pytest
 
@@ -185,6 +185,22 @@ def test_the_calls_in_the_queue_of_an_exiting_executor_lose_no_attempt(new_world
         <= 1
         < sum(job.context.retry.moves for job in jobs)
     )
+
+
+def test_the_time_in_healthy_queues_does_not_count_against_a_call_that_keeps_moving(new_world):
+    world = new_world(1, 1, "ab")
+    jobs = [Job(world.schedulers[0], ["ab"], seconds=0.65) for _ in range(1000)]
+    for job in jobs:
+        world.submit(job)
+    for location in "ababab":
+        world.run_for(1.2 * DEADLINE_S)
+        world.executors[location].kill(spares_committer=True)
+        world.at(world.now + 10, world.executors[location].start)
+    world.drain(20 * DEADLINE_S)
+    assert_all_succeed(world, 1)
+    assert max(job.context.retry.moves for job in jobs) >= 3
+    # Each committer has said which one call was running, although a roll call was open at the death.
+    assert sum(job.context.retry.deaths for job in jobs) <= 6
 
 
 def test_roll_calls_stay_small_beside_a_large_batch(new_world):

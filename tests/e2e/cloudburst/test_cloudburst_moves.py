@@ -161,3 +161,20 @@ def test_a_single_function_keeps_its_own_errors():
         text, response = cloudburst.result(cloudburst.single([], name="unknown"))
         assert text == "ERROR: no function has the name unknown"
         assert messages().GenericResponse.FromString(response).error == 1
+
+
+def test_a_call_moves_while_a_branch_polls_for_a_delayed_sibling(prefix, tmp_path, monkeypatch):
+    monkeypatch.setenv("STANDIN_SPREADS", "1")
+    with started(of_scheduler=EVERYWHERE, executors=4) as cloudburst:
+        steps = {
+            "a": [["note", str(tmp_path / "begun")], ["wait for", str(tmp_path / "go")]],
+            "b": [["poll member", prefix, "ready"]],
+            "c": [["put", prefix, {"ready"}]],
+        }
+        dag, slow = cloudburst.dag("ab ac bd cd"), cloudburst.dag("c")
+        future = cloudburst.submit(dag.call(steps))
+        until(lambda: runs(tmp_path / "begun"), PATIENCE_S)
+        cloudburst.submit(slow.call({"c": gate(tmp_path)}))
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        (tmp_path / "go").touch()
+        assert isinstance(cloudburst.result(future), dict)

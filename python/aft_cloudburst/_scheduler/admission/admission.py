@@ -171,6 +171,10 @@ class Admission:
             self._make_way(call)
         self._give_turns()
 
+    def is_blocked(self, location: str) -> bool:
+        """Whether a function polls on an executor."""
+        return location in self._blocked_at
+
     def note_claims(self, scheduler: bytes, claims: Claims) -> None:
         """Take the claims of another scheduler."""
         self.reservations.note_claims(scheduler, claims)

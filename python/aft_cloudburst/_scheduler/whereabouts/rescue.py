@@ -79,6 +79,7 @@ class Rescue:
             self._deadline_s,
             lambda: self._can_avoid(call, needs_idle=False),
             lambda: self._can_avoid(call, needs_idle=True),
+            self._admission.is_blocked,
         )
         verdict = search.judge(around)
         if verdict is Verdict.END:
@@ -130,9 +131,14 @@ class Rescue:
         if reason is Reason.SLOW:
             call.note_progress()
             return False
-        call.stranded_since = call.stranded_since or self._clock()
+        now = self._clock()
+        is_late = call.stranded_since and placed.started_at >= call.stranded_since + self._deadline_s
+        # Until its executor exited, the try stood in a healthy queue. That time does not count.
+        if call.stranded_since and reason is Reason.AWAY and _has_seen_each_exit(placed):
+            call.stranded_since += now - placed.started_at
+        call.stranded_since = call.stranded_since or now
         call.losses += reason is Reason.LOST
-        return bool(placed.started_at >= call.stranded_since + self._deadline_s)
+        return bool(is_late)
 
     def _move(self, placed: Try, context: CallContext, reason: Reason, why: str) -> None:
         """Place a call again. That costs it no attempt, and none of its deadline."""
@@ -140,3 +146,8 @@ class Rescue:
         _log.log(level, "%s is placed again: %s", placed.call.label(placed.context), why)
         context = without_wait(context, self._clock() - placed.started_at)
         self._admission.take_back(placed.call, context.with_retry(moves=context.retry.moves + 1))
+
+
+def _has_seen_each_exit(placed: Try) -> bool:
+    """Whether the dead executors of a try are known to have ended, and have not just fallen silent."""
+    return not any(one is not None and one.has_timed_out for one in placed.processes.values())

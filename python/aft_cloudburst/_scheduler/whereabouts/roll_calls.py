@@ -33,6 +33,7 @@ class _Asked:
         self.process = process
         self.subjects: List[Tuple[Search, str]] = []
         self.drops = 0
+        self.socket = b""
 
 
 class RollCalls:
@@ -92,7 +93,8 @@ class RollCalls:
     def advance(self) -> None:
         """End the open round if no further answer is expected, and begin the next one if it is due."""
         now = self._clock()
-        is_awaited = any(asked.process.witness(now) for asked in self._open.values())
+        # An executor may have died with its question. Its committer leaves soon, and needs the next.
+        is_awaited = any(asked.process.witness(now) == asked.socket for asked in self._open.values())
         if is_awaited and now < self._began_at + _ANSWER_S:
             return
         self._open.clear()
@@ -160,6 +162,7 @@ class RollCalls:
         orders = [_order_of(search, function, search.actions) for search, function in asked.subjects]
         orders += itertools.islice(self._drops.get(location, ()), asked.drops)
         name = str(next(self._numbers)).encode()
+        asked.socket = socket
         self._open[name] = asked
         self.questions.append(
             (socket, name, RollCall(orders, sorted(self._unreached.pop(location, ()))))

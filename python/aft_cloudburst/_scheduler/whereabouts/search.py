@@ -49,6 +49,8 @@ class Surroundings(NamedTuple):
     #: Whether the call could run without hindered executors, and without any that would delay it.
     can_run_elsewhere: Callable[[], bool]
     can_run_sooner: Callable[[], bool]
+    #: Whether the function on an executor has said that it waits for another one.
+    is_polling: Callable[[str], bool]
 
 
 class Search:
@@ -212,17 +214,23 @@ class Search:
 
     def _leave_slow_queue(self, around: Surroundings) -> Verdict:
         """Hold the functions that are due. Once all are held, no function of the try can begin."""
-        seen, due = self.sightings, self._due()
+        seen = self.sightings
+        running = {name for name, sighting in seen.items() if sighting.progress == RUNNING}
+        # A branch that polls may wait for the sibling in the slow queue, and would fail at the deadline.
+        polling = {name for name in running if around.is_polling(self.steps[name].location)}
+        due = [name for name in self._due() if name not in polling]
         held = {name for name, sighting in seen.items() if sighting.gate == HELD}
-        is_harmless = seen.keys() == self.steps.keys() and not any(
-            one.has_side_effects or one.progress == RUNNING or not self._is_certain(one, around.now)
-            for one in seen.values()
+        is_harmless = (
+            seen.keys() == self.steps.keys()
+            and running == polling
+            and all(self._is_certain(one, around.now) for one in seen.values())
+            and not any(one.has_side_effects for one in seen.values())
         )
         if is_harmless and due and held.issuperset(due):
             self.reason = Reason.SLOW
             return self._withdraw(seen[self.placed.sink], around)
         is_delayed = is_harmless and bool(due) and all(self._is_slow(name, around.now) for name in due)
-        if is_delayed and self._is_worth_repeating(around) and around.can_run_sooner():
+        if is_delayed and self._is_worth_repeating(around, polling) and around.can_run_sooner():
             return self._order(dict.fromkeys(due, roll_call.HOLD))
         # Without an answer, a function may be held, too.
         if held or (self.actions and seen.keys() != self.steps.keys()):
@@ -238,9 +246,9 @@ class Search:
         process = self._process(function)
         return process is not None and process.is_slow(now)
 
-    def _is_worth_repeating(self, around: Surroundings) -> bool:
+    def _is_worth_repeating(self, around: Surroundings, polling: Set[str]) -> bool:
         """Whether the try has waited for at least as long as its functions have worked."""
-        worked_s = sum(one.took_s for one in self.sightings.values())
+        worked_s = sum(one.took_s for name, one in self.sightings.items() if name not in polling)
         return around.now - self.placed.started_at >= 2 * worked_s
 
     def _order(self, actions: Dict[str, int]) -> Verdict:

@@ -33,6 +33,9 @@ class DefaultCloudburstSchedulerPolicy:
     def pick_executor(self, references, function_name=None):
         if function_name:
             replicas = self.function_locations[function_name]
+            # With this variable, functions whose names end in adjacent letters get different executors.
+            if "STANDIN_SPREADS" in os.environ:
+                return sorted(replicas)[ord(function_name[-1]) % len(replicas)]
             return random.choice(replicas) if IS_DYNAMIC else replicas[0]
         if not self.unpinned_cpu_executors:
             return None
