@@ -83,7 +83,8 @@ fn warn_of(keys: &[String], problem: &str) {
 
 /// Says so if the new store of an import cannot serve the directly written values.
 pub fn warn_if_only_kept(config: &Config, direct: &DirectTotals) {
-    if config.store.kind != StorageKind::Anna && !direct.is_empty() {
+    // The other shared stores have made commits of them.
+    if config.store.kind == StorageKind::Embedded && !direct.is_empty() {
         output::print_beside(
             "this store keeps the values that were written directly to Anna, but clients cannot read them here; an export of \
              this store restores them into Anna",

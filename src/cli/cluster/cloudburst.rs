@@ -19,7 +19,9 @@ pub(super) const EXECUTORS: u8 = 2;
 pub(super) const ROUTING_THREADS: &str = "4";
 /// JSON is YAML, too.
 const CONFIGURATION_FILE: &str = "conf.yml";
-const OWN_OPTIONS: [&str; 3] = ["--bind", "--ipc-dir", "--serve-anna"];
+const OWN_OPTIONS: [&str; 4] = ["--admin", "--bind", "--ipc-dir", "--serve-anna"];
+/// The port of the scheduler's page and metrics. Each cluster's scheduler has an address of its own.
+const ADMIN_PORT: u16 = 5013;
 
 /// The Cloudburst of a cluster.
 #[derive(Serialize, Deserialize)]
@@ -30,6 +32,9 @@ pub(super) struct Cloudburst {
     /// The user's options for the adapter.
     #[serde(default)]
     pub(super) options: Vec<String>,
+    /// False in a cluster of an older release, whose adapter may lack the option `--admin`.
+    #[serde(default)]
+    pub(super) has_page: bool,
 }
 
 /// Refuses the options of the adapter that the cluster has to choose itself.
@@ -54,6 +59,11 @@ impl Cloudburst {
         self.installation.python_path(&Self::links(cluster))
     }
 
+    /// The address of the scheduler's page and metrics.
+    pub(super) fn admin(&self, cluster: &Cluster) -> Option<String> {
+        self.has_page.then(|| format!("{}:{ADMIN_PORT}", cluster.ip(Member::Scheduler)))
+    }
+
     /// Writes the configuration of the scheduler or an executor, and returns the command that starts it.
     pub(super) fn command(&self, cluster: &Cluster, member: Member) -> Result<Command> {
         let place = cluster.place(member);
@@ -73,6 +83,7 @@ impl Cloudburst {
                 json!({ "routing_address": routing, "policy": "locality" });
             command.args(["scheduler", CONFIGURATION_FILE, "--pin-everywhere"]);
             command.args(cluster.serves_anna().then_some("--serve-anna"));
+            command.args(self.admin(cluster).map(|address| format!("--admin={address}")));
             Member::SchedulerSidecar
         };
         if !self.options.is_empty() {
@@ -119,6 +130,13 @@ impl Cloudburst {
         let mut command = self.adapter(cluster)?;
         command.args(["finish", &cluster.ip(Member::Scheduler)]);
         ask(command, cluster, &[Member::Scheduler])
+    }
+
+    /// The adapter's command `calls` or `cancel` for this cluster's scheduler.
+    pub(super) fn about_calls(&self, cluster: &Cluster, verb: &str) -> Result<Command> {
+        let mut command = self.adapter(cluster)?;
+        command.args([verb, &cluster.ip(Member::Scheduler)]);
+        Ok(command)
     }
 
     fn adapter(&self, cluster: &Cluster) -> Result<Command> {

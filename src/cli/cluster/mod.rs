@@ -3,8 +3,9 @@
 //! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends one, and
 //! `lifecycle.rs` does so for nodes. `up.rs` makes a cluster, `network.rs` gives it addresses, `store.rs` chooses its
 //! store unless that is the user's (`external_store.rs`), and `status.rs` shows it.
-//! `check.rs` examines a checkout of Cloudburst, and `cloudburst.rs` runs it.
+//! `check.rs` examines a checkout of Cloudburst, `cloudburst.rs` runs it, and `calls.rs` asks its scheduler.
 
+mod calls;
 mod check;
 mod cloudburst;
 mod external_store;
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::output;
+use calls::CallsAction;
 use state::{Cluster, Member};
 use store::StoreKind;
 use up::UpArgs;
@@ -45,13 +47,22 @@ pub struct ClusterArgs {
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    action: Action,
+    command: ClusterCommand,
+}
+
+#[derive(Subcommand)]
+enum ClusterCommand {
+    #[command(flatten)]
+    OnProcesses(Action),
+    #[command(flatten)]
+    OnCalls(CallsAction),
 }
 
 const EXAMPLES: &str = "Examples:
   aft cluster up 3
   aft cluster up 3 --cloudburst ~/src/cloudburst
   aft cluster up 3 --cloudburst ~/src/cloudburst --store redis -- --future-lifetime 3600
+  aft cluster calls
   aft cluster stop && aft cluster up
   aft cluster kill 2 && aft cluster restart 2
   aft cluster add && aft cluster drain 1
@@ -127,10 +138,19 @@ type Result<T> = std::result::Result<T, Failure>;
 pub fn run(args: ClusterArgs) -> ExitCode {
     let user = rustix::process::geteuid().as_raw();
     let path = args.dir.unwrap_or_else(|| std::env::temp_dir().join(format!("aft-cluster-{user}")));
-    match act(&path, &args.action) {
-        Ok(cluster) if args.json => output::print_json(&status::of(cluster.as_ref())),
+    match &args.command {
+        ClusterCommand::OnProcesses(action) => act_and_print(&path, action, args.json),
+        ClusterCommand::OnCalls(action) => {
+            calls::run(&path, action, args.json).unwrap_or_else(|failure| super::fail(&failure, 1))
+        }
+    }
+}
+
+fn act_and_print(path: &Path, action: &Action, json: bool) -> ExitCode {
+    match act(path, action) {
+        Ok(cluster) if json => output::print_json(&status::of(cluster.as_ref())),
         Ok(None) => output::print_line("nothing is up"),
-        Ok(Some(cluster)) => print(&cluster, &args.action),
+        Ok(Some(cluster)) => print(&cluster, action),
         Err(failure) => return super::fail(&failure, 1),
     }
     ExitCode::SUCCESS
@@ -151,10 +171,7 @@ fn print(cluster: &Cluster, action: &Action) {
 
 /// Returns the cluster as the action leaves it, or `None` if no cluster is up.
 fn act(path: &Path, action: &Action) -> Result<Option<Cluster>> {
-    let existing = || {
-        let why = format!("nothing is up in {}; run aft cluster up", path.display());
-        Cluster::open(path)?.ok_or(Failure(why))
-    };
+    let existing = || open_existing(path);
     match action {
         Action::Up(args) => up::up(path, args).map(Some),
         Action::Status | Action::Env => existing().map(Some),
@@ -172,14 +189,22 @@ fn act(path: &Path, action: &Action) -> Result<Option<Cluster>> {
     }
 }
 
+fn open_existing(path: &Path) -> Result<Cluster> {
+    let why = format!("nothing is up in {}; run aft cluster up", path.display());
+    Cluster::open(path)?.ok_or(Failure(why))
+}
+
+fn no_scheduler() -> Failure {
+    Failure("this cluster has no scheduler, because it was started without --cloudburst".to_owned())
+}
+
 fn stop(mut cluster: Cluster) -> Result<Cluster> {
     lifecycle::stop(&mut cluster)?;
     Ok(cluster)
 }
 
 fn scheduler_of(cluster: &Cluster) -> Result<Member> {
-    let why = "this cluster has no scheduler, because it was started without --cloudburst";
-    cluster.scheduler().ok_or(Failure(why.to_owned()))
+    cluster.scheduler().ok_or_else(no_scheduler)
 }
 
 fn kill(cluster: Cluster, target: Target) -> Result<Cluster> {

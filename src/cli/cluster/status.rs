@@ -34,6 +34,8 @@ pub(super) struct Status {
 struct CloudburstStatus {
     /// Address of the scheduler.
     scheduler: String,
+    /// The URL of the scheduler's page. Its metrics are at `/metrics`.
+    page: Option<String>,
     /// The Python expression with which a client connects.
     connection: String,
     python: PathBuf,
@@ -130,6 +132,7 @@ fn of_cloudburst(cluster: &Cluster, cloudburst: &Cloudburst) -> CloudburstStatus
     CloudburstStatus {
         connection: format!("CloudburstConnection(\"{scheduler}\", \"127.0.0.1\")"),
         scheduler,
+        page: cloudburst.admin(cluster).map(|address| format!("http://{address}/")),
         python: cloudburst.installation.python.clone(),
         python_path: python_path.to_string_lossy().into_owned(),
         processes: members.into_iter().map(|member| of_process(cluster, member)).collect(),
@@ -192,6 +195,9 @@ impl Status {
         if let Some(cloudburst) = &self.cloudburst {
             text.push('\n');
             text += &table(PROCESS_HEADINGS, cloudburst.processes.iter().map(ProcessStatus::cells));
+            if let Some(page) = cloudburst.page.as_ref().filter(|_| !self.is_stopped) {
+                text += &format!("The scheduler shows its calls at {page}\n");
+            }
         }
         if self.nodes.iter().any(|node| node.state == "draining") {
             text += "A drain or a restart was interrupted. To finish it, run aft cluster up\n";

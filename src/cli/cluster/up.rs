@@ -126,7 +126,8 @@ impl UpArgs {
         };
         let installation = Installation::check(checkout.as_deref(), self.python.as_deref())?;
         let executors = self.executors.unwrap_or(cloudburst::EXECUTORS);
-        Ok(Some(Cloudburst { installation, executors, options: self.adapter_options.clone() }))
+        let options = self.adapter_options.clone();
+        Ok(Some(Cloudburst { installation, executors, options, has_page: true }))
     }
 
     /// How a running cluster differs from these options, in a way that only a new cluster can change.
@@ -256,8 +257,13 @@ fn update_adapter_options(cluster: &mut Cluster, options: &[String]) -> Result<(
     if options.is_empty() {
         return Ok(());
     }
+    // A mistyped option ends all these processes, and must not keep the user from correcting it.
+    let is_in_use = cluster
+        .members()
+        .filter(|member| matches!(member, Member::Scheduler | Member::Executor { .. }))
+        .any(|member| cluster.running(member).is_some());
     let cloudburst = cluster.state.cloudburst.as_mut().ok_or_else(needs_cloudburst)?;
-    if cloudburst.options != options && !cluster.state.is_stopped {
+    if cloudburst.options != options && is_in_use {
         return Err(needs_stop("other options of the adapter"));
     }
     cloudburst.options = options.to_vec();
