@@ -9,7 +9,7 @@ use super::cloudburst::{self, Cloudburst};
 use super::external_store::{ExternalStore, NamespaceArgs};
 use super::network::{self, Network};
 use super::process::Process;
-use super::state::{Cluster, Directory, State};
+use super::state::{Cluster, Directory, Member, State};
 use super::store::{Redis, StoreArg, StoreKind};
 use super::{Failure, NODES_MAX, Result, lifecycle};
 use crate::cli::output;

@@ -263,6 +263,7 @@ pub struct LimitsResponse {
     #[prost(bool, tag = "13")]
     pub reads_newest: bool,
     /// What this sidecar obeys, and older ones ignore or refuse: `confirm`, `fresh`, `remember` and others, which the fields name.
+    /// `commits_only` says that no other program reads or writes the store's keys directly.
     #[prost(string, repeated, tag = "14")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Why a caller that has other sidecars should prefer them now: this one refuses commits, or has not read the store's log for
