@@ -8,14 +8,14 @@ use aft_wire::{GraveBucket, LogBucket, LogState, NodeLogs};
 use bytes::Bytes;
 use prost::Message;
 
-use super::chain::Chain;
 use super::log::READ_AHEAD;
 use super::names::{self, ChainName, LogName};
 use super::objects::{lww, string_set};
-use super::pack::DecodedOutcome;
 use super::plain::{self, PlainObject};
-use super::retire::Stage;
-use super::tombstones;
+use crate::garbage::tombstones;
+use crate::log::buckets::Chain;
+use crate::log::retire::Stage;
+use crate::outcomes::pack::DecodedOutcome;
 
 /// Returns an object as it is stored.
 type Find<'a> = &'a dyn Fn(&str) -> Option<Lattice>;
@@ -139,7 +139,7 @@ fn logs(find: Find<'_>) -> (Vec<LogName>, Vec<LogName>) {
     let (mut logs, mut only_lists) = (Vec::new(), Vec::new());
     for node in string_set(find(names::NODES)).unwrap_or_default() {
         let about = message::<NodeLogs>(find, &names::node_logs(&node));
-        only_lists.extend(super::read::lists_without_logs(&node, &about));
+        only_lists.extend(crate::log::read::lists_without_logs(&node, &about));
         let all = string_set(find(&names::incarnations(&node))).unwrap_or_default();
         let left = all.into_iter().filter(|incarnation| !about.gone.contains(incarnation));
         logs.extend(left.map(|incarnation| LogName { node: node.clone(), incarnation }));

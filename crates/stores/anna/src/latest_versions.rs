@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::kv::KeyValue;
 use super::objects::read_message;
-use super::{AnnaStore, names, single_use, together};
+use crate::{AnnaStore, garbage::single_use, names, together};
 use aft_core::{AttemptId, Commit, Key, Timestamp, Version};
 use aft_storage::{StorageError, codec};
 use aft_wire::StoredHead;

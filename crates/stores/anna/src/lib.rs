@@ -3,31 +3,31 @@
 //! Anna merges and replicates single objects. It has no conditional write, no listing, no deletion, and no write of two
 //! objects at once. The backend therefore implements the guarantees of [`Storage`] as follows:
 //!
-//! - **A commit is one object.** This object contains the commit record and the values (`pack.rs`). It is proposed as
+//! - **A commit is one object.** This object contains the commit record and the values (`outcomes/pack.rs`). It is proposed as
 //!   the outcome of the transaction id. At the same time, the commit enters the log of this incarnation as *open*
-//!   (`log.rs`). The client gets its reply when the commit is decided and the log entry is durable. Values that are too
+//!   (`log/mod.rs`). The client gets its reply when the commit is decided and the log entry is durable. Values that are too
 //!   large for the object are written before, each under its own name.
-//! - **One outcome per id.** The outcome object and a second object, with promises, form a consensus (`paxos.rs`). It
+//! - **One outcome per id.** The outcome object and a second object, with promises, form a consensus (`outcomes/paxos.rs`). It
 //!   includes every process that ever commits or settles the id, dead or alive.
 //! - **Most commits use no new name**, because Anna keeps each name for ever. The log entry of a first attempt at a generated
-//!   id holds that object (`held.rs`), a search finds it by its id (`catalog.rs`), and buckets take turns with their names
-//!   (`chain.rs`). Sidecars of the format 1 know none of this (`upgrade.rs`).
+//!   id holds that object (`outcomes/held.rs`), a search finds it by its id (`outcomes/catalog.rs`), and buckets take turns with their names
+//!   (`log/buckets.rs`). Sidecars of the format 1 know none of this (`upgrade.rs`).
 //! - **Logs replace listing.** A set names the nodes. A set for each node names its incarnations. The log of each
-//!   incarnation is a chain of numbered buckets (`read.rs`).
+//!   incarnation is a chain of numbered buckets (`log/read.rs`).
 //! - **Deletion** writes an empty value with a greater timestamp. Anna treats an empty value as no value.
-//! - **Garbage collection** (`compact.rs`) writes a tombstone before it reduces an outcome (`tombstones.rs`), because
-//!   Anna cannot list old objects. A sweep of this incarnation's log finds garbage that was not collected (`sweep.rs`).
-//! - **Plain keys** (`plain.rs`) contain the newest committed value of each key, for other programs (`publish.rs`), or
-//!   values of these programs (`foreign.rs`), which a publication overwrites (`overwritten.rs`).
+//! - **Garbage collection** (`garbage/compact.rs`) writes a tombstone before it reduces an outcome (`garbage/tombstones.rs`), because
+//!   Anna cannot list old objects. A sweep of this incarnation's log finds garbage that was not collected (`garbage/sweep.rs`).
+//! - **Plain keys** (`plain/mod.rs`) contain the newest committed value of each key, for other programs (`plain/publish.rs`), or
+//!   values of these programs (`plain/foreign.rs`), which a publication overwrites (`plain/overwritten.rs`).
 //!
-//! A later incarnation takes over the logs of the earlier ones (`recover.rs`), and looks after their tombstones
-//! (`inherited.rs`). Other nodes find the nodes that do not come back (`adopt.rs`), and retire their logs (`retire.rs`), so that
-//! each costs a scan one read (`listing.rs`). An owner that was only slow continues in a new log (`own_log.rs`).
-//! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`), and
-//! a commit that has outlived its log entry must not hide them (`unlogged.rs`).
-//! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`fill.rs`).
-//! That walk finds foreign values in lists of their names (`used_names.rs`), and so does a backup (`direct.rs`). With isolation levels, commits claim their keys (`isolation`).
-//! The backend reads the data of the original AFT where it is (`original.rs`), and tells Cloudburst what this machine has cached (`cache_report.rs`).
+//! A later incarnation takes over the logs of the earlier ones (`log/recover.rs`), and looks after their tombstones
+//! (`garbage/inherited.rs`). Other nodes find the nodes that do not come back (`log/adopt.rs`), and retire their logs (`log/retire.rs`), so that
+//! each costs a scan one read (`log/listing.rs`). An owner that was only slow continues in a new log (`log/own_log.rs`).
+//! If Anna loses a part of the logs, the published values take the place of the lost commits (`losses/salvage.rs`), and
+//! a commit that has outlived its log entry must not hide them (`losses/unlogged.rs`).
+//! Names are looked up before commits need them (`look_ahead.rs`), and a walk through all names fills a replica (`losses/fill.rs`).
+//! That walk finds foreign values in lists of their names (`plain/used_names.rs`), and so does a backup (`plain/direct.rs`). With isolation levels, commits claim their keys (`isolation`).
+//! The backend reads the data of the original AFT where it is (`plain/original.rs`), and tells Cloudburst what this machine has cached (`plain/cache_report.rs`).
 //!
 //! | name | object |
 //! | --- | --- |
@@ -53,68 +53,31 @@
 //! | `aft~horizon` | the longest times that any sidecar has asked for |
 //! | `aft~format` | the number of this format (the object's timestamp) |
 //! | `aft~replicas` | the greatest number of replicas that a sidecar with a quorum has seen (the object's timestamp) |
-//! | `aft~changes` | a counter that each writer raises, for idle sidecars (`signal.rs`) |
-//! | `aft~x~<number>` | a witness, whose absence shows a loss of data (`witnesses.rs`) |
+//! | `aft~changes` | a counter that each writer raises, for idle sidecars (`log/signal.rs`) |
+//! | `aft~x~<number>` | a witness, whose absence shows a loss of data (`losses/witnesses.rs`) |
 //! | `aft~foreign` | exists if a sidecar has met a value of another program |
 //! | a user key | the newest committed value of the key ([`PublishedForm`]), or a value of another program |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod adopt;
-mod all_replicas;
-mod cache_report;
-mod catalog;
-mod chain;
-mod commit;
-mod compact;
 mod connection;
-mod direct;
 mod durability;
-mod entry;
-mod fill;
-mod foreign;
 mod format;
-mod held;
-mod horizon;
+mod garbage;
 mod identity;
-mod ids;
-mod inherited;
 mod inspect;
 mod isolation;
 mod kv;
 mod latest_versions;
-mod lease;
-mod listing;
 mod log;
 mod look_ahead;
+mod losses;
 mod names;
 mod objects;
-mod original;
 mod outage;
-mod overwritten;
-mod own_log;
-mod pack;
-mod paxos;
+mod outcomes;
 mod plain;
-mod publish;
-mod read;
-mod recent_buckets;
-mod recent_outcomes;
-mod recover;
-mod registration;
-mod retire;
-mod retired_futures;
-mod salvage;
-mod signal;
-mod single_use;
-mod sweep;
-mod sweep_plan;
-mod tombstones;
-mod unlogged;
 mod upgrade;
 mod usage;
-mod used_names;
-mod values;
-mod witnesses;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -129,17 +92,16 @@ use parking_lot::Mutex;
 
 pub use connection::Connection;
 pub use durability::{Durability, DurabilityChoice};
-pub use fill::read_all_names;
-pub use foreign::known_foreign;
 pub use format::{check_format, check_options};
 pub use inspect::{
     RetirementStep, ids_in, published_value, retirement_step, stored_outcome, stored_values,
 };
 pub use kv::KeyValue;
+pub use losses::fill::read_all_names;
 pub use names::{RESERVED, is_claims, is_head, is_promise, is_witness, lease_holder, outcome_id};
+pub use plain::foreign::known_foreign;
 pub use plain::{Publication, PublishedForm};
 
-use adopt::Sightings;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::direct::{DirectKeys, DirectWrite, Role};
 use aft_storage::horizon::Horizon;
@@ -150,26 +112,27 @@ use aft_storage::{
     Usage,
 };
 use aft_wire::lattice::Lattice;
-use cache_report::CacheReport;
-use foreign::Foreign;
-use ids::Ids;
-use inherited::Inherited;
+use garbage::inherited::Inherited;
+use garbage::sweep::SweepCursor;
 use isolation::Isolation;
+use log::adopt::Sightings;
+use log::own_log::{Incarnation, OwnLog};
+use log::registration::Registration;
+use log::signal::Signal;
 use look_ahead::LookAhead;
+use losses::salvage::Losses;
+use losses::unlogged::Unlogged;
+use losses::witnesses::Witnesses;
 use names::LogName;
-use original::Original;
 use outage::Outage;
-use own_log::{Incarnation, OwnLog};
-use paxos::Proposer;
-use publish::Duties;
-use registration::Registration;
-use salvage::Losses;
-use signal::Signal;
-use sweep::SweepCursor;
-use unlogged::Unlogged;
+use outcomes::ids::Ids;
+use outcomes::paxos::Proposer;
+use plain::cache_report::CacheReport;
+use plain::foreign::Foreign;
+use plain::original::Original;
+use plain::publish::Duties;
+use plain::used_names::UsedNames;
 use upgrade::Upgrade;
-use used_names::UsedNames;
-use witnesses::Witnesses;
 
 /// Maximum number of concurrent requests to Anna for one request of the node.
 const REQUESTS_AT_ONCE: usize = 256;
@@ -235,7 +198,7 @@ pub struct AnnaStore {
     /// The node and the first incarnation of this process. Unlike the name of its log, this name never changes.
     name: LogName,
     own_log: OwnLog,
-    moved: retire::Moved,
+    moved: log::retire::Moved,
     registration: Registration,
     ids: Ids,
     /// `None` if commits claim no keys.
@@ -262,9 +225,9 @@ pub struct AnnaStore {
     /// Held while closed buckets of the log are compacted or reduced.
     compacting: tokio::sync::Mutex<()>,
     sweep_cursor: Mutex<SweepCursor>,
-    sweep_plan: Mutex<sweep_plan::SweepPlan>,
-    recent_outcomes: Mutex<recent_outcomes::RecentOutcomes>,
-    last_scan: read::LastScan,
+    sweep_plan: Mutex<garbage::sweep_plan::SweepPlan>,
+    recent_outcomes: Mutex<outcomes::recent_outcomes::RecentOutcomes>,
+    last_scan: log::read::LastScan,
     /// Number of complete scans of all logs so far.
     followed: AtomicU64,
     /// Whether a part of the commit log cannot be read. This part may contain the latest version of any key.
@@ -301,7 +264,7 @@ impl AnnaStore {
         if options.isolation.is_some() {
             options.incarnation.push_str(isolation::CLAIMING_SUFFIX);
         }
-        let (mut dead, about) = read::logs_of(&*kv, &options.node).await?;
+        let (mut dead, about) = log::read::logs_of(&*kv, &options.node).await?;
         // An earlier try to open the store may have registered this incarnation. It must not take over its own log.
         dead.retain(|log| log.incarnation != options.incarnation);
         let after_crash = dead.iter().any(|log| !about.ended.contains(&log.incarnation));
@@ -346,7 +309,7 @@ impl AnnaStore {
             inherited: Mutex::default(),
             own_log: OwnLog::new(first),
             name: log,
-            moved: retire::Moved::default(),
+            moved: log::retire::Moved::default(),
             proposer,
             registration: Registration::default(),
             ids: Ids::default(),
@@ -366,7 +329,7 @@ impl AnnaStore {
             sweep_cursor: Mutex::default(),
             sweep_plan: Mutex::default(),
             recent_outcomes: Mutex::default(),
-            last_scan: read::LastScan::default(),
+            last_scan: log::read::LastScan::default(),
             followed: AtomicU64::new(0),
             lacks_commits: AtomicBool::new(false),
             sightings: Mutex::default(),
@@ -450,12 +413,12 @@ impl Storage for AnnaStore {
         self.ensure_readable().await?;
         let own = self.log();
         let skip = (scope == LogScope::Others).then_some(&own.name);
-        let read::Found { mut page, is_whole, unpublished, lost_buckets, idle_reads } =
-            read::commits_since(&self.proposer, &self.last_scan, position, skip).await?;
+        let log::read::Found { mut page, is_whole, unpublished, lost_buckets, idle_reads } =
+            log::read::commits_since(&self.proposer, &self.last_scan, position, skip).await?;
         self.watch(&page.commits, unpublished);
         self.lacks_commits.store(!is_whole, Ordering::Relaxed);
         self.followed.fetch_add(u64::from(page.end), Ordering::Relaxed);
-        self.signal.note_scan(idle_reads + witnesses::READ_PER_SCAN);
+        self.signal.note_scan(idle_reads + losses::witnesses::READ_PER_SCAN);
         if page.end {
             self.witnesses.lock().note_scan();
         }
@@ -520,11 +483,11 @@ impl Storage for AnnaStore {
     }
 
     async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
-        Ok(Some(horizon::read(&*self.kv).await?.1))
+        Ok(Some(garbage::horizon::read(&*self.kv).await?.1))
     }
 
     async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
-        horizon::replace(&*self.kv, old, new).await
+        garbage::horizon::replace(&*self.kv, old, new).await
     }
 
     async fn identity(&self) -> Result<Option<StoreIdentity>, StorageError> {
@@ -546,7 +509,7 @@ impl Storage for AnnaStore {
         version: &Version,
         value: &Bytes,
     ) -> Result<(), StorageError> {
-        publish::unless_unsuitable(key, self.put_plain(key, version, value).await)?;
+        plain::publish::unless_unsuitable(key, self.put_plain(key, version, value).await)?;
         let log = self.log();
         match log.published(&version.writer, 1) {
             Some(flush_point) => log.flush(&*self.kv, flush_point).await,
@@ -555,7 +518,9 @@ impl Storage for AnnaStore {
     }
 
     async fn publish_commit(&self, batch: &CommitBatch) -> Result<(), StorageError> {
-        if !publish::is_urgent(batch) || !self.log().is_published(&batch.commit.version.writer) {
+        if !plain::publish::is_urgent(batch)
+            || !self.log().is_published(&batch.commit.version.writer)
+        {
             self.publish_own(batch).await?;
         }
         // No client waits for this call.

@@ -11,8 +11,8 @@ use futures_util::future::{join, join3};
 use parking_lot::Mutex;
 
 use super::names::LogName;
-use super::own_log::Incarnation;
-use super::{AnnaStore, names, together, tombstones};
+use crate::log::own_log::Incarnation;
+use crate::{AnnaStore, garbage::tombstones, names, together};
 use aft_storage::StorageError;
 
 /// The watermarks of the next period are looked up this long before that period begins.

@@ -244,12 +244,12 @@ impl LogName {
         ChainName { kind: 'l', log: self.clone() }
     }
 
-    /// A page of the names that calls have used (`used_names.rs`).
+    /// A page of the names that calls have used (`plain/used_names.rs`).
     pub(super) fn used_names(&self, page: u64) -> String {
         format!("aft~u~{self}~{page}")
     }
 
-    /// The object that exists if the log may be retired while its owner is only slow (`retire.rs`).
+    /// The object that exists if the log may be retired while its owner is only slow (`log/retire.rs`).
     pub(super) fn may_be_retired(&self) -> String {
         format!("{MAY_BE_RETIRED}{self}")
     }
@@ -264,7 +264,7 @@ impl LogName {
         format!("aft~f~{}~{}", self.node, self.incarnation)
     }
 
-    /// The buckets of the incarnation's tombstones (`tombstones.rs`).
+    /// The buckets of the incarnation's tombstones (`garbage/tombstones.rs`).
     pub(super) fn tombstones(&self) -> ChainName {
         ChainName { kind: 'd', log: self.clone() }
     }

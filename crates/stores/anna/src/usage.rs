@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::chain::Chain;
-use super::held::Source;
 use super::objects::read_max;
-use super::pack::DecodedOutcome;
-use super::read::{Extent, Resolved};
-use super::{AnnaStore, entry, read, together, tombstones};
+use crate::log::buckets::Chain;
+use crate::log::read::{Extent, Resolved};
+use crate::outcomes::held::Source;
+use crate::outcomes::pack::DecodedOutcome;
+use crate::{AnnaStore, garbage::tombstones, log::entry, log::read, together};
 use aft_core::{AttemptId, Commit, Key, TransactionId};
 use aft_storage::{StorageError, Usage};
 use aft_wire::{LogEntry, LogState};

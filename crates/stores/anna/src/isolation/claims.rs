@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use super::registers::Ballot;
 use super::{Isolation, is_always_claimed};
-use crate::ids::KnownOutcome;
-use crate::{AnnaStore, names, salvage};
+use crate::outcomes::ids::KnownOutcome;
+use crate::{AnnaStore, losses::salvage, names};
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};
 use aft_storage::claims::{ClaimStore, Fate, KeyClaims, StoredClaims};
 use aft_storage::{Guards, Storage, StorageError};

@@ -15,9 +15,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::AnnaStore;
 use super::kv::KeyValue;
 use super::names::LogName;
-use super::{AnnaStore, single_use};
+use crate::garbage::single_use;
 use aft_core::reserved::{RESULTS, TOKENS};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp};
 use aft_storage::claims::Claimant;

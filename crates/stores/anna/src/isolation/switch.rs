@@ -10,7 +10,7 @@ use super::{Isolation, is_always_claimed, registers};
 use crate::kv::KeyValue;
 use crate::names::{self, LogName};
 use crate::objects::{read_max, string_set};
-use crate::{AnnaStore, read, together};
+use crate::{AnnaStore, log::read, together};
 use aft_core::{Key, Version};
 use aft_storage::StorageError;
 use aft_storage::claims::KeyClaims;

@@ -37,7 +37,7 @@ async fn a_commit_stays_in_a_log_when_its_writer_adopts_it_back() {
         one.commit(written.clone()).await.unwrap();
         if is_contested {
             let id = written.commit.version.writer.transaction_id();
-            other.proposer.propose(&id, &pack::aborted(&id), || ()).await.unwrap();
+            other.proposer.propose(&id, &outcomes::pack::aborted(&id), || ()).await.unwrap();
         } else {
             publish(&one, &written).await;
         }

@@ -1,7 +1,7 @@
 //! The report of cached keys, for Cloudburst's scheduler.
 
 use super::*;
-use crate::cache_report::{self, FOREIGN_BYTES_MIN, FOREIGN_KEYS_MAX, FOREIGN_LISTED_FOR};
+use crate::plain::cache_report::{self, FOREIGN_BYTES_MIN, FOREIGN_KEYS_MAX, FOREIGN_LISTED_FOR};
 use aft_wire::anna::StringSet;
 
 const SECOND_NS: u64 = 1_000_000_000;

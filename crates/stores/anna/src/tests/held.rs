@@ -74,7 +74,7 @@ async fn a_start_copies_no_tombstones_and_forgets_them_when_they_are_old() {
         assert_eq!(other.outcome(&id_of(&young)).await, Ok(Some(remains::of(&young.commit))));
     }
     assert_eq!(sweep_twice(&last, &sweep(FAR, FAR)).await.outcomes, 1_990);
-    let (_, about) = crate::read::node_logs(&*kv, "127.0.0.1").await.unwrap();
+    let (_, about) = crate::log::read::node_logs(&*kv, "127.0.0.1").await.unwrap();
     assert_eq!(about.with_tombstones, [] as [&str; 0]);
 }
 
@@ -163,7 +163,7 @@ async fn no_scan_ends_without_a_commit_that_cannot_be_decided_now() {
     let confirmed = generated(0);
     assert_eq!(one.commit(confirmed.clone()).await, Ok(committed(&confirmed)));
     // A successor seals the log, in which the entry is still open.
-    crate::held::seal(&*kv, &one.log().name).await.unwrap();
+    crate::outcomes::held::seal(&*kv, &one.log().name).await.unwrap();
 
     *kv.unconfirmed.lock() = Some("");
     let page = other.commits_since(&LogPosition::default(), LogScope::All).await;

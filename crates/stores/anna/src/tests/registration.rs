@@ -1,7 +1,7 @@
 //! A sidecar that starts while Anna does not confirm writes: it reads the existing data, and confirms no commit.
 
 use super::*;
-use crate::registration::REGISTERED_AGAIN_EACH;
+use crate::log::registration::REGISTERED_AGAIN_EACH;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn starts_without_a_confirmed_log_and_commits_when_it_is_confirmed() {

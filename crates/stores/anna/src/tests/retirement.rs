@@ -3,8 +3,8 @@
 use super::garbage::{FAR, assert_readable, garbage, sweep};
 use super::held::generated;
 use super::*;
-use crate::registration::REGISTERED_AGAIN_EACH;
-use crate::retire::{self, Stage};
+use crate::log::registration::REGISTERED_AGAIN_EACH;
+use crate::log::retire::{self, Stage};
 use aft_storage::remains;
 
 type Store = Arc<AnnaStore>;
@@ -149,7 +149,7 @@ async fn the_log_of_a_paused_older_sidecar_stays_in_use() {
     let mut written = commit_all(&older, (0..6).map(generated)).await;
     staying.retire_and_empty("older").await;
     staying.retire_and_empty("newer").await;
-    assert!(!crate::held::is_sealed(&*kv, &older.log().name).await.unwrap());
+    assert!(!crate::outcomes::held::is_sealed(&*kv, &older.log().name).await.unwrap());
     assert_eq!(stage(&kv, "newer").await, Stage::Emptied);
 
     written.extend(commit_all(&older, (6..8).map(generated)).await);
