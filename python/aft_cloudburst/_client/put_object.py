@@ -14,7 +14,7 @@ import warnings
 from typing import Any, Callable
 
 from .._protocol.backoff import poll
-from .._protocol.control import PUT_OBJECT, PUT_SET, STORED_AT
+from .._protocol.control import PUT_DIRECTLY, PUT_OBJECT, PUT_SET, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
 from .._upstream import patches
 from .._upstream.anna_failover import ClientsReplicas, Unanswered, list_for_fill, with_failover
@@ -24,6 +24,11 @@ from .responses import with_own_response
 _MODULE = "cloudburst.client.client"
 #: The sidecars may have the order not to publish the key.
 _PUBLISHED_S = 5.0
+#: Anna's protocol has no field for the cause.
+_REFUSED_BY_FRONT = (
+    "the key is reserved or too long, the value is above the sidecar's --value-bytes-max, or a set "
+    "would replace another kind of value; the scheduler's log has the cause"
+)
 
 
 def install() -> None:
@@ -68,11 +73,18 @@ def _committing(module: Any, original: Callable[..., Any]) -> Callable[..., Any]
             _list_once(connection, key)
         # An empty set has nothing to commit, but the store must learn that the key has a set.
         is_empty_set = isinstance(value, set) and not value
-        if is_empty_set or not _commit(module, connection, key, value):
-            return original(connection, key, value)
-        return {key: True}
+        if not (is_empty_set or _has_front(connection)) and _commit(module, connection, key, value):
+            return {key: True}
+        written = original(connection, key, value)
+        if _has_front(connection) and not written[key]:
+            raise RuntimeError(f"cannot write {key!r}: {_REFUSED_BY_FRONT}")
+        return written
 
     return put_object
+
+
+def _has_front(connection: Any) -> bool:
+    return "_aft_has_front" in vars(connection)
 
 
 def _list_once(connection: Any, key: str) -> None:
@@ -94,13 +106,15 @@ def _members(module: Any, value: Any) -> bytes:
 
 
 def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
-    """Return when ``get_object`` finds the value, or ``False`` if the scheduler lacks the command."""
+    """Return when ``get_object`` finds the value, or ``False`` if the client must write it."""
     is_merge = isinstance(value, set)
     call = module.FunctionCall(name=PUT_SET if is_merge else PUT_OBJECT)
     for body in (key.encode(), _members(module, value) if is_merge else module.serializer.dump(value)):
         call.arguments.values.add(body=body)
     connection.func_call_sock.send(call.SerializeToString())
     response = module.GenericResponse.FromString(connection.func_call_sock.recv())
+    if response.response_id == PUT_DIRECTLY:
+        connection._aft_has_front = True
     if not response.response_id.startswith(STORED_AT):
         return False
     answer = response.response_id[len(STORED_AT) :]

@@ -13,6 +13,7 @@ from .._protocol.errors import Refused
 from . import messages
 from .reads import Reads
 from .receiver import Receiver
+from .restarts import ClientProcess, Restarts
 from .writes import Writes
 
 ROUTING_PORTS, STORAGE_PORT = range(6450, 6454), 6200
@@ -40,6 +41,7 @@ class Server:
         self._to_clients = ClientPushers(_LINGER_S)
         self._waiting: Set["asyncio.Future[None]"] = set()
         self._waiting_bytes = 0
+        self._restarts = Restarts()
         routing = _listen([address_template % port for port in ROUTING_PORTS], _ROUTING_BYTES_MAX)
         self._routing = Receiver(routing, self._route)
         storage = _listen([address_template % STORAGE_PORT], _WAITING_BYTES_MAX)
@@ -66,7 +68,10 @@ class Server:
         request = messages.KeyRequest.FromString(frames[0])
         if request.type not in (messages.GET, messages.PUT):
             raise ValueError(f"the request has the unknown type {request.type}")
-        task = asyncio.ensure_future(self._serve(_reply_address(request), request))
+        client = _reply_address(request)
+        sender = self._restarts.begin(client, request.request_id)
+        task = asyncio.ensure_future(self._serve(client, request, sender))
+        task.add_done_callback(lambda _: self._restarts.end(client, sender))
         self._waiting.add(task)
         self._waiting_bytes += size
         task.add_done_callback(lambda _: self._finish(task, size))
@@ -79,12 +84,13 @@ class Server:
         if task.exception() is not None:
             _log.error("a request of Anna's protocol gets no response", exc_info=task.exception())
 
-    async def _serve(self, client: str, request: Any) -> None:
+    async def _serve(self, client: str, request: Any, sender: ClientProcess) -> None:
         response = messages.KeyResponse(type=request.type, response_id=request.request_id)
         for asked in request.tuples:
             serve = self._get if request.type == messages.GET else self._put
             response.tuples.extend([await serve(client, asked)])
-        self._respond(client, response)
+        if not sender.is_replaced:
+            self._respond(client, response)
 
     async def _get(self, client: str, asked: Any) -> Any:
         try:

@@ -25,6 +25,8 @@ PUT_OBJECT = "_aft.put_object"
 PUT_SET = "_aft.put_set"
 #: The response to a put has this text, and then the timestamp of the commit or an error.
 STORED_AT = "aft:"
+#: Or the response has only this text: the scheduler serves Anna's protocol, where each put is a commit.
+PUT_DIRECTLY = "aft put directly"
 
 #: To a scheduler, with a name and an `Intent`: a caller may get an answer soon, from the sender.
 COMMITTING = b"committing"

@@ -7,7 +7,7 @@ from typing import Any, Callable, Dict, Optional
 
 from .._protocol import future_keys, output_keys
 from .._protocol.call_context import CallContext, CallId, transaction_id
-from .._protocol.control import MERGE, PUT, PUT_OBJECT, PUT_SET, RETRY_FUNCTION, STORED_AT
+from .._protocol.control import MERGE, PUT, PUT_DIRECTLY, PUT_OBJECT, PUT_SET, RETRY_FUNCTION, STORED_AT
 from .._protocol.errors import Refused
 from .._protocol.releases import RELEASE
 from .._protocol.retry_policy import label_of
@@ -185,6 +185,9 @@ class Intake:
         return dag
 
     def _put_object(self, call: Any) -> Any:
+        # The front needs no executor, and outlasts an outage of the store without blocking this loop.
+        if self._options.serve_anna:
+            return self._messages.GenericResponse(success=False, response_id=PUT_DIRECTLY)
         # A client can fill a set before any executor runs. It then writes to Anna itself.
         if call.name == PUT_SET and not self._dispatcher.can_put():
             return self._messages.GenericResponse(success=False)

@@ -5,6 +5,7 @@ Anna's own client asks one replica, and has no time-out. A scheduler uses that c
 
 import itertools
 import logging
+import os
 import random
 import time
 import types
@@ -57,6 +58,8 @@ class Replicas:
         self._choose = client._get_worker_address
         # If the client is freed as part of a cycle, pyzmq 17 waits for ever for its sockets to close.
         client._get_worker_address = types.MethodType(Replicas._address, weakref.proxy(self))
+        # Its own ids begin at 0, so a restarted client could take a response to its predecessor.
+        client._get_request_id = lambda: os.urandom(8).hex()
         #: When each storage thread last left a request unanswered.
         self._silent_at: Dict[str, float] = {}
         #: For each key of the running request: the replicas to ask, the current one first.

@@ -397,6 +397,9 @@ class Cloudburst:
 
     def put_object(self, key: str, value: object) -> None:
         """Write a key as a client with the adapter does."""
+        if self.other_store:
+            self.store.put_object(key, dump(value).SerializeToString())
+            return
         bodies = [{"body": key.encode()}, {"body": dump(value).SerializeToString()}]
         self.submit(messages().FunctionCall(name="_aft.put_object", arguments={"values": bodies}))
 
