@@ -114,6 +114,15 @@ groups:
         annotations:
           summary: "The topic {{ $labels.topic }} has messages and no group."
           runbook: Look for a typing error in the topic's name, or start its consumer. The store keeps the messages until a group handles them.
+      - alert: AftCallsStuck
+        expr: >-
+          aft_cloudburst_oldest_call_seconds > 300 and on (instance, dag, kind)
+          sum by (instance, dag, kind) (increase(aft_cloudburst_calls_total[5m])) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has unfinished calls of {{ $labels.dag }}, and none has ended for ten minutes."
+          runbook: Run python -m aft_cloudburst calls SCHEDULER. It shows what the oldest calls wait for, and the state of each executor.
       - alert: AftFilesExhausted
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) aft_build_info
         for: 5m

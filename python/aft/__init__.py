@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from aft._transport.targets import Credentials
     from aft._worker.worker import Worker
     from aft.client import Client
-    from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
+    from aft.codecs import BYTES, CLOUDBURST, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
     from aft.decorator import Transactional, default_client
     from aft.errors import (
         AccessDenied,
@@ -66,6 +66,7 @@ __version__ = _VERSION
 
 __all__ = [
     "BYTES",
+    "CLOUDBURST",
     "JSON",
     "MSGPACK",
     "NUMPY",
@@ -136,7 +137,7 @@ _HOMES = {
     "_transport.targets": ("Credentials",),
     "_worker.worker": ("Worker",),
     "client": ("Client",),
-    "codecs": ("BYTES", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"),
+    "codecs": ("BYTES", "CLOUDBURST", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"),
     "decorator": ("Transactional", "default_client"),
     "ids": ("base_of", "new_id"),
     "policy": ("Isolation", "Nested", "Retry", "RetryPolicy"),

@@ -8,6 +8,7 @@ import json
 import math
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from aft import _cloudburst_values
 from aft.errors import InvalidRequest, Unsupported, WrongType, about_key, quoted, shortened
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ else:
 
     V = TypeVar("V")
 
-__all__ = ["BYTES", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"]
+__all__ = ["BYTES", "CLOUDBURST", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"]
 
 Value: TypeAlias = bytes | bytearray | memoryview
 
@@ -120,6 +121,14 @@ class _Numpy(_Named):
         return elements.reshape(shape, order="F" if is_fortran else "C")
 
 
+class _Cloudburst(_Named):
+    def encode(self, value: Any, /) -> Value:
+        return _cloudburst_values.encode(value)
+
+    def decode(self, data: bytes, /) -> Any:
+        return _cloudburst_values.decode(data)
+
+
 def _optional(package: str) -> Any:
     try:
         return importlib.import_module(package)
@@ -146,6 +155,10 @@ MSGPACK: Codec[Any] = _Msgpack("MSGPACK")
 NUMPY: Codec[Any] = _Numpy("NUMPY")
 """Values are arrays of the package ``numpy``, stored in the format ``.npy``. An array that was read is a
 read-only view of the received bytes, and no copy."""
+
+CLOUDBURST: Codec[Any] = _Cloudburst("CLOUDBURST")
+"""Values are stored as Cloudburst's functions and clients store them, so each side can read and update
+those of the other. Needs no Cloudburst. Most values are pickled, so the warning at ``PICKLE`` applies."""
 
 
 def checked_codec(codec: Codec[Any] | None) -> Codec[Any]:

@@ -6,8 +6,9 @@ import os
 import runpy
 import sys
 from importlib import import_module
+from typing import Callable, Tuple
 
-from ._client import commands
+from ._client import call_commands, commands
 from ._client.responses import set_default_timeout
 from ._executor.kvs_client import Outside, Store
 from ._executor.serve import serve as serve_executor
@@ -22,6 +23,7 @@ from ._upstream.variants import load
 
 _ROLES = {"executor": serve_executor, "scheduler": serve_scheduler}
 _OF_SCHEDULER = (
+    "admin",
     "client_id",
     "future_lifetime",
     "backlog_calls",
@@ -41,6 +43,9 @@ def main(program: str = "python -m aft_cloudburst") -> None:
         return
     if sys.argv[1:2] in (["wait"], ["drain"], ["finish"]):
         _ask_scheduler(program, sys.argv[1])
+        return
+    if sys.argv[1:2] in (["calls"], ["cancel"]):
+        _ask_about_calls(program, sys.argv[1])
         return
     options = _options(program)
     outside = Outside(options.outside_function, tuple(options.outside_prefix))
@@ -132,6 +137,40 @@ def _ask_scheduler(program: str, command: str) -> None:
         sys.exit(str(error))
 
 
+def _ask_about_calls(program: str, command: str) -> None:
+    """Run the command ``calls`` or ``cancel``."""
+    parser = argparse.ArgumentParser(prog=f"{program} {command}")
+    parser.description = (
+        "Show a scheduler's DAGs, executors, oldest calls and latest errors, or the story of one call."
+        if command == "calls"
+        else "End a call that has not committed. A function that is running is not interrupted."
+    )
+    parser.add_argument("scheduler", metavar="SCHEDULER", type=_ip, help="the scheduler's address")
+    parser.add_argument("name", metavar="CALL", nargs="?", help="a call's id, client_id or output_key")
+    parser.add_argument("--call", metavar="CALL", help="the same, for one that begins with a hyphen")
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=_seconds,
+        default=10.0,
+        help="how long to wait before exiting with status 1 (default: 10)",
+    )
+    # Before Python 3.12, an option between the two words would leave the second one over.
+    options, rest = parser.parse_known_args(sys.argv[2:])
+    names = [name for name in (options.name, options.call, *rest) if name is not None]
+    if len(names) > 1 or any(word.startswith("-") for word in rest):
+        parser.error(f"unrecognized arguments: {' '.join(rest or names[1:])}")
+    if command == "cancel" and not names:
+        parser.error("name the call to cancel")
+    ask: Callable[..., bool] = call_commands.show if command == "calls" else call_commands.cancel
+    try:
+        is_done = ask(options.scheduler, next(iter(names), None), options.json, options.timeout)
+    except commands.Unfinished as error:
+        sys.exit(str(error))
+    sys.exit(0 if is_done else 1)
+
+
 def _options(program: str) -> argparse.Namespace:
     parser = _parser(program)
     options = parser.parse_args()
@@ -154,7 +193,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
         description="Run Cloudburst so that each call is one transaction of aft.",
         epilog=f"`{program} client PROGRAM.py [ARGUMENT...]` runs a client whose put_object commits. "
         "The commands `wait` and `drain` wait for executors, and take those of a node out of service. "
-        "`finish` waits for all calls of a scheduler.",
+        "`finish` waits for all calls of a scheduler, `calls` shows them, and `cancel` ends one.",
     )
     parser.add_argument("role", choices=sorted(_ROLES), help="the process of Cloudburst to run")
     parser.add_argument(
@@ -212,6 +251,13 @@ def _parser(program: str) -> argparse.ArgumentParser:
         default=None,
         help="scheduler: serve Anna's protocol from the sidecar in --ipc-dir, so that Cloudburst runs "
         "on Redis or PostgreSQL; routing_address must name the schedulers",
+    )
+    parser.add_argument(
+        "--admin",
+        metavar="IP:PORT",
+        type=_address,
+        help="scheduler: serve a page of the calls and metrics for Prometheus over HTTP; other machines "
+        "get only the metrics (default: off)",
     )
     parser.add_argument(
         "--outside-function",
@@ -282,6 +328,16 @@ def _ip(text: str) -> str:
         return str(ipaddress.IPv4Address(text))
     except ValueError:
         raise argparse.ArgumentTypeError("expected an IPv4 address, such as 127.0.0.1") from None
+
+
+def _address(text: str) -> Tuple[str, int]:
+    ip, _, port = text.rpartition(":")
+    try:
+        if 0 < int(port) < 1 << 16:
+            return str(ipaddress.ip_address(ip.strip("[]"))), int(port)
+    except ValueError:
+        pass
+    raise argparse.ArgumentTypeError("expected an IP address and a port, such as 127.0.0.1:5013")
 
 
 def _count(text: str) -> int:

@@ -44,5 +44,8 @@ def check_states(rules, calls):
     for name, contents in contents_of(rules).items():
         for call in contents:
             found[call].append(name)
+    unfinished = {call for call in calls if call.state not in (CallState.NEW, CallState.ENDED)}
+    assert set(rules.admission.calls.values()) >= unfinished
+    assert all(call.state is not CallState.ENDED for call in rules.admission.calls.values())
     for call in calls:
         assert sorted(found[call]) == sorted(CONTAINERS[call.state]), (call.call_id, call.state)

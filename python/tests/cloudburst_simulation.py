@@ -103,7 +103,7 @@ class Scheduler:
         while rules.failures:
             call, context, why = rules.failures.popleft()
             self.world.answer(call, why, context)
-            rules.admission.end(call)
+            rules.end_call(call)
         while call := rules.admission.take_next():
             self._place(call)
         rules.start_due()

@@ -25,6 +25,9 @@ from tests.world import World
         (aft.JSON, {"a": [1, None]}, b'{"a":[1,null]}'),
         (aft.MSGPACK, {1: b"x"}, b"\x81\x01\xc4\x01x"),
         (aft.PICKLE, (), b"\x80\x05)."),
+        (aft.CLOUDBURST, (), b"\x0a\x04\x80\x04)."),
+        (aft.CLOUDBURST, "text", b"\x0a\x04text\x10\x02"),
+        (aft.CLOUDBURST, b"\x80 bytes.", b"\x0a\x08\x80 bytes."),
     ],
 )
 def test_all_reads_and_writes_use_the_codec(world: World, codec: Any, value: Any, stored: bytes) -> None:

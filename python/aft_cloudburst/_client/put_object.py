@@ -13,17 +13,21 @@ import sys
 import warnings
 from typing import Any, Callable
 
+import zmq
+
 from .._protocol.backoff import poll
 from .._protocol.control import PUT_DIRECTLY, PUT_OBJECT, PUT_SET, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
 from .._upstream import patches
 from .._upstream.anna_failover import ClientsReplicas, Unanswered, list_for_fill, with_failover
 from .._upstream.compat import repair_serializer
+from .futures import with_timeout
 from .responses import with_own_response
 
 _MODULE = "cloudburst.client.client"
 #: The sidecars may have the order not to publish the key.
 _PUBLISHED_S = 5.0
+_CONNECTED_MS = 2000
 #: Anna's protocol has no field for the cause.
 _REFUSED_BY_FRONT = (
     "the key is reserved or too long, the value is above the sidecar's --value-bytes-max, or a set "
@@ -62,6 +66,7 @@ def _change(module: Any) -> None:
             "AnnaTcpClient": with_failover,
             "CloudburstConnection.call_dag": functools.partial(with_own_response, module),
             "CloudburstConnection.put_object": functools.partial(_committing, module),
+            "CloudburstFuture.get": with_timeout,
         },
     )
 
@@ -71,9 +76,7 @@ def _committing(module: Any, original: Callable[..., Any]) -> Callable[..., Any]
     def put_object(connection: Any, key: str, value: Any) -> Any:
         if isinstance(value, set):
             _list_once(connection, key)
-        # An empty set has nothing to commit, but the store must learn that the key has a set.
-        is_empty_set = isinstance(value, set) and not value
-        if not (is_empty_set or _has_front(connection)) and _commit(module, connection, key, value):
+        if _needs_scheduler(connection, value) and _commit(module, connection, key, value):
             return {key: True}
         written = original(connection, key, value)
         if _has_front(connection) and not written[key]:
@@ -81,6 +84,25 @@ def _committing(module: Any, original: Callable[..., Any]) -> Callable[..., Any]
         return written
 
     return put_object
+
+
+def _needs_scheduler(connection: Any, value: Any) -> bool:
+    if _has_front(connection):
+        return False
+    # An empty set has nothing to commit. And Anna merges a set by itself, so it needs no scheduler
+    # that is down: only after the deletion of its key would functions miss the members.
+    return not isinstance(value, set) or (bool(value) and _is_scheduler_up(connection))
+
+
+def _is_scheduler_up(connection: Any) -> bool:
+    probe = vars(connection).get("_aft_probe")
+    if probe is None:
+        probe = connection._aft_probe = zmq.Context.instance().socket(zmq.REQ)
+        probe.linger = 0
+        # With this option, the socket is writable only while it has a connection.
+        probe.immediate = 1
+        probe.connect(connection.func_call_sock.getsockopt_string(zmq.LAST_ENDPOINT))
+    return bool(probe.poll(_CONNECTED_MS, zmq.POLLOUT))
 
 
 def _has_front(connection: Any) -> bool:

@@ -4,6 +4,7 @@ Cloudburst's client waits one second, and then takes the next message on its por
 """
 
 import functools
+import logging
 import time
 from typing import Any, Callable, Optional
 
@@ -13,6 +14,12 @@ from .._protocol import wire
 from .._protocol.output_keys import REFUSAL
 
 _TIMEOUT_MAX_S = 3600
+#: Cloudburst's numbers for the refusals of a call.
+_REASONS = {
+    4: "it knows no DAG of this name; deploy or register the DAG, and after a restart register it again",
+    5: "no executor has one of the DAG's functions; the call has not started, so you can repeat it",
+}
+_log = logging.getLogger("aft_cloudburst")
 #: How long ``call_dag`` waits for a direct response by default. ``None``: as long as Cloudburst does.
 _default_timeout_s: Optional[float] = None
 
@@ -34,7 +41,8 @@ def with_own_response(module: Any, original: Callable[..., Any]) -> Callable[...
         timeout_s = named.pop("response_timeout", None)
         if timeout_s is not None and not 0 < timeout_s <= _TIMEOUT_MAX_S:
             raise ValueError(f"response_timeout must be above 0 s, and at most {_TIMEOUT_MAX_S} s")
-        scheduler = _Scheduler(connection.dag_call_sock, module.GenericResponse)
+        dag_name = arguments[0] if arguments else named.get("dname")
+        scheduler = _Scheduler(connection.dag_call_sock, module.GenericResponse, dag_name)
         responses = _Responses(connection.response_sock, scheduler, timeout_s or _default_timeout_s)
         connection.dag_call_sock, connection.response_sock = scheduler, responses
         try:
@@ -48,8 +56,9 @@ def with_own_response(module: Any, original: Callable[..., Any]) -> Callable[...
 class _Scheduler:
     """Stands in for the socket to the scheduler, and notes the id that the call gets."""
 
-    def __init__(self, socket: Any, response_class: Any) -> None:
+    def __init__(self, socket: Any, response_class: Any, dag_name: Any) -> None:
         self.socket = socket
+        self._dag_name = dag_name
         self._response_class = response_class
         self.call_id = ""
 
@@ -60,8 +69,12 @@ class _Scheduler:
         response: bytes = self.socket.recv()
         parsed = self._response_class.FromString(response)
         self.call_id = parsed.response_id
-        # Cloudburst's own error would have only a number.
-        if not parsed.success and parsed.response_id.startswith(REFUSAL):
+        if parsed.success:
+            return response
+        # Cloudburst's own error has only a number.
+        why = parsed.response_id or _REASONS.get(parsed.error, f"Cloudburst's error {parsed.error}")
+        _log.error("the scheduler has refused the call of the DAG %r: %s", self._dag_name, why)
+        if parsed.response_id.startswith(REFUSAL):
             raise RuntimeError(parsed.response_id)
         return response
 

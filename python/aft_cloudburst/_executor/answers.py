@@ -6,6 +6,7 @@ from typing import Callable, NamedTuple, Sequence
 
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
+from .._protocol.call_errors import CallError, Raised
 from .._protocol.control import ABANDONED, PUT, PUT_IF_MISSING, Intent, pack
 from .._protocol.errors import Abandoned, Refused, TemporaryError, as_plain_errors
 from .._protocol.retry_policy import RetryPolicy
@@ -71,10 +72,11 @@ class Answers:
             _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
             self.tell_end(context)
 
-    def before_error(self, context: CallContext) -> CallContext:
+    def before_error(self, context: CallContext, why: str, raised: Raised) -> CallContext:
         """Keep the call from running again. Raises ``Abandoned`` if it is too late for that."""
         self.pass_gate(context)
-        name = self.link.announce(pack(Intent(context.ids.try_name)))
+        error = CallError.of(why, context.retry.is_in_doubt, raised)
+        name = self.link.announce(pack(Intent(context.ids.try_name, error=error)))
         decisions = self.link.wait_until_noted(name)
         self.link.tell_outcome(name, b"")
         if ABANDONED in decisions:

@@ -104,6 +104,9 @@ def handle_class(library_class: Any) -> Any:
         def put(self, *given: Any, **named: Any) -> Any:
             return self._aft_gate.admit(library_class.put, self._aft_library, *given, **named)
 
+        def delete(self, keys: Any) -> None:
+            self._aft_gate.admit(library_class.delete, self._aft_library, keys)
+
         @property
         def anna_client(self) -> Any:
             return _GatedClient(self._aft_library.anna_client, self._aft_gate)

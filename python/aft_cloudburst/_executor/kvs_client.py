@@ -30,6 +30,7 @@ from .._sidecar.requests import Sidecar, has_value
 from .._transaction.sets.members import merge_lattice
 from .._transaction.transaction import Transaction
 from .._upstream.anna_failover import list_for_fill
+from .._upstream.foreign_values import noting_key
 from .handles import Gate
 from .polling import Polling, Repeats
 
@@ -180,6 +181,15 @@ class Store:
             _log.error("cannot write %s: %s", names, error)
             return dict.fromkeys(names, False)
         return dict.fromkeys(names, True)
+
+    def delete(self, keys: Any) -> None:
+        """Remove the value or the set of one key, or of each key in a list."""
+        names = _as_list(keys)
+        if self._run is not None:
+            self._in_run(Exception, lambda run: self._delete_inside(run, names))
+            return
+        for key in names:
+            self._delete_alone(key)
 
     def start(self) -> Any:
         """Give a tag to the branch aft-support. Its own transactions do not reach the sidecar."""
@@ -347,10 +357,31 @@ class Store:
         # A function that reads its own put has not waited for the key.
         run.polling.note((), keys)
 
+    def _delete_inside(self, run: _Run, keys: List[str]) -> None:
+        transaction = _only(run)
+        for key in keys:
+            if self._is_outside(run, key):
+                transaction.merge_members()
+                transaction.note_side_effect()
+                transaction.must_read(self._delete_alone(key))
+            else:
+                transaction.delete(key)
+
+    def _delete_alone(self, key: str) -> bytes:
+        token = retry(lambda: self.sidecar.delete(key, self.session([digest_of(key)])), self.deadline_s)
+        self.on_commit(token)
+        return token
+
     def _prepare_set(self, transaction: Transaction, key: str, lattice: Any) -> None:
         # The commit would hide the set from functions, and Anna would hide the commit from clients.
         if transaction.has_just_put(key):
             raise Refused(f"cannot write a set to {key!r}, which has another kind of value")
+        # One commit cannot both end a set and begin the next one.
+        if transaction.has_deleted(key):
+            raise Refused(
+                f"cannot write a set to {key!r}, because this call has deleted that key; "
+                "add the members in a later call, or keep them in a list or a frozenset"
+            )
         # A commit that is still in progress may have put such a value, too.
         transaction.follow_commits([key])
         # Only the list tells an empty set from a missing key.
@@ -379,7 +410,8 @@ def lattice_of(entry: Any) -> Any:
     if not entry.HasField("value"):
         return None
     if not entry.lattice:
-        return sys.modules["anna.lattices"].LWWPairLattice(entry.timestamp_ns, entry.value)
+        lattice = sys.modules["anna.lattices"].LWWPairLattice(entry.timestamp_ns, entry.value)
+        return noting_key(lattice, entry.key)
     stored = wire.KeyTuple(lattice_type=entry.lattice, payload=entry.value)
     return import_module("anna.base_client").BaseAnnaClient._deserialize(None, stored)
 

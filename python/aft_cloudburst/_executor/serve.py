@@ -94,6 +94,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
 
         return watcher.starting_after(inherited.noting_ports(bind_and_note), witness)
 
+    cloudburst.server.CloudburstUserLibrary.delete = lambda _library, keys: store.delete(keys)
     patches.apply(
         patches.EXECUTOR,
         {

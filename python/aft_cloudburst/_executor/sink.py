@@ -9,6 +9,7 @@ import time
 from typing import Any, Callable, FrozenSet, Optional, Sequence, Set
 
 from .._protocol.call_context import COMMITTED, FAILED, RETRY, SKIPPED, CallContext, Handover, Note
+from .._protocol.call_errors import Raised
 from .._protocol.control import RETRY_DAG, RETRY_FUNCTION
 from .._protocol.errors import (
     Abandoned,
@@ -65,7 +66,7 @@ def failure_of(invocation: Invocation, summary: TrySummary, error: BaseException
     if isinstance(error, TemporaryError):
         return Handover(RETRY, text=text, summary=summary._replace(causes=error.causes))
     log_failure(invocation.label, name, error)
-    return Handover(FAILED, text=text, summary=summary)
+    return Handover(FAILED, text=text, summary=summary, raised=tuple(Raised.of(name, error)))
 
 
 class Sink:
@@ -169,10 +170,11 @@ class Sink:
             elif NOT_FOUND in handover.summary.causes:
                 self._fail(invocation, str(handover.text), self._cloudburst.messages.FUNC_NOT_FOUND)
             else:
-                self._fail(invocation, str(handover.text))
+                self._fail(invocation, str(handover.text), raised=handover.raised)
         except TemporaryError as error:
             self._retry(
-                invocation,
+                # Neither a later error nor a cancellation may say that the call has no effect.
+                invocation._replace(context=invocation.context.with_retry(is_in_doubt=True)),
                 f"the call has taken effect, but its result cannot be read: {error}",
                 TrySummary(),
             )
@@ -267,10 +269,12 @@ class Sink:
         request: bytes = call.SerializeToString()
         return request
 
-    def _fail(self, invocation: Invocation, why: str, code: Optional[int] = None) -> None:
-        invocation = invocation._replace(context=self._answers.before_error(invocation.context))
+    def _fail(
+        self, invocation: Invocation, why: str, code: Optional[int] = None, raised: Sequence[str] = ()
+    ) -> None:
+        context = self._answers.before_error(invocation.context, why, Raised(*raised))
+        invocation = invocation._replace(context=context)
         _log.error("%s has failed, and the caller gets an error: %s", invocation.label, why)
-        context = invocation.context
         result = error_tuple(self._cloudburst, context, why, code)
         if invocation.schedule.response_address:
             self._answers.send(invocation.response(result))

@@ -140,6 +140,8 @@ class RetryState(NamedTuple):
     unstable_keys: Sequence[str] = ()
     #: The members that failed tries have merged into sets.
     orphaned_members: Sequence[MemberDigest] = ()
+    #: Until the scheduler has noted it for the command ``calls``: why the last try has ended.
+    last_failure: str = ""
 
 
 class CallContext(NamedTuple):
@@ -248,10 +250,12 @@ class Handover(NamedTuple):
     summary: TrySummary = TrySummary()
     #: In a serial run: the results that later functions take, each as a serialized trigger.
     results: Mapping[str, bytes] = {}
+    #: In the state FAILED: the fields of a `Raised`.
+    raised: Sequence[str] = ()
 
     def append_to(self, trigger: Any) -> None:
-        *others, summary, results = self
-        fields = others, tuple(summary), results
+        *others, summary, results, raised = self
+        fields = others, tuple(summary), results, raised
         trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(fields, _PICKLE))
 
     @staticmethod
@@ -268,8 +272,8 @@ class Handover(NamedTuple):
             return Handover(RUNNING, body[len(_START_PREFIX) :].decode().split())
         if body.startswith(_HANDOVER_PREFIX):
             # Cloudburst unpickles each other argument of the trigger, too.
-            others, summary, results = pickle.loads(body[len(_HANDOVER_PREFIX) :])
-            return Handover._make((*others, TrySummary._make(summary), results))
+            others, summary, results, raised = pickle.loads(body[len(_HANDOVER_PREFIX) :])
+            return Handover._make((*others, TrySummary._make(summary), results, raised))
         if _EARLIER_HANDOVER.match(body):
             return Handover(FAILED, text=mismatch(f"the executor of {trigger.source}", "", "next one"))
         why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"

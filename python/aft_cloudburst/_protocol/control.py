@@ -101,6 +101,10 @@ WANTS_EXECUTORS = b"wants executors"
 DRAIN = b"drain"
 #: The same, with a name: take no new calls for this long. The decision counts the unfinished ones.
 FINISH, CLOSED_S = b"finish", 5.0
+#: The same, with a name and a packed text. The decision sums up all calls, or has those with this id.
+WANTS_CALLS = b"wants calls"
+#: The same, but the scheduler first begins to cancel the unfinished call with this id.
+CANCEL = b"cancel"
 #: The states. An executor that has none is dead, has no sidecar, or has not reported yet.
 READY, DRAINING, DRAINED = "ready", "draining", "drained"
 
@@ -118,6 +122,8 @@ class Intent(NamedTuple):
     response: Optional[str] = None
     #: Whether the scheduler refuses the commit if another call must go first, as at update-atomic.
     takes_turns: bool = True
+    #: If the caller gets an error: the fields of its `CallError`.
+    error: Sequence[Any] = ()
 
 
 class Conflict(NamedTuple):

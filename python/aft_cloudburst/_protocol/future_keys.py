@@ -30,8 +30,11 @@ def is_generated(key: str) -> bool:
     return may_be_plain(key) or key.startswith(_PREFIX)
 
 
-def add_change(changes: Any, key: str, value: bytes) -> None:
-    """Add a write to a step. A future gets the lifetime that its key names."""
+def add_change(changes: Any, key: str, value: Optional[bytes]) -> None:
+    """Add a write to a step. ``None`` deletes. A future gets the lifetime that its key names."""
+    if value is None:
+        changes.add(key=key, deletes=True)
+        return
     change = changes.add(key=key, value=value)
     future = _KEY.match(key)
     if future:

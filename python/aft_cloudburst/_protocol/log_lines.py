@@ -24,14 +24,14 @@ class _Escaping(logging.Filter):
         except Exception:
             # The ``repr`` of an error may be a user's code.
             message = str(record.msg)
-        record.msg = _encodable(_printable(message))
+        record.msg = _encodable(printable(message))
         record.args = ()
         if record.exc_info:
-            record.exc_text = _encodable(_traceback_of(*record.exc_info))
+            record.exc_text = _encodable(traceback_of(*record.exc_info))
         return True
 
 
-def _traceback_of(kind: Any, error: Any, frames: Any) -> str:
+def traceback_of(kind: Any, error: Any, frames: Any) -> str:
     """Format a traceback in which the text of each error takes one line."""
     try:
         parts = traceback.format_exception(kind, error, frames)
@@ -50,10 +50,11 @@ def _traceback_of(kind: Any, error: Any, frames: Any) -> str:
         else:
             lines.append(part)
         follows_text = is_text
-    return "\n".join(map(_printable, lines))
+    return "\n".join(map(printable, lines))
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
+    """Escape the characters that would break a line, or control a terminal."""
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)

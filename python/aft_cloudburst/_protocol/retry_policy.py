@@ -24,6 +24,7 @@ _CONFLICTS_WITHOUT_PAUSE = 3
 _CONFLICTS_MIN = 10
 #: The call itself may end its executors, for example by its use of memory. It must not end them all.
 _DEATHS_MAX = 3
+_FAILURE_CHARACTERS_MAX = 300
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -77,7 +78,9 @@ class RetryPolicy:
         else:
             context = self._after_fault(context, now)
         _log.warning("%s has failed, and is retried: %s", label, why)
-        return context.with_retry(failures=failed.retry.failures + 1)
+        return context.with_retry(
+            failures=failed.retry.failures + 1, last_failure=why[:_FAILURE_CHARACTERS_MAX]
+        )
 
     def _must_give_up(self, context: CallContext, summary: TrySummary, now: float) -> bool:
         retry = context.retry

@@ -1,5 +1,6 @@
 """What the functions of one try have done. It reaches the last sink also after a failure."""
 
+import hashlib
 import zlib
 from typing import Dict, FrozenSet, Mapping, NamedTuple, Optional, Sequence, Set, Tuple
 
@@ -60,6 +61,8 @@ class TrySummary(NamedTuple):
     has_queued_long: bool = False
     #: For how long the functions have waited behind other calls.
     queued_s: float = 0.0
+    #: The `long_digest_of` each key that the try has deleted.
+    deleted: FrozenSet[int] = frozenset()
 
     @property
     def has_sets(self) -> bool:
@@ -92,6 +95,7 @@ def merged(branches: Sequence[TrySummary]) -> TrySummary:
         handed_over_at=max(branch.handed_over_at for branch in branches),
         has_queued_long=any(branch.has_queued_long for branch in branches),
         queued_s=max(branch.queued_s for branch in branches),
+        deleted=frozenset(digest for branch in branches for digest in branch.deleted),
     )
 
 
@@ -117,3 +121,8 @@ def may_overlap(one: FrozenSet[int], other: FrozenSet[int]) -> bool:
 def digest_of(key: str) -> int:
     """Shorten a key. If two keys have one digest, their calls only take turns without need."""
     return zlib.crc32(key.encode())
+
+
+def long_digest_of(key: str) -> int:
+    """Shorten a key so that no other one has the same digest."""
+    return int.from_bytes(hashlib.blake2b(key.encode(), digest_size=8).digest(), "big")

@@ -53,7 +53,12 @@ SCHEMA: Schema = {
     ],
     "SetValue": [("values", 1, "*bytes")],
     "Put": [("changes", 1, "*Change")],
-    "Change": [("key", 1, "string"), ("value", 2, "bytes"), ("ttl_ms", 3, "uint64")],
+    "Change": [
+        ("key", 1, "string"),
+        ("value", 2, "bytes"),
+        ("ttl_ms", 3, "uint64"),
+        ("deletes", 4, "bool"),
+    ],
     "Commit": [("result", 1, "StoredResult")],
     "StoredResult": [("format", 1, "int32"), ("value", 2, "bytes")],
     "TransactResponse": [

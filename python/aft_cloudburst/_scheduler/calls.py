@@ -159,6 +159,8 @@ class DagCall(Call):
         self._dag = dag
         self.response_address = request.response_address
         self.has_continuation = bool(request.continuation.name)
+        if request.client_id:
+            self.client_id = request.client_id
 
     @property
     def has_future(self) -> bool:

@@ -3,11 +3,10 @@
 import contextlib
 import itertools
 import logging
-import os
 import select
 import threading
 import time
-from typing import Callable, Collection, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set
+from typing import Callable, Collection, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple
 
 import zmq
 
@@ -19,6 +18,7 @@ from .._protocol.pushers import Pushers
 from .._protocol.roll_call import Sighting
 from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import digest_of
+from .._protocol.wakeup import Wakeup
 from .._upstream.ports import endpoints_of
 from .claims import ClaimSender
 from .probes import Probes
@@ -39,23 +39,6 @@ _log = logging.getLogger("aft_cloudburst")
 _Handler = Callable[..., Optional[bytes]]
 
 
-class Wakeup:
-    """A pipe by which any thread ends the wait of another one."""
-
-    def __init__(self) -> None:
-        self.fd, self._end = os.pipe()
-        os.set_blocking(self._end, False)
-
-    def set(self) -> None:
-        # A full pipe wakes the thread, too.
-        with contextlib.suppress(BlockingIOError):
-            os.write(self._end, b".")
-
-    def clear(self) -> None:
-        """Empty the pipe, after a poll has found it readable."""
-        os.read(self.fd, 4096)
-
-
 class MainLoopHooks(NamedTuple):
     """What the dispatcher's thread leaves to Cloudburst's main loop."""
 
@@ -68,6 +51,8 @@ class MainLoopHooks(NamedTuple):
     disconnect: Callable[[Collection[str]], None]
     #: Names the executors that Cloudburst's policy can choose.
     known_executors: Callable[[], Collection[str]]
+    #: Gets the kind of an operator's question about calls, and its subject. `Dispatcher.answer` follows.
+    ask: Callable[[bytes, Question, bytes], None]
 
 
 class Dispatcher:
@@ -101,6 +86,7 @@ class Dispatcher:
         self._relay = Relay(self._socket, rules.membership)
         self._roster = Roster(rules)
         self._referenced = ReferencedKeys()
+        self._answers: List[Tuple[Question, bytes]] = []
         self._handlers = self._make_handlers()
 
     def start(self) -> None:
@@ -121,6 +107,12 @@ class Dispatcher:
         """Send a direct response."""
         with self._lock:
             _push(self._to_clients, address, response)
+
+    def answer(self, question: Question, decision: bytes) -> None:
+        """Answer a question on the scheduler's port."""
+        with self._lock:
+            self._answers.append((question, decision))
+        self._wakeup.set()
 
     def put_eventually(self, key: str, value: bytes) -> None:
         """Give a future its value through the sidecar of any executor, unless it has one."""
@@ -202,6 +194,9 @@ class Dispatcher:
                 question, tokens = rules.sessions.pop()
                 control.send(self._socket, question.socket, control.NOTED, question.name, _frame(tokens))
             self._send_future_states()
+            while self._answers:
+                question, decision = self._answers.pop()
+                control.send(self._socket, question.socket, control.NOTED, question.name, decision)
             while rules.recalls:
                 location, recall = rules.recalls.pop()
                 socket = rules.membership.socket_of(location)
@@ -240,6 +235,9 @@ class Dispatcher:
             control.BRANCH_STATUS: lambda _, name, status: rules.tries.note_branch_status(
                 name.decode(), status
             ),
+            control.CANCEL: lambda sender, name, subject: self._hooks.ask(
+                control.CANCEL, Question(sender, name), subject
+            ),
             control.CLAIMS: self._on_claims,
             control.COMMITTED: self._on_outcome,
             control.COMMITTING: lambda _, name, intent: rules.decide(
@@ -273,6 +271,9 @@ class Dispatcher:
             control.WANTS_BRANCH_STATUS: lambda _, __, name: rules.tries.branch_status(
                 name.decode()
             ).encode(),
+            control.WANTS_CALLS: lambda sender, name, subject: self._hooks.ask(
+                control.WANTS_CALLS, Question(sender, name), subject
+            ),
             control.WANTS_EXECUTORS: lambda *_: self._executors_frame(),
             control.WANTS_FUTURE: lambda sender, name, key, waits: rules.admission.future_waits.ask(
                 Question(sender, name), key.decode(), bool(waits)

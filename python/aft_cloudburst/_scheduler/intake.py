@@ -13,6 +13,7 @@ from .._protocol.releases import RELEASE
 from .._protocol.retry_policy import label_of
 from .._upstream.continuations import Unregistered
 from . import fingerprints
+from .admission.call import Call
 from .calls import DagCall, PlacementContext, SingleCall
 from .dag_rewrite import RewrittenDag, with_branches
 from .dispatcher import Dispatcher
@@ -90,7 +91,7 @@ class Intake:
         request.consistency = self._messages.NORMAL
         call = DagCall(self._shared, request, dag, call_id, context)
         if continued_id:
-            call.is_id_used = True
+            call.is_id_used = call.is_continuation = True
             self._placer.accept(call)
             return None
         # A direct response names its call by the id. An output key may serve many calls.
@@ -102,7 +103,7 @@ class Intake:
         """Take the retry of a call from before this scheduler's start."""
         if kind == RETRY_FUNCTION:
             single = self._messages.FunctionCall.FromString(encoded)
-            self._placer.accept(
+            self._accept_adopted(
                 SingleCall(self._shared, encoded, single.name, single.response_key, context)
             )
             return
@@ -120,12 +121,17 @@ class Intake:
                 return
             call = DagCall(self._shared, request, self._rewrite(request.name), call_id, context)
             call.is_id_used = True
-            self._placer.accept(call)
+            self._accept_adopted(call)
 
         why = "the scheduler has refused the next try: register the DAG, and repeat the call"
         self._await_dag(
             request.name, go_on, lambda: fail(why), time.monotonic() + self._options.deadline
         )
+
+    def _accept_adopted(self, call: Call) -> None:
+        call.is_adopted = True
+        call.client_id = call.context.ids.client_id
+        self._placer.accept(call)
 
     def _continue_later(self, continuation: Any) -> None:
         request = continuation.call

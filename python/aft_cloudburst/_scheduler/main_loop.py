@@ -13,8 +13,8 @@ from typing import Any, Callable, Collection, List, Optional, Tuple
 
 import zmq
 
+from .._protocol.wakeup import Wakeup
 from .._upstream.patches import zmq_with
-from .dispatcher import Wakeup
 
 _log = logging.getLogger("aft_cloudburst")
 

@@ -176,6 +176,10 @@ class Membership:
         """Give the latest process of an executor. ``None`` if it has never reached this scheduler."""
         return self._executors.get(location)
 
+    def processes(self) -> List[Process]:
+        """List the latest process of each executor."""
+        return list(self._executors.values())
+
     def process_named(self, incarnation: str) -> Optional[Process]:
         """Give a process that may have been replaced already."""
         return self._processes.get(incarnation)

@@ -7,6 +7,7 @@ from typing import Any, Collection, NamedTuple, Optional, Sequence
 
 from .._protocol import wire
 from .._protocol.call_context import CallContext
+from .._protocol.call_errors import CallError
 from .._upstream.variants import Cloudburst, error_tuple
 from .dispatcher import Dispatcher
 from .future_writer import FutureWriter
@@ -16,6 +17,7 @@ from .rules import Rules
 _AT_ONCE = 64
 #: How often the duplicates are looked at, and how often the log tells of a full backlog.
 _DUPLICATES_S, _FULL_S = 0.2, 10.0
+_NO_EXECUTOR = "the scheduler has refused the call, because no executor can take it"
 _FULL = (
     "%d calls with %d MiB wait in this scheduler, so new callers wait until some have run; "
     "the limits are --backlog-calls %d and --backlog-mib %d"
@@ -134,7 +136,8 @@ class Placer:
             elif placement.placed is not None:
                 rules.place(placement.placed, placement.schedules)
             elif may_refuse:
-                rules.admission.end(call)
+                call.error = CallError(_NO_EXECUTOR)
+                rules.end_call(call)
                 return placement.response
             else:
                 rules.retry_unplaced(call)
@@ -143,4 +146,4 @@ class Placer:
     def _fail(self, call: Any, context: CallContext, why: str) -> None:
         self.send_error(call, call.call_id, call.label(context), context, why)
         with self._dispatcher.rules() as rules:
-            rules.admission.end(call)
+            rules.end_call(call)

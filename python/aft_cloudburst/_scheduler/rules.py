@@ -6,13 +6,15 @@ from typing import Any, Callable, Collection, Deque, Dict, List, NamedTuple, Opt
 
 from .._protocol import control
 from .._protocol.call_context import CallContext
+from .._protocol.call_errors import CANCELLED, CallError, Raised
 from .._protocol.errors import Refused
 from .._protocol.retry_policy import RetryPolicy
 from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary
 from .admission.admission import Admission, Limits
-from .admission.call import Call, CallState, Clock
+from .admission.call import WAITING, Call, CallState, Clock
 from .commit_barrier import CommitBarrier, Held
+from .insight.history import History
 from .membership import Membership
 from .process import Process
 from .tries import Message, Tries, Try
@@ -23,11 +25,12 @@ _UNTOLD_END_S = 10.0
 #: A function that asks for the token of a commit waits until the commit is this old. It then reads the
 #: store's log instead, which makes it wait for all commits in flight on its sidecar.
 _AWAITED_S = 0.25
+_RECALLED = "the scheduler has taken the call back, so that the retries of a hot key run first"
 _log = logging.getLogger("aft_cloudburst")
 
 
 class Failure(NamedTuple):
-    """A call that the scheduler itself must answer with an error. `Admission.end` must follow."""
+    """A call that the scheduler itself must answer with an error. `Rules.end_call` must follow."""
 
     call: Any
     context: CallContext
@@ -54,7 +57,8 @@ class Rules:
         self.barrier = CommitBarrier(clock)
         self.membership = Membership(clock)
         self.tries = Tries()
-        endings = Endings(self.end_try, self._retry, self.give_up)
+        self.history = History(clock, wall_clock)
+        endings = Endings(self._end_unheard, self._retry, self.give_up, self._end_cancelled)
         self.rescue = Rescue(self.tries, self.membership, self.admission, clock, deadline_s, endings)
         #: Whether the store has update-atomic, by the last report of an executor.
         self.has_isolation = False
@@ -62,6 +66,8 @@ class Rules:
         self._held: List[Tuple[Try, Sequence[Message]]] = []
         #: The tries whose sink does not know this scheduler, each with the time of its assumed end.
         self._unreported: Deque[Tuple[float, Try]] = deque()
+        #: The calls that an operator wants to end, until they have ended in any way.
+        self._cancelling: List[Call] = []
         #: What to send: to Cloudburst's ports, to the heartbeats of executors, and to their links.
         self.outbox: List[Message] = []
         self.recalls: List[Tuple[str, control.Recall]] = []
@@ -92,6 +98,7 @@ class Rules:
         if not tells_end:
             self._unreported.append((self._clock() + _UNTOLD_END_S, placed))
         self.tries.running[placed.name] = placed
+        placed.call.locations = placed.locations
         self.admission.place(placed.call, placed.name, executors, tells_end)
         self.outbox += placed.call.addressed(placed, schedules)
         # Branches agree most easily if no commit has to be added to the versions from their start.
@@ -118,10 +125,20 @@ class Rules:
         """Let the main loop answer a call with an error."""
         # An executor that only seems dead can commit for as long as the id has no outcome.
         may_commit = (context.retry.failures or context.retry.moves) and context.ids.transaction_id
-        call.move_to(CallState.FAILED)
-        self.failures.append(
-            Failure(call, context.with_retry(is_in_doubt=True) if may_commit else context, why)
-        )
+        self._fail(call, context.with_retry(is_in_doubt=True) if may_commit else context, why)
+
+    def cancel(self, calls: Sequence[Call]) -> None:
+        """End each call as soon as none of its tries can commit. It may end by itself before that."""
+        for call in calls:
+            if not call.wants_cancellation:
+                call.wants_cancellation = True
+                self._cancelling.append(call)
+        self._advance_cancellations()
+
+    def end_call(self, call: Call, is_outcome_known: bool = True) -> None:
+        """Move a call that has its answer into the history."""
+        self.admission.end(call)
+        self.history.add(call, is_outcome_known)
 
     def start_due(self) -> None:
         """Start the tries and answer the questions that have waited for commits, and ask new ones."""
@@ -148,6 +165,8 @@ class Rules:
                 return conflict.encode()
         if placed is None:
             return b""
+        if intent.error:
+            placed.error = CallError(intent.error[0], Raised(*intent.error[1]))
         placed.commit_id = intent.commit_id
         placed.response = intent.response
         placed.call.move_to(CallState.COMMITTING)
@@ -160,12 +179,14 @@ class Rules:
             self.end_try(ended_try, has_committed=True)
         return was_announced
 
-    def end_try(self, try_name: str, has_committed: bool = False) -> None:
+    def end_try(self, try_name: str, has_committed: bool = False, is_heard: bool = True) -> None:
         """Forget a call whose try has answered the caller."""
         placed = self.tries.end(try_name, has_committed)
         if placed is not None:
             self.membership.note_function_end(placed.sink_location)
-            self.admission.end(placed.call)
+            placed.call.error = placed.error
+            # If the news of the end was lost, the announcement of an error may have been lost, too.
+            self.end_call(placed.call, is_heard or placed.commit_id is not None)
 
     def hand_back(self, asked: CallContext) -> Optional[CallContext]:
         """Take a sink's request for the next try. Returns its context if the call is unknown here."""
@@ -182,7 +203,7 @@ class Rules:
         """Take a recalled try, of which no function has run."""
         placed = self.tries.running.pop(try_name, None)
         if placed is not None:
-            self.admission.take_back(placed.call, placed.call.context)
+            self.admission.take_back(placed.call, placed.call.context, _RECALLED)
 
     def suspend(self, try_name: str, keys: Sequence[str]) -> None:
         """Take note of the references that a try waits for. Without any, it goes on."""
@@ -225,9 +246,31 @@ class Rules:
             placed = self._unreported.popleft()[1]
             # Such a sink never tells the end of a call.
             if self.membership.process_at(placed.sink_location) is None:
-                self.end_try(placed.name)
+                self._end_unheard(placed.name)
         self.admission.expire()
         self.barrier.expire()
+        self._advance_cancellations()
+
+    def _end_unheard(self, try_name: str) -> None:
+        self.end_try(try_name, is_heard=False)
+
+    def _fail(self, call: Any, context: CallContext, why: str) -> None:
+        call.move_to(CallState.FAILED)
+        call.error = CallError.of(why, context.retry.is_in_doubt)
+        self.failures.append(Failure(call, context, why))
+
+    def _end_cancelled(self, call: Any, context: CallContext) -> None:
+        self._fail(call, context, CANCELLED)
+
+    def _advance_cancellations(self) -> None:
+        """Only the sink of a placed try can promise that it will not commit, so it gets a roll call."""
+        self._cancelling = [call for call in self._cancelling if call.state is not CallState.ENDED]
+        for call in [call for call in self._cancelling if not call.may_have_committed]:
+            if call.state in WAITING:
+                self.admission.withdraw(call)
+                self._end_cancelled(call, call.context)
+            elif call.try_name in self.tries.running:
+                self.rescue.roll_calls.hurry([self.tries.running[call.try_name]])
 
     def _note_deaths(self, processes: List[Process]) -> None:
         for process in processes:

@@ -3,9 +3,10 @@
 import collections
 import functools
 import random
+import sys
 import time
 from argparse import Namespace
-from typing import Any, Collection, Counter
+from typing import Any, Collection, Counter, Dict, Tuple
 
 from .._protocol.call_context import CallContext
 from .._protocol.control import PORT
@@ -22,6 +23,9 @@ from .admission.admission import Limits
 from .calls import PlacementContext
 from .dispatcher import Dispatcher, MainLoopHooks
 from .future_writer import FutureWriter
+from .insight.admin import AdminServer
+from .insight.questions import Questions
+from .insight.table import CallTable
 from .intake import Intake
 from .main_loop import DeferredJobs, zmq_for_main_loop
 from .pins.deployments import Deployments
@@ -38,9 +42,19 @@ _DEAD_KEPT_S = 30.0
 def serve(cloudburst: Cloudburst, store: Any, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's scheduler. Only the branch aft-support uses ``store``."""
     allow_many_files()
-    _Scheduler(cloudburst, store, conf["ip"], options).patch()
+    scheduler = _Scheduler(cloudburst, store, conf["ip"], options)
+    scheduler.patch()
+    if options.admin:
+        _serve_admin(options.admin, conf["ip"], scheduler.table)
     own = conf["scheduler"]
     cloudburst.server.scheduler(conf["ip"], conf["mgmt_ip"], own["routing_address"], own["policy"])
+
+
+def _serve_admin(address: Tuple[str, int], ip: str, table: CallTable) -> None:
+    try:
+        AdminServer(address, ip, table).start()
+    except OSError as error:
+        sys.exit(f"cannot use --admin {address[0]}:{address[1]}: {error}")
 
 
 class _Scheduler:
@@ -66,10 +80,15 @@ class _Scheduler:
             lambda key, value: self._jobs.add(lambda: futures.write(key, value)),
             lambda locations: self._jobs.add(lambda: self._disconnect(locations)),
             self._deployments.reporters,
+            lambda *question: questions.add(*question),
         )
         self._dispatcher = Dispatcher(address, ip, self._rules, options.deadline, hooks, probes)
         futures = FutureWriter(self._anna, self._dispatcher)
         self._placer = Placer(cloudburst, self._dispatcher, self._rules, futures)
+        self.table = CallTable(ip, self._dispatcher.rules, self._callable_dags)
+        questions = Questions(self.table, self._dispatcher.answer)
+        #: The main loop's own table, once it has one.
+        self._dags: Dict[str, Any] = {}
         #: The main loop's own sockets, such as those for pins.
         self._pushers = Pushers()
         #: Both exist once the main loop has made its policy, which it does before it takes a message.
@@ -119,9 +138,9 @@ class _Scheduler:
         policy = subclass(
             self._rules.membership, self._deployments, pin_socket, pushers, self._anna, *given, **named
         )
-        dags = patches.dags_of_main_loop()
+        self._dags = patches.dags_of_main_loop()
         self._shared = PlacementContext(
-            self._cloudburst, *self._originals, policy, dags, self._rules.rescue.cuts
+            self._cloudburst, *self._originals, policy, self._dags, self._rules.rescue.cuts
         )
         self._intake = Intake(
             self._shared,
@@ -133,6 +152,9 @@ class _Scheduler:
             self._options,
         )
         return policy
+
+    def _callable_dags(self) -> Dict[str, int]:
+        return dict.fromkeys(list(self._dags), 0)
 
     def _call_dag(
         self, call: Any, _pushers: Any, _dags: Any, _policy: Any, request_id: Any = None

@@ -8,6 +8,7 @@ from typing import Any, Dict, List, Mapping, NamedTuple, Optional, Sequence, Set
 
 from .._protocol.branch_status import BranchStatus
 from .._protocol.call_context import CallContext
+from .._protocol.call_errors import CallError
 from .._protocol.try_summary import MemberDigest
 from .process import Process
 
@@ -57,6 +58,8 @@ class Try:
         self.commit_id: Optional[str] = None
         #: The direct response of that commit, if the announcement had it.
         self.response: Optional[str] = None
+        #: The error that the sink has announced.
+        self.error: Optional[CallError] = None
         self.status = BranchStatus()
 
     @property

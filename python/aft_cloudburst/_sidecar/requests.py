@@ -208,6 +208,13 @@ class Sidecar:
             add_change(ending.steps.add().put.changes, key, value)
         return self.ask(ending, OUTCOME_S)
 
+    def delete(self, key: str, after: Sequence[str]) -> bytes:
+        """Delete a key in a transaction of its own that follows ``after``. Returns the session token."""
+        request = request_after(after)
+        add_change(request.steps.add().put.changes, key, None)
+        token: bytes = self.ask(request, OUTCOME_S).token
+        return token
+
     def put_future(self, key: str, value: bytes) -> bytes:
         """Write the future of a call without writes. The session token is empty on Anna."""
         request = wire.TransactRequest(is_future=True)

@@ -7,7 +7,7 @@ of its own, which ends in the next token or in the commit. No sidecar holds anyt
 import contextlib
 import threading
 import time
-from typing import Any, Dict, List, Optional, Sequence
+from typing import Any, Dict, List, Optional, Sequence, Set
 
 from .._protocol import wire
 from .._protocol.backoff import ANSWER_S, OUTCOME_S
@@ -21,7 +21,7 @@ from .._protocol.errors import (
 )
 from .._protocol.future_keys import add_change
 from .._protocol.session_tokens import UNTOLD, Session, decode
-from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of
+from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary, digest_of, long_digest_of
 from .._sidecar.read_cache import KEYS_MAX, Copies, versions_after
 from .._sidecar.requests import (
     COMMITS_BEGIN,
@@ -108,8 +108,10 @@ class Transaction:
         self.has_written = before.has_written
         self._attempt = ""
         self._is_over = False
-        self._waiting: Dict[str, bytes] = {}
+        #: The writes that the sidecar has not got yet. ``None`` stands for a deletion.
+        self._waiting: Dict[str, Optional[bytes]] = {}
         self._waiting_bytes = 0
+        self._deleted: Set[int] = set()
         self._is_forked = False
         self._recent = RecentReads()
         self._keys_used = ReadWriteSet(before.summary, keeps_names=context.needs_commit_permission)
@@ -150,6 +152,7 @@ class Transaction:
             written=self._keys_used.written,
             read=self._keys_used.read,
             names=self._keys_used.names,
+            deleted=self._summary.deleted | self._deleted,
             plain_values=dict(self._plain.serialized) if self._plain else {},
         )
         return self._sets.added_to(summary) if self._sets else summary
@@ -277,21 +280,41 @@ class Transaction:
             # From now on, gets of the key must give this value.
             if self._sets and key in self._sets.buffered:
                 self._sets.merge()
-            if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
-                self.flush()
-            self._recent.forget(key)
-            # A function's signal handler may interrupt this, and must leave no value that is not noted.
-            self.has_written = True
-            self._keys_used.note_write(key)
-            self._waiting[key] = value
-            self._waiting_bytes += len(value)
-            is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
-            if is_full or self._is_forked:
-                self.flush()
+            self._write(key, value)
+
+    def delete(self, key: str) -> None:
+        """Remove the value or the set of a key."""
+        with self._lock:
+            self.follow_commits([key])
+            if self._sets:
+                self._sets.forget(key)
+            self._deleted.add(long_digest_of(key))
+            self._write(key, None)
+
+    def has_deleted(self, key: str) -> bool:
+        """Whether this function or one before it has deleted a key."""
+        earlier = self._summary.deleted
+        return bool(self._deleted or earlier) and any(
+            long_digest_of(key) in digests for digests in (self._deleted, earlier)
+        )
+
+    def _write(self, key: str, value: Optional[bytes]) -> None:
+        size = len(value or b"")
+        if self._waiting_bytes + size > _WAITING_BYTES_MAX:
+            self.flush()
+        self._recent.forget(key)
+        # A function's signal handler may interrupt this, and must leave no value that is not noted.
+        self.has_written = True
+        self._keys_used.note_write(key)
+        self._waiting[key] = value
+        self._waiting_bytes += size
+        is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
+        if is_full or self._is_forked:
+            self.flush()
 
     def has_just_put(self, key: str) -> bool:
         """Whether a value of this key waits in the executor."""
-        return key in self._waiting
+        return self._waiting.get(key) is not None
 
     def has_read_set(self, key: str) -> bool:
         """Whether this function has found a set under a key."""

@@ -5,6 +5,7 @@ Anna's own client asks one replica, and has no time-out. A scheduler uses that c
 
 import itertools
 import logging
+import math
 import os
 import random
 import time
@@ -17,6 +18,7 @@ import zmq
 
 from .._protocol.future_keys import is_generated
 from .._protocol.lattices import FILL_LIST, is_set
+from .foreign_values import noting_key
 from .replica_read import ReplicaRead
 
 #: The scheduler can do without the caches' reports, so it waits this long for one.
@@ -31,6 +33,8 @@ _MINORITY_TRIES = 4
 _AVOIDED_S = 30.0
 #: Cloudburst polls for a future without a pause, and keeps Anna from the commit that it waits for.
 _POLL_PAUSE_S = 0.001
+#: Even a read without any time waits this long for the store, or it could never find a value.
+_LOOK_S = 0.75
 _FUNCTIONS = "funcs/index-allfuncs"
 #: Cloudburst's error for a request that it cannot serve now.
 _NO_RESOURCES = 5
@@ -39,6 +43,10 @@ _log = logging.getLogger("aft_cloudburst")
 
 class Unanswered(Exception):
     """Anna, or too many of a key's replicas, have not answered any try."""
+
+
+class _TimeIsOver(Exception):
+    """The caller of a read does not want to wait any longer."""
 
 
 def _for_ever() -> Iterable[float]:
@@ -166,6 +174,19 @@ class Replicas:
 class ClientsReplicas(Replicas):
     """Reads all replicas that answer, and enough of them to see each write that a majority has."""
 
+    #: When the running request gives up.
+    _until = math.inf
+
+    def get_before(self, key: str, until: float) -> Any:
+        """Read a key. Gives ``None`` also if the store has not answered at this time."""
+        self._until = until
+        try:
+            return self.get(key)[key]
+        except _TimeIsOver:
+            return None
+        finally:
+            self._until = math.inf
+
     def read(self, key: str) -> ReplicaRead:
         """Read a key. Raises ``Unanswered`` if only a minority answers, with a value that may be old."""
         read = ReplicaRead(self._client, key)
@@ -185,17 +206,20 @@ class ClientsReplicas(Replicas):
         return read
 
     def _get(self, keys: Any, waits_s: Iterable[float]) -> Dict[str, Any]:
-        return {key: self.read(key).value() for key in _listed(keys)}
+        return {key: noting_key(self.read(key).value(), key) for key in _listed(keys)}
 
     def _try_read(self, read: ReplicaRead, wait_s: float) -> bool:
         """Return whether all replicas that were needed have answered in time."""
         read.asked.clear()
-        self._set_timeout(round(wait_s * 1000))
+        left_s = max(self._until - time.monotonic(), _LOOK_S)
+        self._set_timeout(round(min(wait_s, left_s) * 1000))
         try:
             while self._ask_missing(read):
                 self._silent_at.pop(read.receive(), None)
         except zmq.Again:
             self._avoid(read.key, read.asked.intersection(read.unanswered()))
+            if left_s <= wait_s and not read.answers():
+                raise _TimeIsOver from None
             return False
         finally:
             self._set_timeout(-1)

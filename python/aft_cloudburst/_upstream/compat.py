@@ -12,6 +12,7 @@ from typing import Any, Callable, List
 
 from .._protocol import wire
 from . import patches
+from .foreign_values import naming_keys
 from .patches import by
 from .plain_pickles import pickling_in_c
 
@@ -42,6 +43,7 @@ def repair_serializer() -> None:
             "Serializer._dump_numpy": lambda dump: dump if has_arrow else pickle_array,
             "Serializer._load_default": warning_of_lost_objects,
             "Serializer._load_numpy": lambda load: load if has_arrow else _unpickle_array,
+            "Serializer.load_lattice": naming_keys,
             "Serializer.dump_lattice": functools.partial(pickling_in_c, cloudpickle),
         },
     )

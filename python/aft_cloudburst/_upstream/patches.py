@@ -133,6 +133,7 @@ TABLE: Dict[str, List[Target]] = {
     CLIENT: [
         Target(_CLIENT, "CloudburstConnection.put_object", None, "a direct write loses to all commits"),
         Target(_CLIENT, "CloudburstConnection.call_dag", None, "it takes a late response for its own"),
+        Target(_CLIENT, "CloudburstFuture.get", None, "it has no time-out", is_optional=True),
         Target(_CLIENT, "AnnaTcpClient", None, "it waits for ever for a dead storage node"),
     ],
     BINDING: [
@@ -144,6 +145,7 @@ TABLE: Dict[str, List[Target]] = {
         Target(_SERIALIZER, "Serializer._load_numpy", None, "the same"),
         Target(_SERIALIZER, "Serializer._load_default", None, "a value that stays a pickle is logged"),
         Target(_SERIALIZER, "Serializer.dump_lattice", None, "cloudpickle 0.6 pickles in Python"),
+        Target(_SERIALIZER, "Serializer.load_lattice", None, "its error names no key"),
         Target(_SERIALIZER, "KeyValuePair", None, "protobuf logs an error for each value", AFT_SUPPORT),
     ],
 }

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Dict, NamedTuple, Optional
 
 from .._protocol.call_context import CallContext
+from .._protocol.call_errors import with_doubt
 from .._protocol.errors import UnknownCloudburst
 from . import patches
 from .compat import repair_serializer
@@ -43,7 +44,7 @@ def error_tuple(
     messages = cloudburst.messages
     for key in sorted({key for key, _ in context.retry.orphaned_members}):
         _log.warning("the set %r keeps a member of a call that has failed", key)
-    text += "; the call may have taken effect" if context.retry.is_in_doubt else ""
+    text = with_doubt(text, context.retry.is_in_doubt)
     response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
     result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))
     return result

@@ -49,6 +49,8 @@ def obey(library, orders, *inputs):
 def _take_step(library, read, verb, words):
     if verb == "put":
         library.put(*words)
+    elif verb == "delete":
+        library.delete(words[0])
     elif verb == "put back":
         library.put(words[0], read[words[0]])
     elif verb == "try to put":

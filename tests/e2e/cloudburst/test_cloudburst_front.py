@@ -226,6 +226,31 @@ def test_requests_wait_while_the_store_or_the_sidecar_is_dead(own_cloudburst, pr
     ]
 
 
+def test_a_restarted_client_gets_no_response_to_its_predecessor(own_cloudburst, prefix):
+    cloudburst = own_cloudburst
+    with Reader(cloudburst.ip) as client:
+        client.thread_of(prefix)
+        cloudburst.front_node.daemon.kill()
+        for key, name in (("old", "127.0.0.1:3"), ("new", "127.0.0.1:1")):
+            send_put(client, prefix + key, lww(b"", 1), name=name)
+        until(lambda: "wait for the store" in cloudburst.logs("scheduler"), PATIENCE_S)
+        cloudburst.front_node.restart()
+        # The puts of one address run in order.
+        response = anna.KeyResponse.FromString(client.receive(time.monotonic() + PATIENCE_S))
+    assert response.tuples[0].key == prefix + "new"
+
+
+def test_put_object_with_the_adapter_needs_no_executor_and_names_a_refusal(own_cloudburst):
+    for executor in own_cloudburst.executors():
+        own_cloudburst.kill_executor(executor.pid)
+    ended = own_cloudburst.python("""
+        print(connection.put_object("k", 1), connection.get_object("k"))
+        connection.put_object("_aft.k", 1)
+    """)
+    assert ended.stdout == "{'k': True} 1\n"
+    assert "RuntimeError: cannot write '_aft.k': the key is reserved" in ended.stderr
+
+
 def front_of(scheduler):
     [child] = Path(f"/proc/{scheduler.pid}/task/{scheduler.pid}/children").read_text().split()
     return int(child)

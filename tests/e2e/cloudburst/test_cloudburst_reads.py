@@ -70,8 +70,11 @@ def test_values_that_can_change_or_are_large_are_not_kept(node, key):
         client.put("expiring", b"", ttl=3600)
         client.put("large", bytes(1 << 17))
     before = node.gets()
-    assert node.get(key) == node.get(key)
-    assert node.gets() - before == 2
+    first = node.get(key)
+    # For a missing key, the sidecar also looks for a set.
+    of_one_get = node.gets() - before
+    assert node.get(key) == first
+    assert node.gets() - before == 2 * of_one_get > 0
 
 
 def test_a_function_that_polls_a_key_learns_of_a_failure(node):

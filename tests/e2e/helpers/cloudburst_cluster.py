@@ -17,6 +17,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -45,6 +46,12 @@ PATIENCE_S = 180
 #: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
 _STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
 _DELETE_DAG, _UNPIN = 5006, 4010
+_CONNECT = """
+import sys
+import aft_cloudburst
+from cloudburst.client.client import CloudburstConnection
+connection = CloudburstConnection(sys.argv[1], sys.argv[1], tid=63)
+"""
 
 
 @dataclass(frozen=True)
@@ -332,6 +339,22 @@ class Cloudburst:
     def register_again(self, dag: Dag) -> bool:
         """Repeat the registration of a DAG, and return whether that has succeeded."""
         return bool(self._ask(_CREATE_DAG, self._dags[dag.name]).success)
+
+    def operate(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run one of the adapter's commands for the first scheduler."""
+        words = self.installation.command(command, self.ip, f"--timeout={PATIENCE_S}", *arguments)
+        return subprocess.run(words, env=self.environment, capture_output=True, text=True, check=False)
+
+    def calls(self, *name: str) -> Any:
+        """What the command `calls` prints as JSON."""
+        return json.loads(self.operate("calls", "--json", *name).stdout)
+
+    def python(self, program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run a program in which `connection` is a client with the adapter."""
+        (self.place / "program.py").write_text(_CONNECT + textwrap.dedent(program))
+        command = [self.installation.python, "program.py", self.ip, *arguments]
+        how: Any = {"env": self.environment, "cwd": self.place, "timeout": 3 * PATIENCE_S}
+        return subprocess.run(command, capture_output=True, text=True, check=False, **how)
 
     def logs(self, role: str = "executor") -> str:
         """All that the processes of a role have printed or logged."""

@@ -27,7 +27,7 @@ PROGRAMS = (".ci/*", "scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py",
 #: Options of cargo and curl that the pages name without their program.
 FOREIGN_OPTIONS = {"--features", "--path-as-is"}
 #: Ports that the pages choose for their examples, and the ports of other programs.
-OTHER_PORTS = {4318, 6050, 6400, 7150, 8100, 26379, 32768, 60999}
+OTHER_PORTS = {4318, 5013, 6050, 6400, 7150, 8100, 26379, 32768, 60999}
 #: The sources whose errors, help texts and comments send their readers to a page.
 NAMING_PAGES = {
     "rust": ("src/**/*.rs", "crates/**/*.rs", "proto/**/*.proto"),
@@ -119,7 +119,9 @@ def test_each_call_has_a_subcommand_and_its_options() -> None:
     wrong = []
     for page in TEXTS:
         for command, words in calls_in(page):
-            unknown = set(re.findall(r"(?:^| )(--[a-z0-9-]+)", " ".join(words))) - options_of(*command)
+            # The words after `--` are for another program.
+            own = " ".join(words).partition(" -- ")[0]
+            unknown = set(re.findall(r"(?:^| )(--[a-z0-9-]+)", own)) - options_of(*command)
             if subcommands(*command) and words and words[0][0].islower():
                 unknown.add(words[0])
             wrong += [f"{page}: aft {' '.join(command)} has no {word}" for word in unknown]

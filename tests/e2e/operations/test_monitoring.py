@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,10 +15,11 @@ import pytest
 import yaml
 
 from anna import Server, storage
+from cloudburst_cluster import Installation, running
 from cluster import Cluster
 from daemon import Daemon, Served, until
 from manifests import CLUSTER, ROOT, program
-from ports import free_offset
+from ports import free_offset, free_port
 from redis_server import Redis
 from wire import Raw
 
@@ -59,6 +61,16 @@ def metrics_of(place: Path, *command: str) -> str:
         daemon.kill()
 
 
+def metrics_of_scheduler() -> str:
+    admin = f"127.0.0.1:{free_port()}"
+    with running(Installation(), of_scheduler=["--admin", admin]) as cloudburst:
+        cloudburst.result(cloudburst.single([], name=cloudburst.function('a "name"\\\n')))
+        with urllib.request.urlopen(f"http://{admin}/metrics") as response:
+            text = response.read().decode()
+    promtool("check", "metrics", text=text)
+    return text
+
+
 def test_promtool_accepts_the_metrics(start: Callable[..., Daemon], server: Server, place: Path) -> None:
     program("redis-server")
     redis = Redis(place).start()
@@ -79,7 +91,7 @@ def test_each_query_names_metrics_and_labels_that_exist(cluster: Cluster, place:
     text = metrics_after_work(daemon) + metrics_of(place, "lb", "--peer", "127.0.0.1")
     # This counter appears with the first panic, which a test cannot cause.
     assert '"aft_panics_total"' in (ROOT / "crates/program/ops/src/panics.rs").read_text()
-    text += "aft_panics_total 1\n"
+    text += "aft_panics_total 1\n" + metrics_of_scheduler()
     for query in QUERIES + [rule["expr"] for rule in RULES if rule["alert"] != "AftDown"]:
         names = re.findall(r"\b(?:aft|process)_\w+", query)
         samples = [re.findall(rf"^{name}[{{ ].*", text, re.MULTILINE) for name in names]
@@ -127,6 +139,11 @@ CASES = {
     },
     "AftQueueWithoutGroup": {'aft_queue_ungrouped_messages{topic="t"}': ("0x30", "1x30")},
     "AftQueueDeadLetters": {'aft_queue_dead_letters{topic="t",group="g"}': ("0x30", "1x30")},
+    "AftCallsStuck": {
+        'aft_cloudburst_oldest_call_seconds{dag="d",kind="dag"}': ("0+60x30", "0+60x30"),
+        'aft_cloudburst_calls_total{dag="d",kind="dag",outcome="succeeded"}': ("0+1x30", "5x30"),
+        'aft_cloudburst_calls_total{dag="d",kind="dag",outcome="failed"}': ("0x30", "0x30"),
+    },
     "AftFilesExhausted": {
         "aft_build_info": ("1x30", "1x30"),
         "process_max_fds": ("1024x30", "1024x30"),

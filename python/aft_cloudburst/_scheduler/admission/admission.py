@@ -40,6 +40,8 @@ class Admission:
         self.reservations = KeyReservations(deadline_s, clock, tie_breaker)
         self._windows = Windows(deadline_s, clock)
         self._numbers = itertools.count()
+        #: All unfinished calls by their numbers, oldest first.
+        self.calls: Dict[int, Call] = {}
         #: A heap of the retries that pause, and the retries that need only an executor.
         self._paused: List[Tuple[float, int, Call]] = []
         self._ready: Dict[Call, None] = collections.OrderedDict()
@@ -72,6 +74,8 @@ class Admission:
     def enter(self, call: Call) -> None:
         """Take a new call, or the retry of a call from before this scheduler's start."""
         call.number = next(self._numbers)
+        call.arrived_at = self._clock()
+        self.calls[call.number] = call
         self.futures.add(call)
         self.future_waits.add(call)
         self._set_waiting(call, True)
@@ -120,7 +124,10 @@ class Admission:
 
     def retry(self, call: Call, context: CallContext) -> List[Call]:
         """Let a call wait for its next try. Returns the placed calls that should be recalled."""
-        call.context = context
+        has_conflict = context.retry.conflicts > call.context.retry.conflicts
+        conflict_key = context.retry.conflict_key if has_conflict else ""
+        call.note_attempt(self._clock(), context.retry.last_failure, conflict_key)
+        call.context = context.with_retry(last_failure="")
         # Both failures show that too many calls are placed at once.
         is_crowded = _follows_conflict(context) or context.retry.needs_window
         recalled = self._windows.note_conflict(call) if is_crowded else []
@@ -129,17 +136,34 @@ class Admission:
         self._queue(call)
         return recalled
 
-    def take_back(self, call: Call, context: CallContext) -> None:
+    def take_back(self, call: Call, context: CallContext, why: str) -> None:
         """Let a call that was recalled or moved wait in its old place. Its try has not failed."""
+        call.note_attempt(self._clock(), why)
         call.context = context.with_retry(pause_s=0.0)
         self._end_try(call)
         self._windows.leave(call)
         self._set_waiting(call, True)
         self._queue(call)
 
+    def withdraw(self, call: Call) -> None:
+        """Take a call in one of the states `WAITING` out of its queue. `end` must follow."""
+        if call.state is CallState.DUPLICATE:
+            self.duplicates.remove(call)
+        elif call.state is CallState.BACKLOG:
+            self._windows.remove(call)
+        elif call.state is CallState.IN_LINE:
+            self.reservations.remove(call)
+            self._give_turns()
+        elif call.state is CallState.PAUSED:
+            self._paused = [paused for paused in self._paused if paused[2] is not call]
+            heapq.heapify(self._paused)
+        else:
+            del self._ready[call]
+
     def end(self, call: Call) -> None:
         """Forget a call that has its answer."""
         call.move_to(CallState.ENDED)
+        del self.calls[call.number]
         self._end_try(call)
         self._windows.end(call)
         self.futures.end(call)

@@ -1,9 +1,10 @@
 """A call as its scheduler keeps it, from its arrival to its answer."""
 
 import enum
-from typing import Callable, Collection, Dict, FrozenSet, Sequence
+from typing import Callable, Collection, Dict, FrozenSet, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from ..._protocol.call_context import CallContext
+from ..._protocol.call_errors import CallError
 
 #: Gives the time in seconds. Tests bring their own.
 Clock = Callable[[], float]
@@ -45,14 +46,16 @@ _QUEUED = frozenset({CallState.BACKLOG, CallState.IN_LINE, CallState.PAUSED})
 #: The states in which a try of the call has executors.
 PLACED = frozenset({CallState.RUNNING, CallState.SUSPENDED, CallState.COMMITTING})
 _AFTER_TRY = _QUEUED | {CallState.FAILED, CallState.ENDED}
+#: The states in which a call waits in `Admission`. Only a cancellation makes it fail there.
+WAITING = _QUEUED | {CallState.DUPLICATE, CallState.READY}
 #: The states that can follow each state.
 _NEXT: Dict[CallState, FrozenSet[CallState]] = {
     CallState.NEW: _QUEUED | {CallState.DUPLICATE},
-    CallState.DUPLICATE: _QUEUED,
-    CallState.BACKLOG: frozenset({CallState.PLACING}),
-    CallState.IN_LINE: frozenset({CallState.PAUSED}),
-    CallState.PAUSED: frozenset({CallState.IN_LINE, CallState.READY}),
-    CallState.READY: frozenset({CallState.PLACING}),
+    CallState.DUPLICATE: _QUEUED | {CallState.FAILED},
+    CallState.BACKLOG: frozenset({CallState.PLACING, CallState.FAILED}),
+    CallState.IN_LINE: frozenset({CallState.PAUSED, CallState.FAILED}),
+    CallState.PAUSED: frozenset({CallState.IN_LINE, CallState.READY, CallState.FAILED}),
+    CallState.READY: frozenset({CallState.PLACING, CallState.FAILED}),
     CallState.PLACING: _AFTER_TRY | {CallState.HELD, CallState.RUNNING},
     CallState.HELD: _QUEUED | {CallState.HELD, CallState.RUNNING, CallState.FAILED},
     CallState.RUNNING: _AFTER_TRY | PLACED,
@@ -61,6 +64,23 @@ _NEXT: Dict[CallState, FrozenSet[CallState]] = {
     CallState.FAILED: frozenset({CallState.ENDED}),
     CallState.ENDED: frozenset(),
 }
+
+#: A call keeps its first attempt, and so many in all.
+_ATTEMPTS_MAX = 10
+
+
+class Attempt(NamedTuple):
+    """A try that has ended."""
+
+    #: Counts from 1.
+    number: int
+    began_at: float
+    ended_at: float
+    #: The executor of each function. Empty if the try has found none.
+    locations: Mapping[str, str]
+    #: Why a further try was needed. Empty for the last one.
+    failure: str
+    conflict_key: str
 
 
 class Call:
@@ -72,13 +92,28 @@ class Call:
     #: The address that waits for a direct response.
     response_address = ""
     has_continuation = False
-    #: The order of arrival.
+    #: Whether the DAG before this one has committed.
+    is_continuation = False
+    #: Whether the call is from before the scheduler's start, so that an unknown try may be running.
+    is_adopted = False
+    #: As the caller has given it, also if it names no operation.
+    client_id = ""
+    #: The number of the deployment whose code runs. 0 unless the call's DAG is deployed.
+    version_number = 0
+    #: The order of arrival, and its time.
     number = 0
+    arrived_at = 0.0
+    attempts: Tuple[Attempt, ...] = ()
+    #: Is set when the caller is sure to get this error.
+    error: Optional[CallError] = None
+    wants_cancellation = False
     #: Whether the call counts among those that wait in the scheduler.
     is_waiting = False
     #: While a try is placed: its name, its executors, and since when.
     try_name = ""
     executors: Collection[str] = ()
+    #: The executor of each function of the last try, until that try is among the `attempts`.
+    locations: Mapping[str, str] = {}
     placed_at = 0.0
     #: For how long the longest try was placed.
     longest_try_s = 0.0
@@ -105,6 +140,21 @@ class Call:
         """Change the state."""
         assert state in _NEXT[self.state], f"a call cannot be {state.value} after {self.state.value}"
         self.state = state
+
+    def note_attempt(self, now: float, failure: str = "", conflict_key: str = "") -> None:
+        """Take note that a try has ended."""
+        earlier = self.attempts
+        number = earlier[-1].number + 1 if earlier else 1
+        began_at = self.placed_at if self.locations else now
+        if len(earlier) >= _ATTEMPTS_MAX:
+            earlier = (earlier[0], *earlier[2:])
+        self.attempts = (*earlier, Attempt(number, began_at, now, self.locations, failure, conflict_key))
+        self.locations = Call.locations
+
+    @property
+    def may_have_committed(self) -> bool:
+        """Whether an earlier try may have committed, or may still do so."""
+        return self.is_adopted or self.context.retry.is_in_doubt
 
     def note_progress(self) -> None:
         """Take note that a try has reached its executors, and so was not stranded."""

@@ -40,6 +40,14 @@ class Duplicates:
         self._lines.setdefault(once, _Line(self._timeout_s)).waiting.append(call)
         return False
 
+    def remove(self, call: Call) -> None:
+        """Forget a duplicate that waits."""
+        self._lines[_id_of(call)].waiting.remove(call)
+
+    def original_of(self, call: Call) -> Optional[Call]:
+        """Give the call for which a duplicate waits."""
+        return self._running.get(_id_of(call))
+
     def end(self, call: Call) -> Optional[Call]:
         """Forget a call that has its answer, and give the duplicate whose turn has come."""
         once = _id_of(call)

@@ -51,6 +51,10 @@ class Futures:
         """Whether a call waits for references."""
         return call in self._suspended
 
+    def awaited_by(self, call: Call) -> Sequence[str]:
+        """List the references that a call waits for."""
+        return self._suspended.get(call, ())
+
     def stall(self, call: Call) -> None:
         """Take note that a call may stand behind a function that polls."""
         self._stalled.add(call)

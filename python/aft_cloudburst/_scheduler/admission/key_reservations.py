@@ -77,6 +77,20 @@ class KeyReservations:
             heapq.heappush(self._lines.setdefault(digest, []), entry)
         heapq.heappush(self._candidates, entry)
 
+    def remove(self, call: Call) -> None:
+        """Forget a call that `take_due` has not returned yet."""
+        if call in self._turns:
+            self._deferred.remove(self._turns[call])
+            self._ends[call] = 0.0
+            self.release(call)
+            return
+        retry = call.context.retry
+        for digest in retry.written:
+            _remove(self._blocked, digest, call)
+        for digest in retry.reserved:
+            _remove(self._lines, digest, call)
+            self._unblock(digest)
+
     def has_turn(self, call: Call) -> bool:
         """Whether the keys of a call are reserved now."""
         return call in self._turns
@@ -187,3 +201,10 @@ def _pop(heaps: Dict[int, List[_Entry]], digest: int) -> _Entry:
     if not heaps[digest]:
         del heaps[digest]
     return entry
+
+
+def _remove(heaps: Dict[int, List[_Entry]], digest: int, call: Call) -> None:
+    others = [entry for entry in heaps.pop(digest, ()) if entry.call is not call]
+    if others:
+        heapq.heapify(others)
+        heaps[digest] = others

@@ -99,6 +99,17 @@ class Windows:
         window = self._backlogged[call.group] = self._windows[call.group]
         heapq.heappush(window.backlog.setdefault(call.response_address, []), (call.number, call))
 
+    def remove(self, call: Call) -> None:
+        """Take a call out of the backlog."""
+        backlog = self._windows[call.group].backlog
+        calls = backlog[call.response_address]
+        calls.remove((call.number, call))
+        heapq.heapify(calls)
+        if not calls:
+            del backlog[call.response_address]
+        if not backlog:
+            del self._backlogged[call.group]
+
     def take_next(self) -> Optional[Call]:
         """Give a slot to a waiting call, if one can be placed."""
         for group, window in self._backlogged.items():

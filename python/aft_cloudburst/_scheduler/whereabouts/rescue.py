@@ -21,11 +21,12 @@ _Failing = Callable[[Any, CallContext, str], None]
 
 
 class Endings(NamedTuple):
-    """What the rules do with a call whose try has ended, has failed, or was its last one."""
+    """What the rules do with a call whose try has ended, failed, was the last, or is cancelled."""
 
     end: Callable[[str], None]
     retry: _Failing
     give_up: _Failing
+    cancel: Callable[[Any, CallContext], None]
 
 
 class Rescue:
@@ -110,7 +111,9 @@ class Rescue:
             self._endings.give_up(placed.call, placed.context.with_retry(is_in_doubt=True), why)
             return
         context = context.with_orphaned(placed.status.merged)
-        if reason is Reason.CRASHED:
+        if reason is Reason.CANCELLED and is_withdrawn:
+            self._endings.cancel(placed.call, context)
+        elif reason is Reason.CRASHED:
             self._endings.retry(placed.call, context.with_retry(deaths=context.retry.deaths + 1), why)
         elif search.is_overdue or self._is_stranded(placed, reason):
             tries = context.retry.failures + context.retry.moves + 1
@@ -145,7 +148,7 @@ class Rescue:
         level = logging.INFO if reason is Reason.SLOW else logging.WARNING
         _log.log(level, "%s is placed again: %s", placed.call.label(placed.context), why)
         context = without_wait(context, self._clock() - placed.started_at)
-        self._admission.take_back(placed.call, context.with_retry(moves=context.retry.moves + 1))
+        self._admission.take_back(placed.call, context.with_retry(moves=context.retry.moves + 1), why)
 
 
 def _has_seen_each_exit(placed: Try) -> bool:

@@ -85,7 +85,7 @@ class RollCalls:
         if asked is None:
             return
         for (search, function), sighting in zip(asked.subjects, sightings):
-            search.sightings[function] = sighting
+            search.sightings[function] = search.last_seen[function] = sighting
         drops = self._drops.get(asked.process.location, collections.deque())
         for _ in range(min(asked.drops, len(drops))):
             drops.popleft()

@@ -23,6 +23,7 @@ class Reason(enum.Enum):
     LOST = "no executor has the call, because a message between them was lost"
     HINDERED = "an executor of the call cannot serve it"
     SLOW = "the call is queued behind a slow function"
+    CANCELLED = "an operator has tried to cancel the call"
 
 
 class Verdict(enum.Enum):
@@ -61,6 +62,8 @@ class Search:
         self.steps: Mapping[str, Step] = placed.call.steps(placed)
         #: The answers to the last roll call, by function.
         self.sightings: Dict[str, Sighting] = {}
+        #: For the command ``calls``: the latest answer about each function, also of an earlier round.
+        self.last_seen: Dict[str, Sighting] = {}
         #: What the next roll call orders. All other functions are only watched.
         self.actions: Dict[str, int] = {}
         self.reason: Optional[Reason] = None
@@ -80,9 +83,17 @@ class Search:
             return Verdict.END
         if self.reason is None:
             self.reason = self._find_death() or self._find_loss(around) or self._find_obstacle(around)
+        if self.reason is None and self._can_cancel():
+            self.reason = Reason.CANCELLED
         if self.reason is not None:
             return self._withdraw(sink, around)
         return self._leave_slow_queue(around)
+
+    def _can_cancel(self) -> bool:
+        call = self.placed.call
+        # A sink that does not know this scheduler can promise nothing.
+        has_witness = self._process(self.placed.sink) is not None
+        return bool(call.wants_cancellation and has_witness and not call.may_have_committed)
 
     def _process(self, function: str) -> Optional[Process]:
         return self.placed.processes[self.steps[function].location]

@@ -88,6 +88,12 @@ class BufferedSets(Sets):
                 self._note_won_in_child(key, list(won))
             return is_new
 
+    def forget(self, key: str) -> None:
+        super().forget(key)
+        self._members.buffered.pop(key, None)
+        # The deletion itself now guards the key. A merge would bring the stored members back.
+        self._updates = {update for update in self._updates if update[0] != key}
+
     def merge(self) -> None:
         with self.lock:
             self._members.merge()

@@ -106,6 +106,10 @@ class Sets(abc.ABC):
                 self._child_notes.add(key)
         return self._shown(entries)
 
+    def forget(self, key: str) -> None:
+        """Take note that the function deletes a key, together with the members that it has buffered."""
+        self.seen.discard(key)
+
     def merge(self) -> None:
         """Show the buffered members, because the call ends, or another function may wait for them."""
         return

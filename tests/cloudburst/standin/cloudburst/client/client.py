@@ -22,8 +22,14 @@ FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
 serializer = Serializer()
 
 
-class _Future(str):
+class CloudburstFuture(str):
     """The key of a call's result."""
+
+    serializer = serializer
+
+    @property
+    def obj_id(self):
+        return str(self)
 
     def get(self):
         while True:
@@ -72,17 +78,19 @@ class CloudburstConnection:
             socket.send(request)
             return socket.recv()
 
-    def call_dag(self, dname, arg_map, direct_response=False, output_key=None):
+    def call_dag(self, dname, arg_map, direct_response=False, output_key=None, client_id=None):
         """Give the direct response, `None` if it is late, or else the future."""
         address = self.response_address if direct_response else ""
-        call = messages.DagCall(name=dname, response_address=address, output_key=output_key)
+        call = messages.DagCall(name=dname, response_address=address, output_key=output_key, client_id=client_id)
         for name, arguments in arg_map.items():
             for argument in arguments:
                 call.function_args[name].values.add(body=pickle.dumps(argument))
         self.dag_call_sock.send(call.SerializeToString())
         response = GenericResponse.FromString(self.dag_call_sock.recv())
+        if not response.success:
+            raise RuntimeError(str(response.error))
         if not direct_response:
-            future = _Future(response.response_id)
+            future = CloudburstFuture(response.response_id)
             future.kvs_client = self.kvs_client
             return future
         try:

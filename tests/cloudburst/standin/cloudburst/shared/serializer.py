@@ -12,6 +12,7 @@ if HAS_TAGS:
 
 #: Stands for a pyarrow without `serialize`.
 pa = object()
+_STRING = 2
 
 
 class Serializer:
@@ -19,10 +20,11 @@ class Serializer:
         if HAS_TAGS and isinstance(data, bytes):
             # That branch ignores the error of this step, and protobuf logs it.
             data = KeyValuePair.FromString(data).value or data
-        return self._load_default((Value.FromString(data) if isinstance(data, bytes) else data).body)
+        value = Value.FromString(data) if isinstance(data, bytes) else data
+        return value.body.decode() if value.type == _STRING else self._load_default(value.body)
 
     def _load_default(self, body):
-        return pickle.loads(body)
+        return pickle.loads(body) if body else body
 
     def _dump_numpy(self, array):
         raise NotImplementedError("aft replaces this method")
