@@ -3,16 +3,18 @@
     python -m aft_cloudburst executor conf/cloudburst-config.yml
 
 In a client program, the import of this package makes ``put_object`` a commit, and drops late responses.
+``deploy`` gives a DAG its code, or replaces that code while calls go on.
 
 Cloudburst's images have Python 3.6 and protobuf 3.6.1. So this package imports nothing from ``aft``, and
 uses no newer syntax. docs/cloudburst.md describes its behaviour.
 """
 
+from ._client.deploy import deploy
 from ._client.put_object import install as _install
 from ._protocol import log_lines as _log_lines
 from ._upstream.compat import repair_serializer
 
-__all__ = ["repair_serializer"]
+__all__ = ["deploy", "repair_serializer"]
 
 _log_lines.install()
 _install()

@@ -93,7 +93,7 @@ def test_a_restarted_client_has_the_same_fingerprints():
 
 
 def test_values_that_a_function_can_tell_apart_differ():
-    ordered = [collections.OrderedDict.fromkeys(keys) for keys in ("ab", "ba")]
+    ordered = [collections.OrderedDict.fromkeys(keys) for keys in ("xy", "yx")]
     values = [1, 1.0, True, "1", b"1", None, [], (), {}, set(), [[1], 2], [1, [2]], [[1, 2]], *ordered]
     values += [["ab", "c"], ["a", "bc"], {1: 2, 3: 4}, {1: 4, 3: 2}, {2: 1, 4: 3}, 2**80, "\ud800"]
     assert len({fingerprint(value) for value in values}) == len(values)

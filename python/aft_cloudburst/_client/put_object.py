@@ -15,6 +15,7 @@ from typing import Any, Callable
 
 import zmq
 
+from .._protocol import control
 from .._protocol.backoff import poll
 from .._protocol.control import PUT_DIRECTLY, PUT_OBJECT, PUT_SET, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
@@ -22,6 +23,7 @@ from .._upstream import patches
 from .._upstream.anna_failover import ClientsReplicas, Unanswered, list_for_fill, with_failover
 from .._upstream.compat import repair_serializer
 from .futures import with_timeout
+from .refusals import logging_refusals
 from .responses import with_own_response
 
 _MODULE = "cloudburst.client.client"
@@ -66,6 +68,12 @@ def _change(module: Any) -> None:
             "AnnaTcpClient": with_failover,
             "CloudburstConnection.call_dag": functools.partial(with_own_response, module),
             "CloudburstConnection.put_object": functools.partial(_committing, module),
+            "CloudburstConnection.register_dag": functools.partial(
+                logging_refusals, module, "dag_create_sock"
+            ),
+            "CloudburstConnection.delete_dag": functools.partial(
+                logging_refusals, module, "dag_delete_sock"
+            ),
             "CloudburstFuture.get": with_timeout,
         },
     )
@@ -95,9 +103,9 @@ def _needs_scheduler(connection: Any, value: Any) -> bool:
 
 
 def _is_scheduler_up(connection: Any) -> bool:
-    probe = vars(connection).get("_aft_probe")
+    probe: Any = vars(connection).get("_aft_probe")
     if probe is None:
-        probe = connection._aft_probe = zmq.Context.instance().socket(zmq.REQ)
+        probe = connection._aft_probe = control.shared_context().socket(zmq.REQ)
         probe.linger = 0
         # With this option, the socket is writable only while it has a connection.
         probe.immediate = 1

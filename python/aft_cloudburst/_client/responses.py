@@ -16,7 +16,7 @@ from .._protocol.output_keys import REFUSAL
 _TIMEOUT_MAX_S = 3600
 #: Cloudburst's numbers for the refusals of a call.
 _REASONS = {
-    4: "it knows no DAG of this name; deploy or register the DAG, and after a restart register it again",
+    4: "it knows no DAG of this name; deploy it, or register it (again after each restart)",
     5: "no executor has one of the DAG's functions; the call has not started, so you can repeat it",
 }
 _log = logging.getLogger("aft_cloudburst")

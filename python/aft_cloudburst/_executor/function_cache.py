@@ -52,6 +52,10 @@ class RegisteredCode:
         self._loaded[name] = code._replace(marks=code.marks | {mark}, trusted_until=read_at + _TRUSTED_S)
         return code.function
 
+    def forget(self, name: str) -> None:
+        """Drop the code of a function."""
+        self._loaded.pop(name, None)
+
     def _read(self, name: str, known: Optional[_Code], library: Any) -> Optional[_Code]:
         """Load the stored code. Gives ``known`` if the store has no other."""
         versions = []

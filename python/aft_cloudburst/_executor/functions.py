@@ -1,10 +1,12 @@
 """Loads and runs the functions of users."""
 
+import gc
 import logging
 import uuid
 from typing import Any, Callable, Iterable, List, Optional, Sequence, Set
 
 from .._protocol.errors import MissingReferences, Refused
+from .._protocol.versions import for_users
 from .._transaction.transaction import Transaction
 from .._upstream.patches import AFT_SUPPORT
 from .._upstream.variants import Cloudburst
@@ -49,6 +51,13 @@ class Functions:
         # An unknown mark makes the executor compare its code with the store.
         return self.find(name, uuid.uuid4().hex, library)
 
+    def forget(self, name: str) -> None:
+        """Drop the code of a deployed function, and the kept values that may be of its classes."""
+        self._code.forget(name)
+        self.references.forget()
+        # A function and its globals refer to each other, and may hold much memory.
+        gc.collect()
+
     def load(self, arguments: Iterable[Any]) -> List[Any]:
         """Decode the arguments of a run."""
         self._before_code()
@@ -63,7 +72,7 @@ class Functions:
         function = loaded(function)
         try:
             return self._store.run_inside(
-                name,
+                for_users(name),
                 (transaction,),
                 lambda gate: execute(
                     self._store, function, arguments, self._handle_class(library, gate), {}, *self._tags

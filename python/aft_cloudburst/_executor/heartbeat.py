@@ -13,7 +13,10 @@ import zmq
 
 from .._protocol import control, wire
 from .._protocol.errors import Refused, TemporaryError
+from .._protocol.versions import Needs
+from .._protocol.wakeup import Wakeup
 from .._sidecar.requests import Sidecar
+from .holdings import Holdings
 from .kvs_client import Store
 from .ledger import Ledger
 from .recalls import Recalls
@@ -31,7 +34,14 @@ _log = logging.getLogger("aft_cloudburst")
 class Watcher:
     """Has a connection to the sidecar and sockets of its own."""
 
-    def __init__(self, sidecar: Sidecar, store: Store, ledger: Ledger, recalls: Recalls) -> None:
+    def __init__(
+        self, sidecar: Sidecar, store: Store, ledger: Ledger, recalls: Recalls, holdings: Holdings
+    ) -> None:
+        self._holdings = holdings
+        #: Called after a scheduler has said which deployed functions it needs.
+        self.on_needs: Callable[[], None] = lambda: None
+        #: Any thread may set this to get a report sent at once.
+        self.report_soon = Wakeup()
         self._recalls = recalls
         self._sidecar, self._store = sidecar, store
         self._ledger = ledger
@@ -68,6 +78,7 @@ class Watcher:
         sockets = witness.sockets
         for socket in sockets:
             poller.register(socket, zmq.POLLIN)
+        poller.register(self.report_soon.fd, zmq.POLLIN)
         due = 0.0
         while True:
             try:
@@ -76,21 +87,37 @@ class Watcher:
                         _AWAY_S if self.is_away else min(_PRESENT_S, self._keep_alive_s)
                     )
                     self._look()
-                    witness.report(has_sidecar=not self.is_away, has_isolation=self._has_isolation)
+                    self._report(witness)
                     self._keep_alive()
                     self._tell_references(witness)
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
-                    kind, *frames = socket.recv_multipart()
-                    if kind == control.OFFER:
-                        control.send(socket, control.TAKEN, *frames)
-                    elif kind == control.ROLL_CALL:
-                        witness.answer(socket, *frames)
-                    elif kind == control.RECALL:
-                        self._recalls.add(control.Recall(*control.unpack(frames[0])))
-                    elif kind in (control.PUT, control.PUT_IF_MISSING, control.MERGE):
-                        self._put(socket, sockets, kind, *frames)
+                    if socket == self.report_soon.fd:
+                        self.report_soon.clear()
+                        self._report(witness)
+                    else:
+                        self._handle(witness, socket, *socket.recv_multipart())
             except Exception:
                 _log.exception("the executor's background work has failed")
+
+    def _report(self, witness: Witness) -> None:
+        witness.report(
+            has_sidecar=not self.is_away,
+            has_isolation=self._has_isolation,
+            deployed=self._holdings.states(),
+        )
+
+    def _handle(self, witness: Witness, socket: Any, kind: bytes, *frames: bytes) -> None:
+        if kind == control.OFFER:
+            control.send(socket, control.TAKEN, *frames)
+        elif kind == control.ROLL_CALL:
+            witness.answer(socket, *frames)
+        elif kind == control.RECALL:
+            self._recalls.add(control.Recall(*control.unpack(frames[0])))
+        elif kind == control.NEEDS:
+            self._holdings.note_reply(witness.scheduler_at(socket), Needs(*control.unpack(frames[0])))
+            self.on_needs()
+        elif kind in (control.PUT, control.PUT_IF_MISSING, control.MERGE):
+            self._put(socket, witness.sockets, kind, *frames)
 
     def _look(self) -> None:
         was_away, request = self.is_away, wire.TransactRequest(wants_limits=True)

@@ -5,6 +5,8 @@ import pickle
 from typing import Any, Callable, Dict
 
 from .._protocol.errors import as_plain_errors
+from .._protocol.versions import version_of
+from .._upstream.code_pickles import own_globals
 
 _log = logging.getLogger("aft_cloudburst")
 
@@ -31,7 +33,7 @@ def naming_causes(retrieve: Callable[..., Any]) -> Callable[..., Any]:
 
     def retrieve_or_raise(name: str, *arguments: Any, **options: Any) -> Any:
         try:
-            with as_plain_errors():
+            with as_plain_errors(), own_globals(is_wanted=bool(version_of(name))):
                 function = retrieve(name, *arguments, **options)
             # Cloudburst's serializer gives the bytes of what it cannot decode, as without a module.
             return pickle.loads(function) if isinstance(function, bytes) else function
@@ -53,11 +55,15 @@ def surviving_errors(retrieve: Callable[..., Any]) -> Callable[..., Any]:
 
     def retrieve_for_pin(name: str, *arguments: Any, **options: Any) -> Any:
         # For a second DAG, Cloudburst would run the constructor again, and keep the first instance.
-        if not pinned.get(name):
-            try:
-                pinned[name] = retrieve(name, *arguments, **options)
-            except (Exception, SystemExit):
-                pinned[name] = _Unloaded(lambda: retrieve(name, *arguments, **options))
-        return pinned[name]
+        function = pinned.get(name)
+        try:
+            function = function or retrieve(name, *arguments, **options)
+        except (Exception, SystemExit):
+            function = _Unloaded(lambda: retrieve(name, *arguments, **options))
+        # The code of a deployed function never changes, and nothing here may outlast its release.
+        if version_of(name):
+            return function or _Unloaded(lambda: retrieve(name, *arguments, **options))
+        pinned[name] = function
+        return function
 
     return retrieve_for_pin

@@ -11,6 +11,7 @@ import zmq
 
 from .._protocol.call_context import Note, try_name_of
 from .._protocol.pushers import Pushers
+from .._protocol.wakeup import Wakeup
 from .._upstream import ports
 from .._upstream.loop_tables import ExecutorTables
 from .._upstream.variants import Cloudburst
@@ -37,12 +38,18 @@ class MainLoop:
         self.is_obsolete: Callable[[str, str, Any], bool] = lambda *_: False
         #: Called whenever the tables are cleared.
         self.on_sweep: Callable[[], None] = lambda: None
+        #: Whether the loop should call its ``pin`` without a message. Any thread may set the wakeup.
+        self.has_pin_work: Callable[[ExecutorTables], bool] = lambda _: False
+        self.wakeup = Wakeup()
+        self._pin_port = ports.PIN + thread
+        self._pin_socket: Any = None
         self._names_of = {
             ports.SINGLE_CALLS + thread: _name_of_single,
             ports.SCHEDULES + thread: lambda body: _name_of(cloudburst.messages.DagSchedule, body),
             ports.TRIGGERS + thread: lambda body: _name_of(cloudburst.messages.DagTrigger, body),
         }
         self._poller = zmq.Poller()
+        self._poller.register(self.wakeup.fd, zmq.POLLIN)
         self._tables: Optional[ExecutorTables] = None
         self._look_at = 0.0
         self._sweep_at = 0.0
@@ -58,22 +65,29 @@ class MainLoop:
         """Take one of the loop's sockets."""
         self._poller.register(socket, flags)
         port = int(socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2])
-        if port in self._names_of:
+        if port == self._pin_port:
+            self._pin_socket = socket
+        elif port in self._names_of:
             self.inbox.add_socket(socket, self._names_of[port])
 
     def poll(self, timeout: float = _WAIT_MAX_MS) -> List[Tuple[Any, int]]:
         """Do what is due, and wait for messages."""
         self._ledger.note_busy(False)
-        if time.monotonic() >= self._look_at:
-            self._tidy()
-        queued = self.inbox.ready_sockets()
+        queued = self._tidy() if time.monotonic() >= self._look_at else []
+        queued += self.inbox.ready_sockets()
         ready = self._poller.poll(0 if queued else int(min(timeout, _WAIT_MAX_MS)))
+        if (self.wakeup.fd, zmq.POLLIN) in ready:
+            ready.remove((self.wakeup.fd, zmq.POLLIN))
+            self.wakeup.clear()
+            self._look_at = 0.0
         if queued:
             ready = list({**dict(ready), **dict.fromkeys(queued, zmq.POLLIN)}.items())
         self._ledger.note_busy(True)
         return ready
 
-    def _tidy(self) -> None:
+    def _tidy(self) -> List[Any]:
+        """Return the sockets whose handlers have work without a message."""
+        self._tables = self._tables or ExecutorTables()
         now = time.monotonic()
         self._look_at = now + _LOOK_S
         self.inbox.look()
@@ -82,9 +96,9 @@ class MainLoop:
         if now >= self._sweep_at:
             self._sweep_at = now + _SWEEP_S
             self.pushers.close_idle()
-            self._tables = self._tables or ExecutorTables()
             self._tables.remove(self.is_obsolete)
             self.on_sweep()
+        return [self._pin_socket] if self.has_pin_work(self._tables) else []
 
 
 def _name_of(message_class: Any, body: bytes) -> Name:

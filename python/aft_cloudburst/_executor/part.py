@@ -5,6 +5,7 @@ from typing import Any, Dict, List, Optional
 
 from .._protocol.call_context import BEGIN, RUNNING, Handover
 from .._protocol.try_summary import UNKNOWN_KEYS, TrySummary
+from .._protocol.versions import for_users
 from .._sidecar.read_cache import Copies
 from .._sidecar.requests import Sidecar
 from .._transaction.joins import joined
@@ -64,7 +65,7 @@ class Part:
             before,
             copies,
             is_last=not self.followers,
-            function=self.name,
+            function=for_users(self.name),
             link=link,
             earlier=CommitsInProgress(committer, link, before.after),
         )

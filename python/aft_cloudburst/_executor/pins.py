@@ -10,6 +10,8 @@ import zmq
 
 from .._protocol import control
 from .._protocol.pin_labels import LOADING, WITHDRAWN, Label, label_of
+from .._upstream.loop_tables import PinTables
+from .deployed import DeployedFunctions
 
 _PAUSE_S = 3.0
 #: A constructor may hang on only one executor, and the scheduler places no call while it waits.
@@ -19,15 +21,18 @@ _REPORTS_S = 60.0
 class Pinning:
     """Wraps the function with which Cloudburst's main loop handles a pin."""
 
-    def __init__(self, pin: Callable[..., Any], tell_running: Callable[[str], None]) -> None:
+    def __init__(
+        self, pin: Callable[..., Any], tell_running: Callable[[str], None], deployed: DeployedFunctions
+    ) -> None:
         self._pin = pin
+        self._deployed = deployed
         #: Lets the schedulers know what would be the cause if the executor died now.
         self._tell_running = tell_running
         #: The id of the last pin, the address for its answer, and that answer.
         self._last: Tuple[bytes, str, bytes] = (b"", "", b"")
 
     def handle(self, socket: Any, pushers: Any, *more: Any) -> Any:
-        """Handle the waiting pins. The last argument and the result say if the function batches."""
+        """Handle the waiting pins and orders. The last argument and the result: if the loop batches."""
         *others, batching = more
         for message in _waiting_pins(socket):
             label, (last_id, address, answer) = label_of(message), self._last
@@ -36,7 +41,8 @@ class Pinning:
                 pushers.get(address).send(answer)
             else:
                 batching = self._load(message, label, pushers, *others, batching)
-        return batching
+        # As after Cloudburst's pin of a further function. The loop would mix both in one batch.
+        return False if self._deployed.work(PinTables(more)) else batching
 
     def _load(self, message: bytes, label: Label, pushers: Any, *more: Any) -> Any:
         def answer_to(address: str, answer: bytes) -> None:
@@ -58,7 +64,7 @@ class Pinning:
 
 def _waiting_pins(socket: Any) -> List[bytes]:
     """Take all messages. While this executor was busy, the scheduler may have given some pins up."""
-    messages = [socket.recv()]
+    messages = []
     while socket.poll(0):
         messages.append(socket.recv())
     pins: List[bytes] = []

@@ -2,6 +2,7 @@
 
 import logging
 import signal
+import time
 import traceback
 from argparse import Namespace
 from typing import Any, Callable, Sequence
@@ -17,8 +18,10 @@ from .committer import Committer
 from .committer_process import CommitterProcess
 from .committer_reports import CommitterReports, SidecarProbe
 from .dag_calls import DagCalls
+from .deployed import DeployedFunctions
 from .functions import Functions
 from .heartbeat import Watcher
+from .holdings import Holdings
 from .inherited_sockets import InheritedSockets
 from .kvs_client import Store
 from .ledger import Ledger
@@ -61,7 +64,8 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     committer = Committer(sidecar, serve_commits)
     link = Link(schedulers, location, ledger)
     recalls = Recalls()
-    watcher = Watcher(sidecar.another(), store, ledger, recalls)
+    holdings = Holdings(schedulers, not conf["mgmt_ip"], time.monotonic)
+    watcher = Watcher(sidecar.another(), store, ledger, recalls, holdings)
 
     def on_away() -> None:
         if not watcher.is_away:
@@ -84,6 +88,9 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     )
     loop.is_obsolete = dags.is_obsolete
     loop.on_sweep = dags.drop_withdrawn
+    deployed = DeployedFunctions(holdings, functions, link.tell_running, watcher.report_soon.set)
+    loop.has_pin_work = deployed.has_work
+    watcher.on_needs = loop.wakeup.set
     witness = Witness(ledger, location, schedulers, dags)
     inherited = InheritedSockets(committer.descriptors)
 
@@ -111,7 +118,7 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
             "exec_function": by(dags.execute_single),
             "fork": lambda fork: store.sharing_transactions(inherited.closing_in_child(fork)),
             "generate_error_response": by(lambda schedule, *_: dags.decline(schedule, schedulers)),
-            "pin": lambda pin: Pinning(pin, link.tell_running).handle,
+            "pin": lambda pin: Pinning(pin, link.tell_running, deployed).handle,
             "retrieve_function": by(surviving_errors(functions.find_for_pin)),
             "zmq": by(zmq_with(lambda: loop)),
         },

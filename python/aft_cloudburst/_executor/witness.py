@@ -47,6 +47,10 @@ class Witness:
         )
         self.sockets = [control.connect(control.shared_context(), ip) for ip in schedulers]
 
+    def scheduler_at(self, socket: Any) -> str:
+        """Give the address of the scheduler behind one of the `sockets`."""
+        return self._blank.schedulers[self.sockets.index(socket)]
+
     def report(self, **fields: Any) -> None:
         """Send a report with these further fields to each scheduler."""
         report = self._blank._replace(

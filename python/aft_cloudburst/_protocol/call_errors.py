@@ -4,6 +4,7 @@ from types import TracebackType
 from typing import NamedTuple, Optional
 
 from .log_lines import traceback_of
+from .versions import for_users
 
 #: A scheduler keeps thousands of errors.
 _TEXT_CHARACTERS_MAX, _TRACEBACK_CHARACTERS_MAX = 1000, 4000
@@ -24,7 +25,7 @@ class Raised(NamedTuple):
         kind = type(error)
         lines = traceback_of(kind, error, _from_first_frame_of_user(error.__traceback__)).split("\n")
         text = "\n".join(line[:_TEXT_CHARACTERS_MAX] for line in lines)
-        return Raised(function, kind.__name__, text[-_TRACEBACK_CHARACTERS_MAX:])
+        return Raised(for_users(function), kind.__name__, text[-_TRACEBACK_CHARACTERS_MAX:])
 
 
 class CallError(NamedTuple):
@@ -36,12 +37,12 @@ class CallError(NamedTuple):
     @staticmethod
     def of(text: str, is_in_doubt: bool, raised: Raised = Raised()) -> "CallError":  # noqa: B008
         """Keep the beginning of an error's text."""
-        return CallError(with_doubt(text[:_TEXT_CHARACTERS_MAX], is_in_doubt), raised)
+        return CallError(for_caller(text[:_TEXT_CHARACTERS_MAX], is_in_doubt), raised)
 
 
-def with_doubt(text: str, is_in_doubt: bool) -> str:
+def for_caller(text: str, is_in_doubt: bool) -> str:
     """Complete the text of an error. Programs match these words."""
-    return f"{text}; the call may have taken effect" if is_in_doubt else text
+    return for_users(text) + ("; the call may have taken effect" if is_in_doubt else "")
 
 
 def _from_first_frame_of_user(frames: Optional[TracebackType]) -> Optional[TracebackType]:

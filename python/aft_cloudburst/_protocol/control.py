@@ -4,7 +4,7 @@ Each message is a list of frames. The first frame is its kind.
 """
 
 import json
-from typing import Any, Iterable, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, Iterable, Iterator, List, Mapping, NamedTuple, Optional, Sequence
 
 import zmq
 
@@ -67,7 +67,10 @@ RUNS = b"runs"
 REPORT = b"report"
 #: The report of 0.7.0 and earlier releases, with ``ip:thread``. Their `AWAY` has further frames.
 PRESENT = b"present"
-#: To one of these two, with a name and a `RollCall`. To a scheduler, with that name and the sightings.
+#: To an executor that has or should load deployed functions, with `Needs`.
+NEEDS = b"needs"
+#: To an executor or a committer, with a name and a `RollCall`. To a scheduler, with that name and the
+#: sightings.
 ROLL_CALL, SIGHTINGS = b"roll call", b"sightings"
 #: To the committer of an executor that has exited: the scheduler has no further question.
 DISMISSED = b"dismissed"
@@ -159,13 +162,15 @@ class Report(NamedTuple):
     #: For how long the executor has been running one function, and its oldest message has waited.
     busy_s: float = 0.0
     queued_s: float = 0.0
-    #: Only a committer sets the fields from here on.
+    #: Only a committer sets this field and the next three.
     is_committer: bool = False
     #: Why the sidecar cannot serve calls, although it runs.
     obstacle: str = ""
     #: Whether the executor begins no further function, and whether it has left by itself.
     has_exited: bool = False
     is_orderly: bool = False
+    #: Only an executor sets this: the state of each of its deployed functions.
+    deployed: Mapping[str, str] = {}
 
 
 class Recall(NamedTuple):

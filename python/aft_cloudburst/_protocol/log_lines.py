@@ -5,6 +5,8 @@ import re
 import traceback
 from typing import Any, List
 
+from .versions import for_users
+
 #: The parts of a traceback that Python itself has written. An exception group indents them.
 _LAYOUT = re.compile(
     r'[ |+]*(File "|Traceback \(|Exception Group Traceback \(|\[Previous line |[-+]+ (\d+|\.\.\.) -+$'
@@ -24,7 +26,7 @@ class _Escaping(logging.Filter):
         except Exception:
             # The ``repr`` of an error may be a user's code.
             message = str(record.msg)
-        record.msg = _encodable(printable(message))
+        record.msg = _encodable(printable(for_users(message)))
         record.args = ()
         if record.exc_info:
             record.exc_text = _encodable(traceback_of(*record.exc_info))

@@ -17,6 +17,7 @@ from .try_summary import (
     TrySummary,
     digest_of,
 )
+from .versions import for_users
 
 #: A conflicted call has its keys reserved. It needs a pause only if other programs keep writing them.
 _CONFLICTS_WITHOUT_PAUSE = 3
@@ -79,7 +80,7 @@ class RetryPolicy:
             context = self._after_fault(context, now)
         _log.warning("%s has failed, and is retried: %s", label, why)
         return context.with_retry(
-            failures=failed.retry.failures + 1, last_failure=why[:_FAILURE_CHARACTERS_MAX]
+            failures=failed.retry.failures + 1, last_failure=for_users(why)[:_FAILURE_CHARACTERS_MAX]
         )
 
     def _must_give_up(self, context: CallContext, summary: TrySummary, now: float) -> bool:

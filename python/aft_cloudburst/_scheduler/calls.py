@@ -32,11 +32,13 @@ class PlacementContext(NamedTuple):
 class Placement(NamedTuple):
     """A try of which nothing is sent yet."""
 
-    #: Cloudburst's response to the caller.
+    #: Cloudburst's response to the caller. ``None`` if the call must not be refused.
     response: Any
     #: ``None`` if Cloudburst has found no executors.
     placed: Optional[Try] = None
     schedules: Sequence[Message] = ()
+    #: What is known of the cause if there are no executors.
+    detail: str = ""
 
 
 class _Recorder:
@@ -208,7 +210,7 @@ class DagCall(Call):
         self.is_id_used = True
         request = shared.cloudburst.messages.DagCall.FromString(self._request)
         request.client_id = dag.encoded_context if context is dag.context else context.encode()
-        shared.policy.pin_elsewhere(dag.dag)
+        self._replace_lost_pins()
         recorder = _Recorder(shared, self, avoided)
         schedule_id = self._schedule_id(context)
         dags = {request.name: (dag.dag, [dag.first_source])}
@@ -235,6 +237,9 @@ class DagCall(Call):
             )
             for name, location in placed.locations.items()
         }
+
+    def _replace_lost_pins(self) -> None:
+        self._shared.policy.pin_elsewhere(self._dag.dag)
 
     def _schedule_id(self, context: CallContext) -> str:
         # Executors match triggers by the schedule id, so each try needs its own.

@@ -26,6 +26,7 @@ from .put_relay import Relay
 from .referenced_keys import ReferencedKeys
 from .roster import Roster
 from .rules import Question, Rules
+from .versions.needed import Replies
 
 #: How often the thread looks at the clock while a value waits for an executor.
 _TICK_S = 0.005
@@ -87,6 +88,9 @@ class Dispatcher:
         self._roster = Roster(rules)
         self._referenced = ReferencedKeys()
         self._answers: List[Tuple[Question, bytes]] = []
+        #: ``None`` until the scheduler knows which versions of deployed DAGs it needs.
+        self._replies: Optional[Replies] = None
+        self._are_replies_new = False
         self._handlers = self._make_handlers()
 
     def start(self) -> None:
@@ -136,6 +140,19 @@ class Dispatcher:
         """Give the session tokens of all calls that have answered, and have written these keys."""
         with self._lock:
             return self._session(digests)
+
+    def other_schedulers(self) -> List[str]:
+        """Name the other schedulers that the executors know."""
+        with self._lock:
+            return self._claims.others()
+
+    def set_replies(self, replies: Replies) -> None:
+        """Answer the reports of executors with these needs. Those that it concerns hear of it now."""
+        with self._lock:
+            if replies == self._replies:
+                return
+            self._replies, self._are_replies_new = replies, True
+        self._wakeup.set()
 
     def busy_executors(self) -> Set[str]:
         """Name the executors that a running call needs."""
@@ -194,6 +211,10 @@ class Dispatcher:
                 question, tokens = rules.sessions.pop()
                 control.send(self._socket, question.socket, control.NOTED, question.name, _frame(tokens))
             self._send_future_states()
+            if self._are_replies_new:
+                self._are_replies_new = False
+                for process in rules.membership.processes():
+                    self._send_needs(process.socket, process.location, process.deployed)
             while self._answers:
                 question, decision = self._answers.pop()
                 control.send(self._socket, question.socket, control.NOTED, question.name, decision)
@@ -202,6 +223,11 @@ class Dispatcher:
                 socket = rules.membership.socket_of(location)
                 if socket is not None:
                     control.send(self._socket, socket, control.RECALL, control.pack(recall))
+
+    def _send_needs(self, socket: Optional[bytes], location: str, deployed: Collection[str]) -> None:
+        replies = self._replies
+        if socket is not None and replies is not None and (deployed or location in replies.orders):
+            control.send(self._socket, socket, control.NEEDS, control.pack(replies.to(location)))
 
     def _send_future_states(self) -> None:
         due = self._rules.admission.future_waits.due
@@ -348,6 +374,8 @@ class Dispatcher:
         self._roster.note_report(report)
         if self._rules.note_report(report, sender):
             control.send(self._socket, sender, control.DISMISSED)
+        if not report.is_committer:
+            self._send_needs(sender, report.location, report.deployed)
 
     def _on_answer(self, kind: bytes, try_name: bytes, key: bytes, value: bytes) -> None:
         """Take the answer of a try whose executor has no sidecar, or whose sidecar has no store."""

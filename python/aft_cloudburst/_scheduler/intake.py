@@ -11,6 +11,7 @@ from .._protocol.control import MERGE, PUT, PUT_DIRECTLY, PUT_OBJECT, PUT_SET, R
 from .._protocol.errors import Refused
 from .._protocol.releases import RELEASE
 from .._protocol.retry_policy import label_of
+from .._protocol.versions import version_of
 from .._upstream.continuations import Unregistered
 from . import fingerprints
 from .admission.call import Call
@@ -20,6 +21,10 @@ from .dispatcher import Dispatcher
 from .main_loop import DeferredJobs
 from .pins.deployments import Deployments
 from .placer import Placer
+from .versions import deployed_call
+from .versions.deployed_call import DeployedCall
+from .versions.deployed_dags import DeployedDags
+from .versions.needed import Version
 
 #: How often a call that cannot be refused looks for its DAG.
 _REGISTRATION_POLL_S = 0.25
@@ -38,6 +43,7 @@ class Intake:
         placer: Placer,
         jobs: DeferredJobs,
         deployments: Deployments,
+        deployed: DeployedDags,
         ip: str,
         options: Namespace,
     ) -> None:
@@ -47,9 +53,12 @@ class Intake:
         self._placer = placer
         self._jobs = jobs
         self._deployments = deployments
+        self._deployed = deployed
         self._ip = ip
         self._options = options
+        #: By the name of each registered DAG, and by the id of each version.
         self._rewritten: Dict[str, RewrittenDag] = {}
+        self._of_versions: Dict[str, RewrittenDag] = {}
 
     def call_function(self, socket: Any) -> None:
         """Take the call of a single function, or a ``put_object``."""
@@ -82,14 +91,19 @@ class Intake:
         why = "" if continued_id else output_keys.refusal_of(request)
         if why:
             return self._refused(request.name, why)
-        dag = self._rewrite(request.name)
+        version = self._deployed.needed.current.get(request.name)
+        dag = self._rewrite_version(version) if version else self._rewrite(request.name)
+        # The fingerprint has the user's names, so that it is the same in each version.
         context = self._first_context(request, dag.context)
         # Without an output key, the id of a call is the key of its future.
         lifetime_s = None if request.response_address else self._options.future_lifetime
         call_id = continued_id or future_keys.new_key(lifetime_s)
         # A refusal travels through each function to the sink, which answers the caller.
         request.consistency = self._messages.NORMAL
-        call = DagCall(self._shared, request, dag, call_id, context)
+        if version:
+            deployed_call.rename_arguments(request, version)
+            self._deployed.count_call(version)
+        call = self._make_call(request, dag, call_id, context, version)
         if continued_id:
             call.is_id_used = call.is_continuation = True
             self._placer.accept(call)
@@ -114,19 +128,44 @@ class Intake:
             label = label_of(context, call_id, request.name, request.output_key)
             self._placer.send_error(request, call_id, label, context.with_retry(is_in_doubt=True), why)
 
+        version_id = version_of(next(iter(context.shape.functions), ""))
+
+        def find_dag() -> bool:
+            if version_id:
+                return self._deployed.version_named(version_id) is not None
+            return request.name in self._shared.dags
+
         def go_on() -> None:
+            version = self._deployed.needed.versions.get(version_id)
             # The failed try has run earlier code, which may take other arguments.
             if self._deployments.registered.keys() & set(context.shape.functions):
                 fail("one of its functions was registered again before the call had ended")
-                return
-            call = DagCall(self._shared, request, self._rewrite(request.name), call_id, context)
-            call.is_id_used = True
-            self._accept_adopted(call)
+            elif version is None and request.name in self._deployed.needed.current:
+                fail(f"the DAG {request.name!r} was deleted before the call had ended")
+            else:
+                dag = self._rewrite_version(version) if version else self._rewrite(request.name)
+                call = self._make_call(request, dag, call_id, context, version)
+                call.is_id_used = True
+                self._accept_adopted(call)
+                self._deployed.look()
 
         why = "the scheduler has refused the next try: register the DAG, and repeat the call"
-        self._await_dag(
-            request.name, go_on, lambda: fail(why), time.monotonic() + self._options.deadline
-        )
+        if version_id:
+            why = "the restarted scheduler cannot read the call's version from the store"
+        self._await_dag(find_dag, go_on, lambda: fail(why), time.monotonic() + self._options.deadline)
+
+    def _make_call(
+        self,
+        request: Any,
+        dag: RewrittenDag,
+        call_id: str,
+        context: CallContext,
+        version: Optional[Version],
+    ) -> DagCall:
+        if version is None:
+            return DagCall(self._shared, request, dag, call_id, context)
+        obstacle_of = self._deployed.obstacle_of
+        return DeployedCall(self._shared, request, dag, call_id, context, version, obstacle_of)
 
     def _accept_adopted(self, call: Call) -> None:
         call.is_adopted = True
@@ -149,15 +188,16 @@ class Intake:
             )
             self._placer.send_error(request, continuation.id, label, CallContext(), why)
 
-        self._await_dag(request.name, go_on, fail, time.monotonic() + self._options.deadline)
+        until = time.monotonic() + self._options.deadline
+        self._await_dag(lambda: request.name in self._shared.dags, go_on, fail, until)
 
     def _await_dag(
-        self, name: str, go_on: Callable[[], None], fail: Callable[[], None], until: float
+        self, find: Callable[[], bool], go_on: Callable[[], None], fail: Callable[[], None], until: float
     ) -> None:
-        if name in self._shared.dags:
+        if find():
             go_on()
         elif time.monotonic() < until:
-            self._jobs.add(lambda: self._await_dag(name, go_on, fail, until), _REGISTRATION_POLL_S)
+            self._jobs.add(lambda: self._await_dag(find, go_on, fail, until), _REGISTRATION_POLL_S)
         else:
             fail()
 
@@ -189,6 +229,15 @@ class Intake:
             self._rewritten = {other: one for other, one in self._rewritten.items() if other in dags}
             dag = self._rewritten[name] = with_branches(self._messages, dags[name][0], self._ip)
         return dag
+
+    def _rewrite_version(self, version: Version) -> RewrittenDag:
+        if version.id not in self._of_versions:
+            needed = self._deployed.needed.versions
+            self._of_versions = {
+                other: one for other, one in self._of_versions.items() if other in needed
+            }
+            self._of_versions[version.id] = deployed_call.rewritten(self._messages, version, self._ip)
+        return self._of_versions[version.id]
 
     def _put_object(self, call: Any) -> Any:
         # The front needs no executor, and outlasts an outage of the store without blocking this loop.

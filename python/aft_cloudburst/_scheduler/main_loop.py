@@ -9,7 +9,7 @@ import logging
 import math
 import threading
 import time
-from typing import Any, Callable, Collection, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, Mapping, Optional, Set, Tuple
 
 import zmq
 
@@ -53,30 +53,30 @@ class _Poller:
         self,
         wakeup: Wakeup,
         work: Callable[[], float],
-        takes_calls: Callable[[], bool],
-        call_ports: Collection[int],
+        gates: Mapping[int, Callable[[], bool]],
     ) -> None:
         self._poller = zmq.Poller()
         self._poller.register(wakeup.fd, zmq.POLLIN)
         self._wakeup = wakeup
         self._work = work
-        self._takes_calls = takes_calls
-        self._call_ports = call_ports
-        self._call_sockets: List[Any] = []
-        self._is_open = True
+        self._gates = gates
+        #: The sockets that have a gate, and those whose gate is closed.
+        self._gated: Dict[Any, Callable[[], bool]] = {}
+        self._closed: Set[Any] = set()
 
     def register(self, socket: Any, flags: int) -> None:
         self._poller.register(socket, flags)
-        if int(socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2]) in self._call_ports:
-            self._call_sockets.append(socket)
+        port = int(socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2])
+        if port in self._gates:
+            self._gated[socket] = self._gates[port]
 
     def poll(self, timeout: Optional[float] = None) -> List[Tuple[Any, int]]:
         next_work_ms = 1000 * max(0.0, self._work() - time.monotonic())
-        if self._takes_calls() != self._is_open:
-            self._is_open = not self._is_open
-            # Callers then wait for their response, while the loop serves all its other sockets.
-            for socket in self._call_sockets:
-                self._poller.register(socket, zmq.POLLIN if self._is_open else 0)
+        closed = {socket for socket, is_open in self._gated.items() if not is_open()}
+        # Callers then wait for their response, while the loop serves all its other sockets.
+        for socket in closed ^ self._closed:
+            self._poller.register(socket, 0 if socket in closed else zmq.POLLIN)
+        self._closed = closed
         timeout_ms = min(next_work_ms, math.inf if timeout is None else timeout)
         ready = dict(self._poller.poll(None if timeout_ms == math.inf else math.ceil(timeout_ms)))
         if ready.pop(self._wakeup.fd, None):
@@ -85,10 +85,10 @@ class _Poller:
 
 
 def zmq_for_main_loop(
-    wakeup: Wakeup,
-    work: Callable[[], float],
-    takes_calls: Callable[[], bool],
-    call_ports: Collection[int],
+    wakeup: Wakeup, work: Callable[[], float], gates: Mapping[int, Callable[[], bool]]
 ) -> Any:
-    """Give the module ``zmq`` with another poller. ``work`` returns when it is due again."""
-    return zmq_with(lambda: _Poller(wakeup, work, takes_calls, call_ports))
+    """Give the module ``zmq`` with another poller.
+
+    ``work`` returns when it is due again. ``gates`` says for some ports whether they take requests.
+    """
+    return zmq_with(lambda: _Poller(wakeup, work, gates))

@@ -135,12 +135,12 @@ class Placer:
                 rules.give_up(call, context, obstacle)
             elif placement.placed is not None:
                 rules.place(placement.placed, placement.schedules)
-            elif may_refuse:
+            elif may_refuse and placement.response is not None:
                 call.error = CallError(_NO_EXECUTOR)
                 rules.end_call(call)
                 return placement.response
             else:
-                rules.retry_unplaced(call)
+                rules.retry_unplaced(call, placement.detail)
         return None
 
     def _fail(self, call: Any, context: CallContext, why: str) -> None:

@@ -1,6 +1,6 @@
 """What a scheduler knows of one executor, from its start to its exit, and of its committer."""
 
-from typing import Callable, Optional
+from typing import Callable, Mapping, Optional
 
 from .._protocol.control import Report
 
@@ -44,6 +44,8 @@ class Process:
         self.is_draining = False
         #: The try or the pin that would be the cause if the executor died now, if it has named one.
         self.activity = ""
+        #: The state of each deployed function.
+        self.deployed: Mapping[str, str] = {}
 
     def note_report(self, report: Report, socket: bytes, now: float) -> None:
         """Take a report of the executor or of its committer."""
@@ -60,6 +62,7 @@ class Process:
                 self.committer_reported_at = now
             self.socket, self.reported_at = socket, now
             self._queued_s = report.queued_s
+            self.deployed = report.deployed
             self._note_sidecar(report.has_sidecar, now)
         self.obstacle_since = (self.obstacle_since or now) if self.obstacle else None
 

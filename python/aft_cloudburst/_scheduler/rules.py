@@ -117,9 +117,10 @@ class Rules:
         groups = (membership.slow, call.avoided, *self.admission.avoided_by(call), with_queues)
         return [some for some in groups if some]
 
-    def retry_unplaced(self, call: Any) -> None:
+    def retry_unplaced(self, call: Any, detail: str = "") -> None:
         """Count it as a failed try that a call has found no executors."""
-        self._retry(call, call.context, "no living executor can take the call")
+        why = "no living executor can take the call"
+        self._retry(call, call.context, f"{why}: {detail}" if detail else why)
 
     def give_up(self, call: Any, context: CallContext, why: str) -> None:
         """Let the main loop answer a call with an error."""

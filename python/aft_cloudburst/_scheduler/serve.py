@@ -6,7 +6,7 @@ import random
 import sys
 import time
 from argparse import Namespace
-from typing import Any, Collection, Counter, Dict, Tuple
+from typing import Any, Callable, Collection, Counter, Dict, Tuple
 
 from .._protocol.call_context import CallContext
 from .._protocol.control import PORT
@@ -18,6 +18,7 @@ from .._upstream.continuations import checking_continuations
 from .._upstream.loop_tables import raise_call_counts
 from .._upstream.patches import by
 from .._upstream.ports import endpoints_of
+from .._upstream.scheduler_status import without_deployed
 from .._upstream.variants import Cloudburst
 from .admission.admission import Limits
 from .calls import PlacementContext
@@ -34,6 +35,10 @@ from .pins.spreading import SpreadingPolicy
 from .placer import Placer
 from .probes import Probes
 from .rules import Rules
+from .versions.catalog import Catalog
+from .versions.deployed_dags import DeployedDags
+from .versions.deployer import Deployer
+from .versions.planning import Mode
 
 #: A dead executor is forgotten this long after the deadline of its calls.
 _DEAD_KEPT_S = 30.0
@@ -91,16 +96,23 @@ class _Scheduler:
         self._dags: Dict[str, Any] = {}
         #: The main loop's own sockets, such as those for pins.
         self._pushers = Pushers()
-        #: Both exist once the main loop has made its policy, which it does before it takes a message.
+        self._patient_until = time.monotonic() + options.deadline
+        #: These exist once the main loop has made its policy, which it does before it takes a message.
         self._shared: PlacementContext
         self._intake: Intake
+        self._deployed: DeployedDags
+        self._deployer: Deployer
         store.session = self._dispatcher.session
         self._dispatcher.start()
 
     def patch(self) -> None:
         messages = self._cloudburst.messages
         deployments = self._deployments
-        call_ports = self._cloudburst.ports.DAG_CALL_PORT, self._cloudburst.ports.FUNC_CALL_PORT
+        ports = self._cloudburst.ports
+        gates = {
+            ports.DAG_CALL_PORT: self._takes_dag_calls,
+            ports.FUNC_CALL_PORT: self._placer.takes_calls,
+        }
         patches.apply(
             patches.SCHEDULER,
             {
@@ -114,20 +126,36 @@ class _Scheduler:
                 "SocketCache": by(lambda *_: self._pushers),
                 "call_dag": by(self._call_dag),
                 "call_function": by(lambda socket, *_: self._intake.call_function(socket)),
-                "create_dag": lambda create: refusing_without_anna(create, messages),
-                "create_function": lambda create: deployments.noting_registrations(
-                    refusing_without_anna(create, messages)
+                "SchedulerStatus": lambda original: without_deployed(
+                    original, lambda: self._deployed.needed.current
                 ),
-                "delete_dag": deployments.noting_deletions,
+                "create_dag": lambda create: refusing_without_anna(
+                    lambda *given: self._deployer.register_dag(create, *given), messages
+                ),
+                "create_function": self._creating_functions,
+                "delete_dag": self._deleting_dags,
                 "get_ip_set": deployments.peers.noting_lists,
                 "sys_random": by(SetSampler()),
-                "zmq": by(
-                    zmq_for_main_loop(
-                        self._jobs.wakeup, self._work, self._placer.takes_calls, call_ports
-                    )
-                ),
+                "zmq": by(zmq_for_main_loop(self._jobs.wakeup, self._work, gates)),
             },
         )
+
+    def _creating_functions(self, create: Callable[..., None]) -> Callable[..., None]:
+        register = self._deployments.noting_registrations(
+            refusing_without_anna(create, self._cloudburst.messages)
+        )
+        return lambda *given: self._deployer.register_function(register, *given)
+
+    def _deleting_dags(self, delete_dag: Callable[..., None]) -> Callable[..., None]:
+        delete = self._deployments.noting_deletions(delete_dag)
+        return lambda *given: self._deployer.delete_dag(delete, *given)
+
+    def _takes_dag_calls(self) -> bool:
+        """Refuse no deployed DAG only because the catalog is still unread."""
+        may_refuse = (
+            self._deployed.is_known or bool(self._dags) or time.monotonic() >= self._patient_until
+        )
+        return may_refuse and self._placer.takes_calls()
 
     def _make_policy(
         self, base: type, pin_socket: Any, pushers: Any, _anna: Any, *given: Any, **named: Any
@@ -142,19 +170,31 @@ class _Scheduler:
         self._shared = PlacementContext(
             self._cloudburst, *self._originals, policy, self._dags, self._rules.rescue.cuts
         )
+        self._follow_deployments(Mode(policy.local, bool(self._options.pin_everywhere)))
         self._intake = Intake(
             self._shared,
             self._dispatcher,
             self._placer,
             self._jobs,
             self._deployments,
+            self._deployed,
             self._ip,
             self._options,
         )
         return policy
 
+    def _follow_deployments(self, mode: Mode) -> None:
+        catalog = Catalog(self._anna, lambda name: self._cloudburst.utils.get_func_kvs_name(name))
+        self._deployed = DeployedDags(self._shared, self._dispatcher, self._jobs, catalog, mode)
+        peers = self._deployments.peers
+        peers.named_by_executors = self._dispatcher.other_schedulers
+        self._deployer = Deployer(
+            self._shared, self._deployed, self._jobs, peers, self._options.deadline
+        )
+
     def _callable_dags(self) -> Dict[str, int]:
-        return dict.fromkeys(list(self._dags), 0)
+        # The main loop has a DAG only when it also has its other parts.
+        return {**dict.fromkeys(list(self._dags), 0), **self._deployed.numbers()} if self._dags else {}
 
     def _call_dag(
         self, call: Any, _pushers: Any, _dags: Any, _policy: Any, request_id: Any = None

@@ -26,7 +26,7 @@ _REPORT_WAITS_S = (0.1,)
 #: After an unanswered report, the scheduler asks for no report for this long. So one round waits once.
 _REPORTS_PAUSE_S = 1.0
 #: The tries of a registration or of a list of the functions. No call starts meanwhile.
-_REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
+REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
 #: A read gives up after this many tries in which only a minority of the replicas has answered.
 _MINORITY_TRIES = 4
 #: How long a silent replica comes last, and how long an unanswered report is not asked for.
@@ -259,7 +259,7 @@ class _SchedulersReplicas(Replicas):
         # Cloudburst ends if it finds no value for the DAG of another scheduler.
         if keys != _FUNCTIONS:
             return super().get(keys)
-        self._refresh(keys, _REGISTRATION_WAITS_S)
+        self._refresh(keys, REGISTRATION_WAITS_S)
         return {keys: self._last.get(keys)}
 
     def put(self, keys: Any, values: Any) -> Any:
@@ -270,7 +270,11 @@ class _SchedulersReplicas(Replicas):
 
     def put_unlisted(self, key: str, value: Any) -> Any:
         """Write a value that is no DAG."""
-        return self._try(lambda: self._put_everywhere(key, value), _REGISTRATION_WAITS_S)
+        return self._try(lambda: self._put_everywhere(key, value), REGISTRATION_WAITS_S)
+
+    def read(self, key: str, waits_s: Iterable[float]) -> Any:
+        """Read a key, with one try for each of these times."""
+        return self._get(key, waits_s)[key]
 
     def report(self, key: str, txn_id: Optional[str] = None) -> Dict[str, Any]:
         """Read the report of a cache. The branch aft-support names a transaction."""
@@ -328,6 +332,16 @@ class SchedulersAnna:
     def put(self, key: str, value: Any) -> None:
         """Write a lattice directly. Raises ``Unanswered``."""
         self._replicas.put_unlisted(key, value)
+
+    def put_listed(self, key: str, value: Any) -> bool:
+        """Like `put`, for a key that backups must find. Returns whether the store has taken it."""
+        list_for_fill(self._replicas.put_unlisted, key)
+        written = self._replicas.put_unlisted(key, value)
+        return bool(written and written[key])
+
+    def read(self, key: str, waits_s: Iterable[float]) -> Any:
+        """Read a lattice, or ``None``. Raises ``Unanswered`` after a try for each of these times."""
+        return self._replicas.read(key, waits_s)
 
 
 def refusing_without_anna(register: Callable[..., None], messages: Any) -> Callable[..., None]:

@@ -3,7 +3,7 @@
 A Cloudburst without one of these tables runs, too, and only misses what the adapter would do with it.
 """
 
-from typing import Any, Callable, Dict, Mapping
+from typing import Any, Callable, Dict, Mapping, Sequence
 
 from . import patches
 
@@ -37,12 +37,51 @@ class ExecutorTables:
             if not self._is_queued(*key):
                 del self._received_at[key]
 
+    def has_schedules(self, function: str) -> bool:
+        """Whether a call waits for a function."""
+        return bool(self._schedules.get(function))
+
+    def forget_function(self, function: str) -> None:
+        """After a release: keep the loop from unloading the function once more, which would end it."""
+        if not self._schedules.get(function):
+            self._schedules.pop(function, None)
+
     def _is_queued(self, name: str, function: str) -> bool:
         return name in self._schedules.get(function, ())
 
 
+class PinTables:
+    """The tables in which an executor has its functions. The loop passes them to its ``pin``."""
+
+    def __init__(self, arguments: Sequence[Any]) -> None:
+        """Take the arguments of that function after its two sockets."""
+        _kvs, self._status, self.pinned, self._runtimes, self._counts, self.library, *_ = arguments
+
+    def add(self, name: str, function: Any) -> None:
+        """Do what a pin does after it has loaded the function."""
+        self.pinned[name] = function
+        self._runtimes[name] = []
+        self._counts[name] = 0
+        if name not in self._status.functions:
+            self._status.functions.append(name)
+
+    def remove(self, name: str) -> None:
+        """Undo `add`. Cloudburst's unpin would end the process instead."""
+        for table in (self.pinned, self._runtimes, self._counts):
+            table.pop(name, None)
+        # An executor that departs has already cleared this list.
+        if name in self._status.functions:
+            self._status.functions.remove(name)
+
+
+def call_counts() -> Dict[str, int]:
+    """In the scheduler's main loop: give the calls of each function since the last statistics."""
+    counts: Dict[str, int] = patches.variables_of_main_loop(patches.SCHEDULER).get("call_frequency", {})
+    return counts
+
+
 def raise_call_counts(counts: Mapping[str, int]) -> None:
     """In the scheduler's main loop: let its next statistics have at least these calls of functions."""
-    arrived = patches.variables_of_main_loop(patches.SCHEDULER).get("call_frequency", {})
+    arrived = call_counts()
     for function in counts.keys() & arrived.keys():
         arrived[function] = max(arrived[function], counts[function])

@@ -57,6 +57,7 @@ _RUN_DAG = (
     "schedulers, batching"
 )
 _NEW_POLICY = "pin_accept_socket, pusher_cache, kvs_client, ip, policy, random_threshold, local"
+_ONLY_A_NUMBER = "a refusal has only a number"
 _POLICY_METHODS = (
     "pick_executor pin_function commit_dag discard_dag process_status update_function_locations"
 )
@@ -115,10 +116,17 @@ TABLE: Dict[str, List[Target]] = {
         Target(
             _SCHEDULER, "create_function", None, "executors must notice new code; Anna may be silent"
         ),
-        Target(_SCHEDULER, "create_dag", None, "Anna may be silent"),
+        Target(_SCHEDULER, "create_dag", None, "Anna may be silent; the name may be deployed"),
         Target(_SCHEDULER, "delete_dag", None, "other schedulers would bring the DAG back"),
         Target(_SCHEDULER, "SocketCache", None, "its sockets block, and never close", is_optional=True),
         Target(_SCHEDULER, "Continuation", None, "the loop ends at the name of an unknown DAG"),
+        Target(
+            _SCHEDULER,
+            "SchedulerStatus",
+            None,
+            "a deployed DAG would end its receiver",
+            is_optional=True,
+        ),
         Target(_SCHEDULER, "AnnaTcpClient", None, "it waits for ever for a dead storage node"),
         Target(_SCHEDULER_UTILS, "get_ip_set", None, "only its result names the other schedulers"),
         Target(_POLICY_MODULE, "sys_random", None, "Python 3.11 refuses to draw from a set"),
@@ -133,6 +141,8 @@ TABLE: Dict[str, List[Target]] = {
     CLIENT: [
         Target(_CLIENT, "CloudburstConnection.put_object", None, "a direct write loses to all commits"),
         Target(_CLIENT, "CloudburstConnection.call_dag", None, "it takes a late response for its own"),
+        Target(_CLIENT, "CloudburstConnection.register_dag", None, _ONLY_A_NUMBER, is_optional=True),
+        Target(_CLIENT, "CloudburstConnection.delete_dag", None, _ONLY_A_NUMBER, is_optional=True),
         Target(_CLIENT, "CloudburstFuture.get", None, "it has no time-out", is_optional=True),
         Target(_CLIENT, "AnnaTcpClient", None, "it waits for ever for a dead storage node"),
     ],

@@ -5,6 +5,8 @@ from typing import List
 PIN, UNPIN, SINGLE_CALLS, SCHEDULES, TRIGGERS = range(4000, 4050, 10)
 #: The port on which a scheduler takes the statuses of executors.
 STATUS = 5007
+#: The port on which it takes the registrations of functions.
+REGISTRATIONS = 5001
 
 
 def endpoints_of(location: str) -> List[str]:

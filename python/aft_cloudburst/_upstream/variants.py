@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Dict, NamedTuple, Optional
 
 from .._protocol.call_context import CallContext
-from .._protocol.call_errors import with_doubt
+from .._protocol.call_errors import for_caller
 from .._protocol.errors import UnknownCloudburst
 from . import patches
 from .compat import repair_serializer
@@ -44,7 +44,7 @@ def error_tuple(
     messages = cloudburst.messages
     for key in sorted({key for key, _ in context.retry.orphaned_members}):
         _log.warning("the set %r keeps a member of a call that has failed", key)
-    text = with_doubt(text, context.retry.is_in_doubt)
+    text = for_caller(text, context.retry.is_in_doubt)
     response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
     result: bytes = cloudburst.serializer.dump((f"ERROR: {text}", response.SerializeToString()))
     return result

@@ -221,12 +221,15 @@ class Cloudburst:
         """
         conf = {"mgmt_ip": None if is_local else self.ip}
         places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
-        self.environment["STANDIN_EXECUTORS"] = " ".join(f"{node.name}:{n}" for node, n in places)
+        self._locations = [f"{node.name}:{thread}" for node, thread in places]
+        self.environment["STANDIN_EXECUTORS"] = " ".join(self._locations)
         own = {"routing_address": self.ip, "policy": "locality"}
         self.schedulers = [node.name for node in self.nodes][:schedulers]
         for ip, node in zip(self.schedulers, self.nodes, strict=False):
             sidecar = (self.front_node or node).daemon
             given = [*options, *of_scheduler, *["--serve-anna"] * bool(self.front_node)]
+            # The real scheduler would take its ports on all addresses.
+            given += [f"--bind={ip}"] * (schedulers > 1)
             self._run("scheduler", {**conf, "ip": ip, "scheduler": own}, sidecar, given)
         for node, thread in places:
             executor = {
@@ -254,6 +257,12 @@ class Cloudburst:
             return len(seen) == executors
 
         until(have_all_answered, PATIENCE_S)
+
+    def wait_until_ready(self) -> None:
+        """Wait until each scheduler can place calls on all executors."""
+        for ip in self.schedulers:
+            command = self.installation.command("wait", ip, *self._locations, f"--timeout={PATIENCE_S}")
+            subprocess.run(command, env=self.environment, check=True)
 
     def reports(self) -> set[str]:
         """The executors that a real scheduler has heard of, by its log."""
@@ -412,6 +421,10 @@ class Cloudburst:
         assert response.success
         return str(response.response_id)
 
+    def accepts(self, call: Any) -> bool:
+        """Send a `DagCall`, and return whether the scheduler has taken it."""
+        return bool(self._ask(_CALL_DAG, call).success)
+
     def single(self, steps: Steps, *inputs: object, **fields: Any) -> str:
         """Call a single function, and return the key of its future."""
         arguments = {"values": [dump(one) for one in ({"steps": steps}, *inputs)]}
@@ -468,7 +481,7 @@ class Cloudburst:
             return messages().GenericResponse.FromString(socket.recv())
 
     def _checked(self, value: T) -> T:
-        for log, process in self._processes.items():
+        for log, process in list(self._processes.items()):
             assert process.poll() is None, f"a process of Cloudburst has ended: {log.read_text()}"
         return value
 

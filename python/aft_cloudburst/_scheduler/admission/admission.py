@@ -42,6 +42,8 @@ class Admission:
         self._numbers = itertools.count()
         #: All unfinished calls by their numbers, oldest first.
         self.calls: Dict[int, Call] = {}
+        #: How many of them run each version of a deployed DAG.
+        self.versions: Dict[str, int] = {}
         #: A heap of the retries that pause, and the retries that need only an executor.
         self._paused: List[Tuple[float, int, Call]] = []
         self._ready: Dict[Call, None] = collections.OrderedDict()
@@ -76,6 +78,8 @@ class Admission:
         call.number = next(self._numbers)
         call.arrived_at = self._clock()
         self.calls[call.number] = call
+        if call.version:
+            self.versions[call.version] = self.versions.get(call.version, 0) + 1
         self.futures.add(call)
         self.future_waits.add(call)
         self._set_waiting(call, True)
@@ -164,6 +168,10 @@ class Admission:
         """Forget a call that has its answer."""
         call.move_to(CallState.ENDED)
         del self.calls[call.number]
+        if call.version:
+            self.versions[call.version] -= 1
+            if not self.versions[call.version]:
+                del self.versions[call.version]
         self._end_try(call)
         self._windows.end(call)
         self.futures.end(call)

@@ -98,7 +98,8 @@ class Call:
     is_adopted = False
     #: As the caller has given it, also if it names no operation.
     client_id = ""
-    #: The number of the deployment whose code runs. 0 unless the call's DAG is deployed.
+    #: If the call's DAG is deployed: the id and the number of the version that all tries run.
+    version = ""
     version_number = 0
     #: The order of arrival, and its time.
     number = 0

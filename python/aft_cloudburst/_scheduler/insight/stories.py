@@ -4,6 +4,7 @@ from typing import Any, Dict, List, Optional, Sequence
 
 from ..._protocol.call_errors import CallError
 from ..._protocol.roll_call import DONE, RUNNING, Sighting
+from ..._protocol.versions import for_users
 from ..admission.call import PLACED, Attempt, Call, CallState
 from ..rules import Rules
 from ..tries import Try
@@ -155,7 +156,7 @@ def names_of(group: str) -> Dict[str, str]:
 
 
 def _function_name(group: str, function: str) -> str:
-    return function or names_of(group)["name"]
+    return for_users(function) or names_of(group)["name"]
 
 
 def _sightings(placed: Try) -> Dict[str, Sighting]:

@@ -1,11 +1,11 @@
-"""Tells the other schedulers of a deleted DAG.
+"""Tells the other schedulers of a deleted DAG, and of a deployment.
 
 Cloudburst's schedulers share only the names of their DAGs. Another scheduler would keep the old DAG,
 pin its old code again, and give the DAG back to this one.
 """
 
 import logging
-from typing import Any, Callable, Collection, Optional
+from typing import Any, Callable, Collection, List, Optional
 
 import zmq
 
@@ -23,6 +23,18 @@ class Peers:
         self._server = server
         self._ip = ip
         self._addresses: Collection[str] = ()
+        #: Gives the schedulers that the executors know. Local mode has no management server.
+        self.named_by_executors: Callable[[], Collection[str]] = list
+
+    def tell(self, request: str, response_class: Any) -> List[str]:
+        """Send a request to the port for deletions of all. Lists those that have not accepted it."""
+        addresses = sorted({*self._addresses, *self.named_by_executors()} - {self._ip})
+        answers = {address: self._ask(address, request) for address in addresses}
+        return [
+            address
+            for address, answer in answers.items()
+            if answer is None or not response_class.FromString(answer).success
+        ]
 
     def tell_deletion(self, name: str, response_class: Any) -> None:
         """Return when each other scheduler has dropped a DAG, or has been logged."""

@@ -6,6 +6,7 @@ import logging
 import time
 from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Sequence, Set
 
+from ..._protocol.versions import version_of
 from ..membership import Membership
 from .deployments import Deployments
 from .slow_pins import Executor, NoExecutor, location_of
@@ -37,6 +38,8 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         self._deployments = deployments
         deployments.pins = self.function_locations
         self._pinned_here: Set[str] = set()
+        #: The versions of deployed DAGs that the scheduler needs.
+        self._versions: Collection[str] = ()
         #: For each executor: the pins that no report has confirmed, and since when reports lack them.
         self._unreported: Dict[Executor, Dict[str, Optional[float]]] = {}
         self._statuses: Dict[Executor, Any] = {}
@@ -57,6 +60,25 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         """List the replicas of a function, and the executors on which `pin_elsewhere` could pin it."""
         free = set(self._free_for(function)) if self._may_pin_again(function) else set()
         return [*self.replicas_of(function.name), *map(location_of, free)]
+
+    def functions_at(self, location: str) -> Collection[str]:
+        """Name the functions in the last status of an executor."""
+        return self._deployments.functions_of(_executor_at(location))
+
+    def takes_deployed(self, location: str) -> bool:
+        """Whether Cloudburst knows an executor as one without a GPU that does not depart."""
+        status = self._statuses.get(_executor_at(location))
+        return bool(status is not None and status.running and status.type == _CPU)
+
+    def keep_versions(self, versions: Collection[str]) -> None:
+        """Forget the deployed functions of all other versions, once no status lists them."""
+        self._versions = versions
+        for name in [name for name in self.function_locations if version_of(name)]:
+            is_listed = any(name in status.functions for status in self._statuses.values())
+            if version_of(name) not in versions and not is_listed:
+                del self.function_locations[name]
+                for names in self._unreported.values():
+                    names.pop(name, None)
 
     def are_all_taken(self) -> bool:
         """Whether a single function must wait for an executor that will be free again."""
@@ -127,6 +149,9 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         # In local mode, an executor with functions is free. A restarted scheduler would not know that.
         if self.local and status.running and status.type == _CPU:
             self.unpinned_cpu_executors.add(executor)
+        # Cloudburst takes an executor for free until this very scheduler sends it a pin.
+        elif any(map(version_of, status.functions)):
+            self.unpinned_cpu_executors.discard(executor)
 
     def update(self) -> None:
         super().update()
@@ -139,22 +164,27 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
             for one in locations
             if (one.ip, one.tid) not in self.function_locations.get(one.name, ())
             and (one.ip, one.tid) not in self._forgotten
+            and self._is_second_hand_enough(one.name, (one.ip, one.tid))
         ]
         super().update_function_locations(new)
         for one in new:
             self._note_pin(one.name, (one.ip, one.tid))
+
+    def _is_second_hand_enough(self, name: str, executor: Executor) -> bool:
+        """Whether another scheduler's word counts for a pin. Releases make it outdated all the time."""
+        version = version_of(name)
+        return not version or (version in self._versions and executor not in self._statuses)
 
     def forget_dead(self, dead_s: float) -> None:
         """Remove all traces of the executors that have been dead for this long."""
         if not self._membership.present():
             return
         for location in self._membership.dead_for(dead_s):
-            ip, _, thread = location.rpartition(":")
-            executor = ip, int(thread)
-            pins = [one for one in self.function_locations.values() if executor in one]
+            executor = _executor_at(location)
+            pins = {name: one for name, one in self.function_locations.items() if executor in one}
             # Without any executor for a function, Cloudburst would refuse its calls without a reason.
-            if all(len(one) > 1 for one in pins):
-                self._forget(executor, pins)
+            if all(len(one) > 1 or version_of(name) for name, one in pins.items()):
+                self._forget(executor, list(pins.values()))
                 self._membership.forget(location)
 
     def _forget(self, executor: Executor, pins: List[List[Executor]]) -> None:
@@ -237,6 +267,11 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
             return False
         self.pending_dags.setdefault(dag_name, [])
         return True
+
+
+def _executor_at(location: str) -> Executor:
+    ip, _, thread = location.rpartition(":")
+    return ip, int(thread)
 
 
 @contextlib.contextmanager

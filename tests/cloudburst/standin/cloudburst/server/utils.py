@@ -4,7 +4,7 @@ import os
 
 import zmq
 
-from cloudburst import interface
+from cloudburst import HAS_TAGS, interface
 
 #: Outside of local mode, Cloudburst gives an executor one single function at a time.
 TAKES_EXECUTORS = bool(os.environ.get("STANDIN_TAKES_EXECUTORS"))
@@ -19,6 +19,10 @@ def load_conf(filename):
         text = file.read()
     # The Python 3.6 of the tests has no PyYAML.
     return json.loads(text) if text.startswith("{") else importlib.import_module("yaml").safe_load(text)
+
+
+def get_func_kvs_name(name):
+    return f"funcs:{name}" if HAS_TAGS else f"funcs/{name}"
 
 
 def endpoint(location, port):

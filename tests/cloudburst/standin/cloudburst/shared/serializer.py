@@ -33,7 +33,9 @@ class Serializer:
         raise NotImplementedError("aft replaces this method")
 
     def dump(self, data):
-        return Value(body=pickle.dumps(data)).SerializeToString()
+        is_code = callable(data[0] if isinstance(data, tuple) and data else data)
+        pickler = importlib.import_module("cloudpickle") if is_code else pickle
+        return Value(body=pickler.dumps(data)).SerializeToString()
 
     def load_lattice(self, lattice):
         if isinstance(lattice, SetLattice):

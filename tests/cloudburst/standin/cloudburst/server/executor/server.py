@@ -5,6 +5,7 @@ import itertools
 import logging
 import sys
 import time
+import types
 
 import zmq
 
@@ -71,12 +72,23 @@ class CloudburstUserLibrary:
         self.recv()
 
 
-def pin(pin_socket, pusher_cache, kvs, functions, batching_functions, library, batching):
+def pin(
+    pin_socket,
+    pusher_cache,
+    kvs,
+    status,
+    function_cache,
+    runtimes,
+    exec_counts,
+    library,
+    local,
+    batching,
+):
     member = Member.FromString(pin_socket.recv())
-    while not functions.get(member.name):
-        functions[member.name] = executor_utils.retrieve_function(member.name, kvs, library)
+    while not function_cache.get(member.name):
+        function_cache[member.name] = executor_utils.retrieve_function(member.name, kvs, library)
     if member.batching:
-        batching_functions.add(member.name)
+        status.batching.add(member.name)
     return member.batching
 
 
@@ -84,6 +96,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
     logging.basicConfig(filename="log_executor.txt")
     sockets = utils.Sockets(zmq.Poller())
     functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(dict)
+    own = types.SimpleNamespace(functions=[], batching=batching)
 
     def run_complete(keys):
         """Run and return the calls that have all their triggers."""
@@ -123,8 +136,10 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
             report()
 
     def take_pin(socket):
-        pin(socket, sockets, kvs, functions, batching, library, bool(batching))
-        socket.send(b"")
+        pin(socket, sockets, kvs, own, functions, {}, {}, library, not mgmt_ip, bool(batching))
+        # The adapter also lets the loop come here without a message.
+        if socket.getsockopt(zmq.EVENTS) & zmq.POLLOUT:
+            socket.send(b"")
         report()
 
     def take_unpin(socket):

@@ -12,17 +12,18 @@ def generate_error_response(schedule, client, fname):
     client.put(schedule.output_key or schedule.id, Serializer().dump_lattice(error))
 
 
-def _retrieve(key, kvs, **options):
+def _retrieve(key, kvs, library, **options):
     found = kvs.get(key, **options)[key]
-    return found and Serializer().load_lattice(found)
+    function = found and Serializer().load_lattice(found)
+    return function[0](library, *function[1]).run if isinstance(function, tuple) else function
 
 
 if HAS_TAGS:
 
     def retrieve_function(name, kvs, user_library, consistency=0, txn_id=None):
-        return _retrieve(f"funcs:{name}", kvs, txn_id=txn_id)
+        return _retrieve(f"funcs:{name}", kvs, user_library, txn_id=txn_id)
 
 else:
 
     def retrieve_function(name, kvs, user_library, consistency=0):
-        return _retrieve(f"funcs/{name}", kvs)
+        return _retrieve(f"funcs/{name}", kvs, user_library)

@@ -1,0 +1,1 @@
+"""Deployed DAGs: their versions in the store, on the executors, and in the main loop's table."""
