@@ -166,6 +166,9 @@ class Process(Queues):
         if function == 0:
             self.executor.recalls.check_first(placed.name)
             job.runs += 1
+            # A get waits for the commits that were announced when the try began.
+            while job.updates and (state.get("marked", set()) & job.scheduler.commits_of(job.updates)):
+                yield world.now + 0.0005
             state = {key: world.store[key] for key in job.updates}
         else:
             self.executor.recalls.check_later(placed.name, summary_of(job))

@@ -11,8 +11,10 @@ import random
 
 from aft_cloudburst._protocol.call_context import CallContext, CallId
 from aft_cloudburst._protocol.roll_call import Order
+from aft_cloudburst._protocol.try_summary import digest_of
 from aft_cloudburst._scheduler.admission.admission import Limits
 from aft_cloudburst._scheduler.admission.call import Call, CallState
+from aft_cloudburst._scheduler.commit_barrier import Held
 from aft_cloudburst._scheduler.rules import Rules
 from aft_cloudburst._scheduler.tries import Step, Try
 from tests.cloudburst_call_states import check_states
@@ -70,7 +72,7 @@ class Job(Call):
         return self.call_id
 
     def start_message(self, placed, after):
-        return placed, 0, {}
+        return placed, 0, {"marked": self.scheduler.commits_of(self.updates)}
 
 
 class SingleJob(Job):
@@ -129,6 +131,12 @@ class Scheduler:
         orders = [Order(*order) for order in roll_call.orders]
         self.world.orders += len(orders)
         self.world.send(self, (witness.location, socket), witness.answer, self, socket, name, orders)
+
+    def commits_of(self, keys):
+        """Name the announced commits of these keys that have no outcome yet, and are still awaited."""
+        barrier = self.rules.barrier
+        names = barrier.writers_of([digest_of(key) for key in keys]) if self.is_alive else ()
+        return {name for name in names if barrier.must_wait(Held(None, [name], 0.25))}
 
     def submit(self, job):
         self.rules.admission.enter(job)

@@ -80,6 +80,28 @@ def test_a_batch_on_one_key_commits_at_a_steady_rate(new_world, kind, functions,
     assert sum(job.runs for job in world.jobs) < 2.05 * 1500
 
 
+@pytest.mark.parametrize("is_direct", [False, True])
+def test_quick_calls_on_one_key_run_once_and_hold_up_no_other_key(new_world, is_direct):
+    world = new_world(1, 1, "abcd")
+    [scheduler], functions = world.schedulers, ["ab", "cd"]
+    for _ in range(1000):
+        world.submit(Job(scheduler, functions, ["total"], seconds=0.002, is_direct=is_direct))
+    while world.store["total"] < 100:
+        world.run_for(0.01)
+    unrun = [job for job in world.jobs if not job.runs]
+    world.drain(100)
+    assert world.store["total"] == 1000
+    assert sum(job.runs for job in unrun) < 1.05 * len(unrun) > 500
+
+    for _ in range(100):
+        world.submit(Job(scheduler, functions, ["total"], seconds=0.002))
+    slow = [world.submit(Job(scheduler, functions, [f"own {n}"], seconds=2)) for n in range(2)]
+    while not slow[0].runs:
+        world.run_for(0.01)
+    world.run_for(0.5)
+    assert slow[1].runs == 1
+
+
 def test_many_replicas_do_not_multiply_the_runs_before_the_first_commits(new_world):
     world = new_world(1, 1, "abcdefgh")
     for _ in range(1000):

@@ -170,7 +170,7 @@ class Rules:
             placed.error = CallError(intent.error[0], Raised(*intent.error[1]))
         placed.commit_id = intent.commit_id
         placed.response = intent.response
-        placed.call.move_to(CallState.COMMITTING)
+        self.admission.note_commit(placed.call, intent.written)
         return control.GRANTED
 
     def note_outcome(self, name: bytes, token: bytes, ended_try: str) -> bool:

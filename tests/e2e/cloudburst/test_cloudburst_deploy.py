@@ -231,7 +231,7 @@ class Payments:
     def __init__(self, cloudburst):
         self._cloudburst = cloudburst
         self.results, self.is_over = [], False
-        #: A scheduler's restart loses the calls that wait in it, so it happens between two rounds.
+        #: Guards the test's reader. And a scheduler's restart would lose the calls that wait in it.
         self.lock = threading.Lock()
 
     def run(self):
@@ -272,7 +272,8 @@ def test_ten_deployments_under_load_fail_no_call(kind, is_local, has_faults, tmp
                 deploy(cloudburst, version, marks=tmp_path)
                 # Each scheduler has the new version when `deploy` returns.
                 futures = [cloudburst.submit(payment("other"), scheduler) for scheduler in (0, 1)]
-                assert list(map(cloudburst.result, futures)) == [[version, version]] * 2
+                with payments.lock:
+                    assert list(map(cloudburst.result, futures)) == [[version, version]] * 2
                 payments.await_version(version)
                 if has_faults and version == 3:
                     pid = next(path.name.split()[1] for path in tmp_path.glob("3 *"))

@@ -126,6 +126,12 @@ class Admission:
         if not tells_end:
             self._windows.leave(call)
 
+    def note_commit(self, call: Call, written: Collection[int]) -> None:
+        """Take note that a try has announced its commit, or its error."""
+        call.move_to(CallState.COMMITTING)
+        call.written = written
+        self.version += self._windows.is_in_streak(call)
+
     def retry(self, call: Call, context: CallContext) -> List[Call]:
         """Let a call wait for its next try. Returns the placed calls that should be recalled."""
         has_conflict = context.retry.conflicts > call.context.retry.conflicts

@@ -116,6 +116,8 @@ class Call:
     #: The executor of each function of the last try, until that try is among the `attempts`.
     locations: Mapping[str, str] = {}
     placed_at = 0.0
+    #: The digests of the keys that the last announced commit writes.
+    written: Collection[int] = ()
     #: For how long the longest try was placed.
     longest_try_s = 0.0
     #: Since when the scheduler has had to take each try away, and how many of these were lost.

@@ -3,6 +3,7 @@
 Without conflicts, the window is wide, because a placed call outlives its scheduler. But each placed call
 stands in an executor's queue ahead of the next turn on a hot key. So a conflict halves the window, and
 a success widens it by one, as in TCP. It never closes, so calls on other keys keep their share.
+During a `HotStreak`, it places one call at a time.
 """
 
 import collections
@@ -10,7 +11,8 @@ import heapq
 import itertools
 from typing import Collection, Counter, Dict, List, Optional, Set, Tuple
 
-from .call import Call, Clock
+from .call import Call, CallState, Clock
+from .hot_streak import HotStreak
 
 #: The most calls for each replica. ZeroMQ's queues between executors take 1,000 messages.
 _SHARE_MAX = 512
@@ -44,6 +46,7 @@ class _Window:
         self.conflicts_in_row = 0
         #: When a call has last entered or left.
         self.moved_at = 0.0
+        self.streak = HotStreak()
 
     def take_next(self) -> Optional[Call]:
         for caller, calls in self.backlog.items():
@@ -63,6 +66,10 @@ class _Window:
         return None
 
     def _has_room(self, call: Call) -> bool:
+        if self.streak.is_on:
+            # The new call's get waits for these commits, and so reads their values.
+            earlier = itertools.chain(self.slots, self.conflicted)
+            return all(one.state is CallState.COMMITTING for one in earlier)
         is_all_hot = self.conflicts_in_row >= _ALL_HOT and not call.response_address
         if is_all_hot and len(self.slots) >= _SLOTS_IF_ALL_HOT:
             return False
@@ -119,6 +126,7 @@ class Windows:
                 if window.backlog:
                     self._backlogged[group] = window
                 window.moved_at = self._clock()
+                window.streak.note_start(window.moved_at)
                 return call
         return None
 
@@ -134,8 +142,12 @@ class Windows:
         return [
             (next(iter(window.slots)), len(window.slots) + sum(map(len, window.backlog.values())))
             for window in self._windows.values()
-            if window.slots and window.conflicts_in_row < _ALL_HOT
+            if window.slots and window.conflicts_in_row < _ALL_HOT and not window.streak.is_on
         ]
+
+    def is_in_streak(self, call: Call) -> bool:
+        """Whether the next call of a window waits for the announcement of this one."""
+        return self._windows[call.group].streak.is_on
 
     def follow(self, call: Call) -> None:
         """Take note that a call has got or lost its executors."""
@@ -158,7 +170,12 @@ class Windows:
         """Forget a call that has its answer."""
         window = self._windows[call.group]
         window.conflicted.discard(call)
-        if self.leave(call):
+        window.streak.note_end(call.written, self._clock())
+        had_slot = self.leave(call)
+        if window.streak.is_on:
+            # These calls would have had conflicts, so the window must still be narrow after the streak.
+            window.conflict_at = self._clock()
+        elif had_slot:
             window.share = min(window.share + 1, _SHARE_MAX)
             window.conflicts_in_row = 0
 
@@ -166,6 +183,7 @@ class Windows:
         """Free the slot of a call that has had a conflict. Returns the placed calls to recall."""
         window = self._windows[call.group]
         window.conflicted.add(call)
+        window.streak.note_conflict(call.context.retry.reserved)
         # A window that was never full must shrink at once, too.
         in_use = min(window.share, max(window.load.values(), default=0))
         if not self.leave(call):
@@ -186,6 +204,7 @@ class Windows:
         """Open the windows that are quiet or stalled, and forget the idle ones."""
         now = self._clock()
         for group, window in list(self._windows.items()):
+            window.streak.expire(now)
             if now >= window.moved_at + self._stall_s:
                 for call in list(window.slots):
                     self.leave(call)
