@@ -20,6 +20,7 @@ KEYS = [f"key{number}" for number in range(1000)]
 COUNTER = "counter"
 WAIT_MAX_S = 30
 _VALUE_BYTES = 4096
+_PIN_PORT = 4000
 _PR_SET_PDEATHSIG = 1
 
 #: The steps of the first function, and those of the second.
@@ -101,6 +102,14 @@ class Client:
         if not is_taken:
             raise RuntimeError(f"the scheduler has refused the DAG with the error {error}")
         self._connection.put_object(COUNTER, 0)
+
+    def pin(self, function: str, ip: str, thread: int) -> None:
+        """Send a pin to an executor. Its status then tells the scheduler."""
+        pin = import_module("cloudburst.shared.proto.internal_pb2").PinFunction
+        socket = self._connection.context.socket(import_module("zmq").PUSH)
+        socket.connect(f"tcp://{ip}:{_PIN_PORT + thread}")
+        socket.send(pin(name=function, response_address=ip).SerializeToString())
+        socket.close(linger=1000 * WAIT_MAX_S)
 
     def fill(self) -> None:
         """Write each key and read it on both nodes, so that no row pays for the first use of a key."""

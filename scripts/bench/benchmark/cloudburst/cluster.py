@@ -76,14 +76,17 @@ class Cluster:
         self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
         nodes = [machines.add() for _ in range(_NODES)]
         nodes = self._start_sidecars(nodes) if self._has_aft else self._start_caches(nodes)
+        self._nodes = nodes
         self._start_cloudburst(nodes)
         self._clients = self._start_clients()
 
-    def load(self) -> None:
+    def load(self, is_spread: bool) -> None:
         """Register the DAG, store the keys, and fill the caches."""
         # A DAG that finds only one executor is deleted again, which ends that executor.
         self._wait_until(self._have_executors_reported, "the executors")
         self.ask("deploy", [{}])
+        for number in range(_NODES) if is_spread else ():
+            self._add_other_function(number)
         self.ask("fill", [{}])
 
     def ask(self, method: str, of_clients: list[dict[str, Any]]) -> list[Any]:
@@ -101,6 +104,18 @@ class Cluster:
             if "failure" in answer:
                 raise RuntimeError(f"{self.variant}: {answer['failure']}")
         return [answer["result"] for answer in answers]
+
+    def _add_other_function(self, number: int) -> None:
+        """Give a node a second executor with the function that it lacks, as the autoscaler would."""
+        node, name = self._nodes[number], f"executor{number}-1"
+        lacking = "second" if self._functions_of(f"executor{number}") == ["first"] else "first"
+        self._start_role(node, "executor", name, {"scheduler_ips": [self._head.ip], "thread_id": 1})
+        self.ask("pin", [{"function": lacking, "ip": node.ip, "thread": 1}])
+        self._wait_until(lambda: bool(self._functions_of(name)), name)
+
+    def _functions_of(self, executor: str) -> list[str]:
+        log = self.machines.folder(executor) / "log_executor.txt"
+        return re.findall(r"Adding function (\w+)", log.read_text()) if log.exists() else []
 
     def _have_executors_reported(self) -> bool:
         log = self.machines.folder("scheduler") / "log_scheduler.txt"

@@ -54,16 +54,17 @@ def _measure(
 ) -> dict[str, report.Results]:
     rows = {name: ROWS[name] for name in options.rows or ROWS}
     results = {}
-    for delay_s in sorted({row.delay_s for row in rows.values()}):
+    for is_spread, delay_s in sorted({row.layout for row in rows.values()}):
         with contextlib.ExitStack() as stack:
             clusters = []
             for number, variant in enumerate(variants):
-                folder = place / f"{'far' if delay_s else 'near'}{number}-{variant.setup}"
+                layout = "spread" if is_spread else "far" if delay_s else "near"
+                folder = place / f"{layout}{number}-{variant.setup}"
                 machines = stack.enter_context(Machines(folder))
                 clusters.append(Cluster(machines, prepared, variant, delay_s))
             with ThreadPoolExecutor() as threads:
-                list(threads.map(Cluster.load, clusters))
-            for name in (name for name, row in rows.items() if row.delay_s == delay_s):
+                list(threads.map(Cluster.load, clusters, [is_spread] * len(clusters)))
+            for name in (name for name, row in rows.items() if row.layout == (is_spread, delay_s)):
                 results[name] = measure(rows[name], clusters, options.effort)
                 lines = report.lines(name, results[name], with_processes=options.processes)
                 print(*lines, sep="\n", flush=True)
@@ -102,7 +103,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
         description="Measures Cloudburst alone, and with aft on Anna, Redis and PostgreSQL, in turns.\n"
-        "A whole run takes 6 minutes, and writes docs/performance.md and README.md. It needs root.",
+        "A whole run takes 8 minutes, and writes docs/performance.md and README.md. It needs root.",
         epilog="rows:\n" + "\n".join(f"  {name:12}{row.title}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

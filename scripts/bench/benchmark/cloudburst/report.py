@@ -20,7 +20,9 @@ _WITH_AFT = [setup for setup in SETUPS if setup != ALONE]
 _HEADLINES = {
     "direct": f"A call of two functions with four gets and two puts takes {_AMOUNTS}",
     "rate": f"Eight clients make such calls at {_AMOUNTS}",
-    "puts": f"A call with eight puts takes {_AMOUNTS}",
+    "rate-far": f"With the store 1 ms away, they make them at {_AMOUNTS}",
+    "counter": "Eight clients increment one counter exactly at {isolation} on Anna, {redis} on Redis "
+    "and {postgres} on PostgreSQL. Cloudburst alone makes such calls at {alone}, but loses increments.",
 }
 
 Results: TypeAlias = dict[Variant, Result]

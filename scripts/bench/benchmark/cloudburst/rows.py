@@ -25,6 +25,13 @@ class Row:
     clients: int = 1
     delay_s: float = 0
     is_direct: bool = True
+    #: Whether each node has both functions, so that each sidecar commits.
+    is_spread: bool = False
+
+    @property
+    def layout(self) -> tuple[bool, float]:
+        """Rows with the same layout run on the same clusters."""
+        return self.is_spread, self.delay_s
 
 
 ROWS = {
@@ -32,6 +39,9 @@ ROWS = {
     "direct-far": Row("the same with the store 1 ms away", "basic", 40, delay_s=DELAY_S),
     "rate": Row("calls a second of eight clients", "basic", 24, CLIENTS),
     "rate-far": Row("the same with the store 1 ms away", "basic", 24, CLIENTS, DELAY_S),
+    "rate-spread": Row(
+        "calls a second with both functions on both nodes", "basic", 16, CLIENTS, is_spread=True
+    ),
     "counter": Row("calls a second of eight clients on one counter", "counter", 12, CLIENTS),
     "future": Row("latency of a call with a future", "basic", 30, is_direct=False),
     "puts": Row("latency with eight puts", "puts", 25),
