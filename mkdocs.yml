@@ -17,7 +17,9 @@ nav:
   - Cloudburst:
       - Your first DAG: docs/cloudburst.md
       - Write functions: docs/cloudburst/functions.md
-      - Deploy: docs/cloudburst/deploy.md
+      - Deploy and change a DAG: docs/cloudburst/versions.md
+      - See and cancel calls: docs/cloudburst/calls.md
+      - Run on several machines: docs/cloudburst/deploy.md
       - On Redis or PostgreSQL: docs/cloudburst/stores.md
       - Handle failures: docs/cloudburst/failures.md
       - Options, differences and limits: docs/cloudburst/reference.md

@@ -46,7 +46,7 @@ def until_members(key, expected):
 def report(cloudburst):
     return sorted(cloudburst.get("customers")) + sorted(cloudburst.get("colours"))
 
-assert connection.register_dag("sell", ["charge", "ship"], [("charge", "ship")])[0]
+# The tutorial has deployed this DAG.
 assert connection.call_dag("sell", {"charge": [30]}).get() == "shipped"
 assert (connection.get_object("lamps"), connection.get_object("revenue")) == (0, 390)
 
@@ -115,7 +115,8 @@ def back_up(old, backup):
     with old.running():
         assert old.client(tutorial.text + BEFORE).split() == [b"12", b"0", b"360"]
         copied = old.run([BINARY, "backup", "--known-keys-only", *old.store, backup])
-    assert b"4 functions, 3 DAGs, 2 sets" in copied
+    # The third set lists the deployments.
+    assert b"4 functions, 3 DAGs, 3 sets" in copied
 
 
 def restore(new, backup):

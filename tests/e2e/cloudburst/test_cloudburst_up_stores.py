@@ -92,7 +92,9 @@ def test_stop_finishes_the_calls_and_up_continues_with_their_data(cluster, store
 @pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
 def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, url_of, kind):
     server, cluster.environment["AFT_CLUSTER_STORE"] = url_of(kind)
-    sell, count = (one.text for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# "))
+    sell, count, visit = (
+        one.text for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# ")
+    )
     shown = str(cluster.up(3))
     assert output_of(cluster, sell) == ["12", "0", "360"]
     assert output_of(cluster, count) == ["True", "300"]
@@ -112,7 +114,7 @@ def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, 
     cluster.state("down")
     assert (cluster.processes(), cluster.directory.exists()) == ([], False)
     cluster.up(1)
-    assert output_of(cluster, CONNECT + CONTINUE) == ["301"]
+    assert output_of(cluster, visit) == ["301"]
 
 
 def test_two_prefixes_keep_two_applications_apart(cluster, url_of):

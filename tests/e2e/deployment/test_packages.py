@@ -94,7 +94,7 @@ def check_wheels(out: Path, target: Path) -> None:
 
 def check_first_example(target: Path) -> None:
     """The client finds the program of its wheel, without the `PATH`."""
-    example = next(block.text for block in blocks_of("README.md") if block.language == "python")
+    example = next(block.text for block in blocks_of("README.md") if "aft.start" in block.text)
     command = [sys.executable, "-c", example]
     said = subprocess.check_output(command, env={"PYTHONPATH": str(target)}, cwd=target, text=True)
     assert said == "None\n30\n"

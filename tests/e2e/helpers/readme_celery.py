@@ -12,7 +12,7 @@ from pages import blocks_of
 app = Celery("readme_celery", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True, worker_lost_wait=0.1)
 
-CHAIN = next(block.text for block in blocks_of("README.md") if block.language == "python")
+CHAIN = next(block.text for block in blocks_of("README.md") if "aft.start" in block.text)
 readme = {}
 exec(CHAIN.partition("\norder = ")[0], readme)
 

@@ -43,6 +43,12 @@ def test_the_tutorial_and_the_deployment_work_on_one_store(place: Path, kind: st
     tutorial = blocks_of("docs/cloudburst.md")
     (readme,) = (block for block in blocks_of("README.md") if "--cloudburst" in block.text)
     assert tutorial[0].text.startswith(readme.text)
+    (sell,) = (block for block in tutorial if block.text.startswith("# sell.py"))
+    for page in ("README.md", "docs/cloudburst/versions.md"):
+        excerpt = next(block for block in blocks_of(page) if block.language == "python")
+        assert {line.partition("  # ")[0] for line in excerpt.text.splitlines()} <= {
+            line.partition("  # ")[0] for line in sell.text.splitlines()
+        }
     assert tutorial[-1].text == "aft cluster down\n"
     with contextlib.closing(Terminal(place)) as terminal:
         prepare(terminal, installation)
@@ -54,7 +60,7 @@ def test_the_tutorial_and_the_deployment_work_on_one_store(place: Path, kind: st
         server = Server(ip=terminal.here("10.0.0.7"), offset="0", routing_threads=4, data=data)
         terminal.resources.callback(server.kill)
         with Reader(server.routing) as store:
-            assert load(store.lww("visits").value) == 300
+            assert load(store.lww("visits").value) == 301
         # The page installs the adapter with pip.
         terminal.succeed("export PYTHONPATH=$PYTHONPATH:~/python")
         for block in blocks_of("docs/cloudburst/deploy.md"):
