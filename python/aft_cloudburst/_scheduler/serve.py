@@ -96,7 +96,6 @@ class _Scheduler:
         self._dags: Dict[str, Any] = {}
         #: The main loop's own sockets, such as those for pins.
         self._pushers = Pushers()
-        self._patient_until = time.monotonic() + options.deadline
         #: These exist once the main loop has made its policy, which it does before it takes a message.
         self._shared: PlacementContext
         self._intake: Intake
@@ -151,11 +150,7 @@ class _Scheduler:
         return lambda *given: self._deployer.delete_dag(delete, *given)
 
     def _takes_dag_calls(self) -> bool:
-        """Refuse no deployed DAG only because the catalog is still unread."""
-        may_refuse = (
-            self._deployed.is_known or bool(self._dags) or time.monotonic() >= self._patient_until
-        )
-        return may_refuse and self._placer.takes_calls()
+        return not self._deployed.is_awaited and self._placer.takes_calls()
 
     def _make_policy(
         self, base: type, pin_socket: Any, pushers: Any, _anna: Any, *given: Any, **named: Any
@@ -185,7 +180,9 @@ class _Scheduler:
 
     def _follow_deployments(self, mode: Mode) -> None:
         catalog = Catalog(self._anna, lambda name: self._cloudburst.utils.get_func_kvs_name(name))
-        self._deployed = DeployedDags(self._shared, self._dispatcher, self._jobs, catalog, mode)
+        self._deployed = DeployedDags(
+            self._shared, self._dispatcher, self._jobs, catalog, mode, self._options.deadline
+        )
         peers = self._deployments.peers
         peers.named_by_executors = self._dispatcher.other_schedulers
         self._deployer = Deployer(

@@ -54,24 +54,32 @@ class PinTables:
     """The tables in which an executor has its functions. The loop passes them to its ``pin``."""
 
     def __init__(self, arguments: Sequence[Any]) -> None:
-        """Take the arguments of that function after its two sockets."""
-        _kvs, self._status, self.pinned, self._runtimes, self._counts, self.library, *_ = arguments
+        """Take that function's arguments after its sockets. Only a load or a release needs all."""
+        self._arguments = arguments
+        self.pinned: Dict[str, Any] = arguments[2]
+
+    @property
+    def library(self) -> Any:
+        """What the constructor of a class gets."""
+        return self._arguments[5]
 
     def add(self, name: str, function: Any) -> None:
         """Do what a pin does after it has loaded the function."""
+        _kvs, status, _pinned, runtimes, counts, *_ = self._arguments
         self.pinned[name] = function
-        self._runtimes[name] = []
-        self._counts[name] = 0
-        if name not in self._status.functions:
-            self._status.functions.append(name)
+        runtimes[name] = []
+        counts[name] = 0
+        if name not in status.functions:
+            status.functions.append(name)
 
     def remove(self, name: str) -> None:
         """Undo `add`. Cloudburst's unpin would end the process instead."""
-        for table in (self.pinned, self._runtimes, self._counts):
+        _kvs, status, _pinned, runtimes, counts, *_ = self._arguments
+        for table in (self.pinned, runtimes, counts):
             table.pop(name, None)
         # An executor that departs has already cleared this list.
-        if name in self._status.functions:
-            self._status.functions.remove(name)
+        if name in status.functions:
+            status.functions.remove(name)
 
 
 def call_counts() -> Dict[str, int]:

@@ -16,11 +16,12 @@ from .catalog import Catalog, Entry
 from .needed import DEATHS_MAX, NeededVersions, Replies, Version
 from .planning import Executor, Mode
 
-#: The pause between two reads of the catalog, and how long the loop waits for each of two tries.
-_READ_S = 5.0
-_WAIT_MIN_S, _WAIT_MAX_S = 0.125, 1.0
-#: After a silent store, the pause is at least as long as a try, divided by this.
-_WAIT_SHARE = 0.2
+#: The pause between two reads of the catalog, and how long the loop waits in each of two tries.
+_READ_S, _WAIT_S = 5.0, 0.2
+#: No call is placed during these waits. So after a silent store, the next read comes this much later.
+_SILENT_S = 30.0
+#: The first read is more patient, because the calls of DAGs wait for it anyway.
+_FIRST_READ_S, _FIRST_WAIT_S = 1.0, 1.0
 #: The pause between two looks at the executors, while orders are open and while none are.
 _BUSY_S, _QUIET_S = 0.02, 0.25
 #: After its first report of an executor, a scheduler waits for those of the others, which may have
@@ -41,6 +42,7 @@ class DeployedDags:
         jobs: DeferredJobs,
         catalog: Catalog,
         mode: Mode,
+        deadline_s: float,
     ) -> None:
         self._shared = shared
         self._dispatcher = dispatcher
@@ -54,7 +56,7 @@ class DeployedDags:
         self.deaths: Counter[str] = collections.Counter()
         self.replies = Replies([], {})
         self._call_counts = call_counts()
-        self._wait_s = _WAIT_MIN_S
+        self._awaited_until = time.monotonic() + deadline_s
         self._settled_at = float("inf")
         self._is_looking = False
         jobs.add(self._read_regularly)
@@ -62,6 +64,11 @@ class DeployedDags:
     def numbers(self) -> Dict[str, int]:
         """In any thread: give the current version of each deployed DAG."""
         return {name: version.number for name, version in list(self.needed.current.items())}
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether calls of DAGs should wait for the first read, instead of being refused."""
+        return not (self.is_known or self._shared.dags) and time.monotonic() < self._awaited_until
 
     @property
     def knows_executors(self) -> bool:
@@ -115,8 +122,8 @@ class DeployedDags:
         if version in self.needed.versions:
             return self.needed.versions[version]
         try:
-            numbers = {one.version: one.number for one in self.catalog.entries([self._wait_s])}
-            manifest = self.catalog.manifest(version, [self._wait_s])
+            numbers = {one.version: one.number for one in self.catalog.entries([_WAIT_S])}
+            manifest = self.catalog.manifest(version, [_WAIT_S])
         except Unanswered:
             return None
         return manifest and self.needed.add(Version(version, numbers.get(version, 0), manifest))
@@ -172,15 +179,12 @@ class DeployedDags:
         ]
 
     def _read_regularly(self) -> None:
+        pause_s = _READ_S
         try:
-            self.read([self._wait_s] * 2)
+            self.read([_FIRST_WAIT_S if self.is_awaited else _WAIT_S] * 2)
             self.look()
         except Unanswered as error:
-            if self._wait_s == _WAIT_MAX_S / 2:
-                _log.warning("the scheduler cannot read which DAGs are deployed: %s", error)
-            self._wait_s = min(2 * self._wait_s, _WAIT_MAX_S)
-        else:
-            self._wait_s = _WAIT_MIN_S
+            _log.warning("the scheduler cannot read which DAGs are deployed: %s", error)
+            pause_s = _FIRST_READ_S if self.is_awaited else _SILENT_S
         finally:
-            pause_s = _READ_S if self.is_known else 0.0
-            self._jobs.add(self._read_regularly, max(pause_s, self._wait_s / _WAIT_SHARE))
+            self._jobs.add(self._read_regularly, pause_s)
