@@ -52,15 +52,15 @@ class Holdings:
             return {name: held.state for name, held in self._held.items()}
 
     def take_orders(self) -> List[Needs]:
-        """Take the replies that name a function which is neither loaded nor has just failed."""
+        """Take the replies that ask for something."""
         with self._lock:
             orders, self._orders = self._orders, {}
-            return [needs for needs in orders.values() if set(needs.loads) - self._held.keys()]
+            return [needs for needs in orders.values() if self._asks(needs)]
 
     def has_orders(self) -> bool:
         """Whether `take_orders` has something."""
         with self._lock:
-            return any(set(needs.loads) - self._held.keys() for needs in self._orders.values())
+            return any(map(self._asks, self._orders.values()))
 
     def may_load(self, name: str, pinned: Collection[str]) -> bool:
         """Whether to obey an order. In cluster mode, another scheduler's pin may have come first."""
@@ -95,6 +95,10 @@ class Holdings:
             if is_due:
                 due.append(name)
         return due
+
+    def _asks(self, needs: Needs) -> bool:
+        # The loop sends its status after each pin, and so also after these orders.
+        return needs.wants_status or not self._held.keys() >= set(needs.loads)
 
     def _is_unneeded(self, version: str, since: float, now: float) -> bool:
         with self._lock:

@@ -79,6 +79,8 @@ class Needs(NamedTuple):
     loads: Sequence[str] = ()
     #: In cluster mode: a function that has other replicas, and makes room for the one to load.
     replaced: str = ""
+    #: Whether Cloudburst's policy lacks the executor's status, which comes only every 5 s by itself.
+    wants_status: bool = False
 
 
 def new_id() -> str:

@@ -65,6 +65,10 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         """Name the functions in the last status of an executor."""
         return self._deployments.functions_of(_executor_at(location))
 
+    def knows(self, location: str) -> bool:
+        """Whether a status of an executor has arrived."""
+        return _executor_at(location) in self._statuses
+
     def takes_deployed(self, location: str) -> bool:
         """Whether Cloudburst knows an executor as one without a GPU that does not depart."""
         status = self._statuses.get(_executor_at(location))

@@ -151,6 +151,8 @@ class DeployedDags:
             self._settled_at = min(self._settled_at, time.monotonic() + _FIRST_REPORTS_S)
         executors = self.executors if self.knows_executors else []
         replies = self.needed.replies(executors, with_calls, self.deaths)
+        unknown = [one.location for one in self.executors if not self._shared.policy.knows(one.location)]
+        replies = replies._replace(without_status=unknown)
         self._shared.policy.keep_versions(replies.versions)
         self.replies = replies
         self._dispatcher.set_replies(replies)

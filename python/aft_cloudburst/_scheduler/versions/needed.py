@@ -28,10 +28,12 @@ class Replies(NamedTuple):
 
     versions: List[str]
     orders: Mapping[str, Order]
+    without_status: Collection[str] = ()
 
     def to(self, location: str) -> Needs:
         """Give the reply to one executor."""
-        return Needs(self.versions, *self.orders.get(location, Order()))
+        order = self.orders.get(location, Order())
+        return Needs(self.versions, order.loads, order.replaced, location in self.without_status)
 
 
 class NeededVersions:
