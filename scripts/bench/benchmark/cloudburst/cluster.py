@@ -80,13 +80,19 @@ class Cluster:
         self._start_cloudburst(nodes)
         self._clients = self._start_clients()
 
-    def load(self, is_spread: bool) -> None:
-        """Register the DAG, store the keys, and fill the caches."""
+    def deploy(self) -> None:
+        """Register the DAG."""
         # A DAG that finds only one executor is deleted again, which ends that executor.
         self._wait_until(self._have_executors_reported, "the executors")
         self.ask("deploy", [{}])
-        for number in range(_NODES) if is_spread else ():
+
+    def spread(self) -> None:
+        """Give each node both functions."""
+        for number in range(_NODES):
             self._add_other_function(number)
+
+    def fill(self) -> None:
+        """Store the keys, and fill the caches."""
         self.ask("fill", [{}])
 
     def ask(self, method: str, of_clients: list[dict[str, Any]]) -> list[Any]:

@@ -63,7 +63,11 @@ def _measure(
                 machines = stack.enter_context(Machines(folder))
                 clusters.append(Cluster(machines, prepared, variant, delay_s))
             with ThreadPoolExecutor() as threads:
-                list(threads.map(Cluster.load, clusters, [is_spread] * len(clusters)))
+                list(threads.map(Cluster.deploy, clusters))
+                # A process ends with the thread that has started it.
+                for cluster in clusters if is_spread else ():
+                    cluster.spread()
+                list(threads.map(Cluster.fill, clusters))
             for name in (name for name, row in rows.items() if row.layout == (is_spread, delay_s)):
                 results[name] = measure(rows[name], clusters, options.effort)
                 lines = report.lines(name, results[name], with_processes=options.processes)
