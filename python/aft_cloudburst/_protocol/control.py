@@ -18,6 +18,9 @@ HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS = 1000, 5000
 CONNECT_TIMEOUT_MS = 2000
 #: A closed socket counts until it has delivered its messages, or has given them up.
 _SOCKETS_MAX = 16_384
+#: A newer pyzmq has these as members of enumerations, whose operators are functions in Python.
+_LAST_FRAME, _FRAME = int(zmq.DONTWAIT), int(zmq.DONTWAIT | zmq.SNDMORE)
+_READABLE = int(zmq.POLLIN)
 
 #: On Cloudburst's port: the function whose call is a put. It takes the key and the value.
 PUT_OBJECT = "_aft.put_object"
@@ -224,8 +227,8 @@ def send(socket: Any, *frames: bytes) -> bool:
     try:
         # `send_multipart` would check the type of each frame.
         for frame in frames[:-1]:
-            socket.send(frame, zmq.DONTWAIT | zmq.SNDMORE)
-        socket.send(frames[-1], zmq.DONTWAIT)
+            socket.send(frame, _FRAME)
+        socket.send(frames[-1], _LAST_FRAME)
     except zmq.ZMQError as error:
         if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
             raise
@@ -241,7 +244,7 @@ def is_connected(socket: Any, watcher: bytes) -> bool:
 
 def has_message(socket: Any) -> bool:
     """Whether a receive would not wait."""
-    return bool(socket.getsockopt(zmq.EVENTS) & zmq.POLLIN)
+    return bool(socket.getsockopt(zmq.EVENTS) & _READABLE)
 
 
 def receive(socket: Any) -> Iterator[List[bytes]]:

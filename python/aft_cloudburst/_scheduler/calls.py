@@ -6,7 +6,7 @@ import types
 import uuid
 from typing import Any, Collection, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
-from .._protocol.call_context import CallContext, Handover, Note, addressee_key
+from .._protocol.call_context import CallContext, Handover, Note
 from .._protocol.future_keys import is_generated
 from .._protocol.retry_policy import label_of
 from .._upstream.variants import Cloudburst
@@ -247,8 +247,7 @@ class DagCall(Call):
 
 
 def _addressees(placed: Try) -> Tuple[Tuple[str, str], ...]:
-    processes = filter(None, placed.processes.values())
-    return tuple((addressee_key(process.location), process.incarnation) for process in processes)
+    return tuple([process.addressee for process in placed.processes.values() if process])
 
 
 @functools.lru_cache(maxsize=1024)

@@ -2,6 +2,7 @@
 
 from typing import Callable, Mapping, Optional
 
+from .._protocol.call_context import addressee_key
 from .._protocol.control import Report
 
 #: An executor reports more than once in a second, and so does its committer.
@@ -24,6 +25,8 @@ class Process:
     def __init__(self, report: Report, now: float) -> None:
         self.location = report.location
         self.incarnation = report.incarnation
+        #: The entry by which a schedule names this process.
+        self.addressee = addressee_key(report.location), report.incarnation
         #: The connections of the executor's and the committer's reports. `None` if there is none.
         self.socket: Optional[bytes] = None
         self.committer_socket: Optional[bytes] = None

@@ -10,7 +10,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Callable, List
 
-from .._protocol import wire
+from .._protocol import control, wire
 from . import patches
 from .foreign_values import naming_keys
 from .patches import by
@@ -95,10 +95,9 @@ def repair_empty_receives() -> None:
 
 def sparing_empty_inboxes(close: Callable[[Any], None]) -> Callable[[Any], None]:
     """Empty the inbox after a function only if it has a message."""
-    zmq = import_module("zmq")
 
     def close_unless_empty(library: Any) -> None:
-        if library.recv_inbox_socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+        if control.has_message(library.recv_inbox_socket):
             close(library)
 
     return close_unless_empty
