@@ -4,7 +4,7 @@ Each message is a list of frames. The first frame is its kind.
 """
 
 import json
-from typing import Any, Iterable, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, Iterable, Iterator, List, Mapping, NamedTuple, Optional, Sequence
 
 import zmq
 
@@ -18,6 +18,9 @@ HEARTBEAT_MS, HEARTBEAT_TIMEOUT_MS = 1000, 5000
 CONNECT_TIMEOUT_MS = 2000
 #: A closed socket counts until it has delivered its messages, or has given them up.
 _SOCKETS_MAX = 16_384
+#: A newer pyzmq has these as members of enumerations, whose operators are functions in Python.
+_LAST_FRAME, _FRAME = int(zmq.DONTWAIT), int(zmq.DONTWAIT | zmq.SNDMORE)
+_READABLE = int(zmq.POLLIN)
 
 #: On Cloudburst's port: the function whose call is a put. It takes the key and the value.
 PUT_OBJECT = "_aft.put_object"
@@ -25,6 +28,8 @@ PUT_OBJECT = "_aft.put_object"
 PUT_SET = "_aft.put_set"
 #: The response to a put has this text, and then the timestamp of the commit or an error.
 STORED_AT = "aft:"
+#: Or the response has only this text: the scheduler serves Anna's protocol, where each put is a commit.
+PUT_DIRECTLY = "aft put directly"
 
 #: To a scheduler, with a name and an `Intent`: a caller may get an answer soon, from the sender.
 COMMITTING = b"committing"
@@ -65,7 +70,10 @@ RUNS = b"runs"
 REPORT = b"report"
 #: The report of 0.7.0 and earlier releases, with ``ip:thread``. Their `AWAY` has further frames.
 PRESENT = b"present"
-#: To one of these two, with a name and a `RollCall`. To a scheduler, with that name and the sightings.
+#: To an executor that has or should load deployed functions, with `Needs`.
+NEEDS = b"needs"
+#: To an executor or a committer, with a name and a `RollCall`. To a scheduler, with that name and the
+#: sightings.
 ROLL_CALL, SIGHTINGS = b"roll call", b"sightings"
 #: To the committer of an executor that has exited: the scheduler has no further question.
 DISMISSED = b"dismissed"
@@ -99,6 +107,10 @@ WANTS_EXECUTORS = b"wants executors"
 DRAIN = b"drain"
 #: The same, with a name: take no new calls for this long. The decision counts the unfinished ones.
 FINISH, CLOSED_S = b"finish", 5.0
+#: The same, with a name and a packed text. The decision sums up all calls, or has those with this id.
+WANTS_CALLS = b"wants calls"
+#: The same, but the scheduler first begins to cancel the unfinished call with this id.
+CANCEL = b"cancel"
 #: The states. An executor that has none is dead, has no sidecar, or has not reported yet.
 READY, DRAINING, DRAINED = "ready", "draining", "drained"
 
@@ -116,6 +128,8 @@ class Intent(NamedTuple):
     response: Optional[str] = None
     #: Whether the scheduler refuses the commit if another call must go first, as at update-atomic.
     takes_turns: bool = True
+    #: If the caller gets an error: the fields of its `CallError`.
+    error: Sequence[Any] = ()
 
 
 class Conflict(NamedTuple):
@@ -151,13 +165,15 @@ class Report(NamedTuple):
     #: For how long the executor has been running one function, and its oldest message has waited.
     busy_s: float = 0.0
     queued_s: float = 0.0
-    #: Only a committer sets the fields from here on.
+    #: Only a committer sets this field and the next three.
     is_committer: bool = False
     #: Why the sidecar cannot serve calls, although it runs.
     obstacle: str = ""
     #: Whether the executor begins no further function, and whether it has left by itself.
     has_exited: bool = False
     is_orderly: bool = False
+    #: Only an executor sets this: the state of each of its deployed functions.
+    deployed: Mapping[str, str] = {}
 
 
 class Recall(NamedTuple):
@@ -211,8 +227,8 @@ def send(socket: Any, *frames: bytes) -> bool:
     try:
         # `send_multipart` would check the type of each frame.
         for frame in frames[:-1]:
-            socket.send(frame, zmq.DONTWAIT | zmq.SNDMORE)
-        socket.send(frames[-1], zmq.DONTWAIT)
+            socket.send(frame, _FRAME)
+        socket.send(frames[-1], _LAST_FRAME)
     except zmq.ZMQError as error:
         if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
             raise
@@ -228,7 +244,7 @@ def is_connected(socket: Any, watcher: bytes) -> bool:
 
 def has_message(socket: Any) -> bool:
     """Whether a receive would not wait."""
-    return bool(socket.getsockopt(zmq.EVENTS) & zmq.POLLIN)
+    return bool(socket.getsockopt(zmq.EVENTS) & _READABLE)
 
 
 def receive(socket: Any) -> Iterator[List[bytes]]:

@@ -17,6 +17,7 @@ from .try_summary import (
     TrySummary,
     digest_of,
 )
+from .versions import for_users
 
 #: A conflicted call has its keys reserved. It needs a pause only if other programs keep writing them.
 _CONFLICTS_WITHOUT_PAUSE = 3
@@ -24,6 +25,7 @@ _CONFLICTS_WITHOUT_PAUSE = 3
 _CONFLICTS_MIN = 10
 #: The call itself may end its executors, for example by its use of memory. It must not end them all.
 _DEATHS_MAX = 3
+_FAILURE_CHARACTERS_MAX = 300
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -77,7 +79,9 @@ class RetryPolicy:
         else:
             context = self._after_fault(context, now)
         _log.warning("%s has failed, and is retried: %s", label, why)
-        return context.with_retry(failures=failed.retry.failures + 1)
+        return context.with_retry(
+            failures=failed.retry.failures + 1, last_failure=for_users(why)[:_FAILURE_CHARACTERS_MAX]
+        )
 
     def _must_give_up(self, context: CallContext, summary: TrySummary, now: float) -> bool:
         retry = context.retry

@@ -6,7 +6,7 @@ import types
 import uuid
 from typing import Any, Collection, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
-from .._protocol.call_context import CallContext, Handover, Note, addressee_key
+from .._protocol.call_context import CallContext, Handover, Note
 from .._protocol.future_keys import is_generated
 from .._protocol.retry_policy import label_of
 from .._upstream.variants import Cloudburst
@@ -32,11 +32,13 @@ class PlacementContext(NamedTuple):
 class Placement(NamedTuple):
     """A try of which nothing is sent yet."""
 
-    #: Cloudburst's response to the caller.
+    #: Cloudburst's response to the caller. ``None`` if the call must not be refused.
     response: Any
     #: ``None`` if Cloudburst has found no executors.
     placed: Optional[Try] = None
     schedules: Sequence[Message] = ()
+    #: What is known of the cause if there are no executors.
+    detail: str = ""
 
 
 class _Recorder:
@@ -159,6 +161,8 @@ class DagCall(Call):
         self._dag = dag
         self.response_address = request.response_address
         self.has_continuation = bool(request.continuation.name)
+        if request.client_id:
+            self.client_id = request.client_id
 
     @property
     def has_future(self) -> bool:
@@ -206,7 +210,7 @@ class DagCall(Call):
         self.is_id_used = True
         request = shared.cloudburst.messages.DagCall.FromString(self._request)
         request.client_id = dag.encoded_context if context is dag.context else context.encode()
-        shared.policy.pin_elsewhere(dag.dag)
+        self._replace_lost_pins()
         recorder = _Recorder(shared, self, avoided)
         schedule_id = self._schedule_id(context)
         dags = {request.name: (dag.dag, [dag.first_source])}
@@ -234,14 +238,16 @@ class DagCall(Call):
             for name, location in placed.locations.items()
         }
 
+    def _replace_lost_pins(self) -> None:
+        self._shared.policy.pin_elsewhere(self._dag.dag)
+
     def _schedule_id(self, context: CallContext) -> str:
         # Executors match triggers by the schedule id, so each try needs its own.
         return f"{self.call_id}#{context.ids.try_name}" if context.ids.call_id else self.call_id
 
 
 def _addressees(placed: Try) -> Tuple[Tuple[str, str], ...]:
-    processes = filter(None, placed.processes.values())
-    return tuple((addressee_key(process.location), process.incarnation) for process in processes)
+    return tuple([process.addressee for process in placed.processes.values() if process])
 
 
 @functools.lru_cache(maxsize=1024)

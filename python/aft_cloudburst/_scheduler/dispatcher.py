@@ -3,11 +3,10 @@
 import contextlib
 import itertools
 import logging
-import os
 import select
 import threading
 import time
-from typing import Callable, Collection, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set
+from typing import Callable, Collection, Dict, Iterator, List, NamedTuple, Optional, Sequence, Set, Tuple
 
 import zmq
 
@@ -19,6 +18,7 @@ from .._protocol.pushers import Pushers
 from .._protocol.roll_call import Sighting
 from .._protocol.session_tokens import HELD_S
 from .._protocol.try_summary import digest_of
+from .._protocol.wakeup import Wakeup
 from .._upstream.ports import endpoints_of
 from .claims import ClaimSender
 from .probes import Probes
@@ -26,6 +26,7 @@ from .put_relay import Relay
 from .referenced_keys import ReferencedKeys
 from .roster import Roster
 from .rules import Question, Rules
+from .versions.needed import Replies
 
 #: How often the thread looks at the clock while a value waits for an executor.
 _TICK_S = 0.005
@@ -37,23 +38,6 @@ _log = logging.getLogger("aft_cloudburst")
 
 #: Takes the socket of the sender and the frames after the kind. Gives the decision, if one is awaited.
 _Handler = Callable[..., Optional[bytes]]
-
-
-class Wakeup:
-    """A pipe by which any thread ends the wait of another one."""
-
-    def __init__(self) -> None:
-        self.fd, self._end = os.pipe()
-        os.set_blocking(self._end, False)
-
-    def set(self) -> None:
-        # A full pipe wakes the thread, too.
-        with contextlib.suppress(BlockingIOError):
-            os.write(self._end, b".")
-
-    def clear(self) -> None:
-        """Empty the pipe, after a poll has found it readable."""
-        os.read(self.fd, 4096)
 
 
 class MainLoopHooks(NamedTuple):
@@ -68,6 +52,8 @@ class MainLoopHooks(NamedTuple):
     disconnect: Callable[[Collection[str]], None]
     #: Names the executors that Cloudburst's policy can choose.
     known_executors: Callable[[], Collection[str]]
+    #: Gets the kind of an operator's question about calls, and its subject. `Dispatcher.answer` follows.
+    ask: Callable[[bytes, Question, bytes], None]
 
 
 class Dispatcher:
@@ -101,6 +87,10 @@ class Dispatcher:
         self._relay = Relay(self._socket, rules.membership)
         self._roster = Roster(rules)
         self._referenced = ReferencedKeys()
+        self._answers: List[Tuple[Question, bytes]] = []
+        #: ``None`` until the scheduler knows which versions of deployed DAGs it needs.
+        self._replies: Optional[Replies] = None
+        self._are_replies_new = False
         self._handlers = self._make_handlers()
 
     def start(self) -> None:
@@ -121,6 +111,12 @@ class Dispatcher:
         """Send a direct response."""
         with self._lock:
             _push(self._to_clients, address, response)
+
+    def answer(self, question: Question, decision: bytes) -> None:
+        """Answer a question on the scheduler's port."""
+        with self._lock:
+            self._answers.append((question, decision))
+        self._wakeup.set()
 
     def put_eventually(self, key: str, value: bytes) -> None:
         """Give a future its value through the sidecar of any executor, unless it has one."""
@@ -144,6 +140,19 @@ class Dispatcher:
         """Give the session tokens of all calls that have answered, and have written these keys."""
         with self._lock:
             return self._session(digests)
+
+    def other_schedulers(self) -> List[str]:
+        """Name the other schedulers that the executors know."""
+        with self._lock:
+            return self._claims.others()
+
+    def set_replies(self, replies: Replies) -> None:
+        """Answer the reports of executors with these needs. Those that it concerns hear of it now."""
+        with self._lock:
+            if replies == self._replies:
+                return
+            self._replies, self._are_replies_new = replies, True
+        self._wakeup.set()
 
     def busy_executors(self) -> Set[str]:
         """Name the executors that a running call needs."""
@@ -202,11 +211,23 @@ class Dispatcher:
                 question, tokens = rules.sessions.pop()
                 control.send(self._socket, question.socket, control.NOTED, question.name, _frame(tokens))
             self._send_future_states()
+            if self._are_replies_new:
+                self._are_replies_new = False
+                for process in rules.membership.processes():
+                    self._send_needs(process.socket, process.location, process.deployed)
+            while self._answers:
+                question, decision = self._answers.pop()
+                control.send(self._socket, question.socket, control.NOTED, question.name, decision)
             while rules.recalls:
                 location, recall = rules.recalls.pop()
                 socket = rules.membership.socket_of(location)
                 if socket is not None:
                     control.send(self._socket, socket, control.RECALL, control.pack(recall))
+
+    def _send_needs(self, socket: Optional[bytes], location: str, deployed: Collection[str]) -> None:
+        replies = self._replies
+        if socket is not None and replies is not None and (deployed or location in replies.orders):
+            control.send(self._socket, socket, control.NEEDS, control.pack(replies.to(location)))
 
     def _send_future_states(self) -> None:
         due = self._rules.admission.future_waits.due
@@ -239,6 +260,9 @@ class Dispatcher:
             control.BLOCKED: lambda _, location: rules.note_blocked(location.decode()),
             control.BRANCH_STATUS: lambda _, name, status: rules.tries.note_branch_status(
                 name.decode(), status
+            ),
+            control.CANCEL: lambda sender, name, subject: self._hooks.ask(
+                control.CANCEL, Question(sender, name), subject
             ),
             control.CLAIMS: self._on_claims,
             control.COMMITTED: self._on_outcome,
@@ -273,6 +297,9 @@ class Dispatcher:
             control.WANTS_BRANCH_STATUS: lambda _, __, name: rules.tries.branch_status(
                 name.decode()
             ).encode(),
+            control.WANTS_CALLS: lambda sender, name, subject: self._hooks.ask(
+                control.WANTS_CALLS, Question(sender, name), subject
+            ),
             control.WANTS_EXECUTORS: lambda *_: self._executors_frame(),
             control.WANTS_FUTURE: lambda sender, name, key, waits: rules.admission.future_waits.ask(
                 Question(sender, name), key.decode(), bool(waits)
@@ -347,6 +374,8 @@ class Dispatcher:
         self._roster.note_report(report)
         if self._rules.note_report(report, sender):
             control.send(self._socket, sender, control.DISMISSED)
+        if not report.is_committer:
+            self._send_needs(sender, report.location, report.deployed)
 
     def _on_answer(self, kind: bytes, try_name: bytes, key: bytes, value: bytes) -> None:
         """Take the answer of a try whose executor has no sidecar, or whose sidecar has no store."""

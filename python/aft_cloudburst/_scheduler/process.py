@@ -1,7 +1,8 @@
 """What a scheduler knows of one executor, from its start to its exit, and of its committer."""
 
-from typing import Callable, Optional
+from typing import Callable, Mapping, Optional
 
+from .._protocol.call_context import addressee_key
 from .._protocol.control import Report
 
 #: An executor reports more than once in a second, and so does its committer.
@@ -24,6 +25,8 @@ class Process:
     def __init__(self, report: Report, now: float) -> None:
         self.location = report.location
         self.incarnation = report.incarnation
+        #: The entry by which a schedule names this process.
+        self.addressee = addressee_key(report.location), report.incarnation
         #: The connections of the executor's and the committer's reports. `None` if there is none.
         self.socket: Optional[bytes] = None
         self.committer_socket: Optional[bytes] = None
@@ -44,6 +47,8 @@ class Process:
         self.is_draining = False
         #: The try or the pin that would be the cause if the executor died now, if it has named one.
         self.activity = ""
+        #: The state of each deployed function.
+        self.deployed: Mapping[str, str] = {}
 
     def note_report(self, report: Report, socket: bytes, now: float) -> None:
         """Take a report of the executor or of its committer."""
@@ -60,6 +65,7 @@ class Process:
                 self.committer_reported_at = now
             self.socket, self.reported_at = socket, now
             self._queued_s = report.queued_s
+            self.deployed = report.deployed
             self._note_sidecar(report.has_sidecar, now)
         self.obstacle_since = (self.obstacle_since or now) if self.obstacle else None
 

@@ -5,6 +5,8 @@ Anna's own client asks one replica, and has no time-out. A scheduler uses that c
 
 import itertools
 import logging
+import math
+import os
 import random
 import time
 import types
@@ -16,6 +18,7 @@ import zmq
 
 from .._protocol.future_keys import is_generated
 from .._protocol.lattices import FILL_LIST, is_set
+from .foreign_values import noting_key
 from .replica_read import ReplicaRead
 
 #: The scheduler can do without the caches' reports, so it waits this long for one.
@@ -23,13 +26,15 @@ _REPORT_WAITS_S = (0.1,)
 #: After an unanswered report, the scheduler asks for no report for this long. So one round waits once.
 _REPORTS_PAUSE_S = 1.0
 #: The tries of a registration or of a list of the functions. No call starts meanwhile.
-_REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
+REGISTRATION_WAITS_S = (0.5, 1.0, 2.0, 4.0)
 #: A read gives up after this many tries in which only a minority of the replicas has answered.
 _MINORITY_TRIES = 4
 #: How long a silent replica comes last, and how long an unanswered report is not asked for.
 _AVOIDED_S = 30.0
 #: Cloudburst polls for a future without a pause, and keeps Anna from the commit that it waits for.
 _POLL_PAUSE_S = 0.001
+#: Even a read without any time waits this long for the store, or it could never find a value.
+_LOOK_S = 0.75
 _FUNCTIONS = "funcs/index-allfuncs"
 #: Cloudburst's error for a request that it cannot serve now.
 _NO_RESOURCES = 5
@@ -38,6 +43,10 @@ _log = logging.getLogger("aft_cloudburst")
 
 class Unanswered(Exception):
     """Anna, or too many of a key's replicas, have not answered any try."""
+
+
+class _TimeIsOver(Exception):
+    """The caller of a read does not want to wait any longer."""
 
 
 def _for_ever() -> Iterable[float]:
@@ -57,6 +66,8 @@ class Replicas:
         self._choose = client._get_worker_address
         # If the client is freed as part of a cycle, pyzmq 17 waits for ever for its sockets to close.
         client._get_worker_address = types.MethodType(Replicas._address, weakref.proxy(self))
+        # Its own ids begin at 0, so a restarted client could take a response to its predecessor.
+        client._get_request_id = lambda: os.urandom(8).hex()
         #: When each storage thread last left a request unanswered.
         self._silent_at: Dict[str, float] = {}
         #: For each key of the running request: the replicas to ask, the current one first.
@@ -163,6 +174,19 @@ class Replicas:
 class ClientsReplicas(Replicas):
     """Reads all replicas that answer, and enough of them to see each write that a majority has."""
 
+    #: When the running request gives up.
+    _until = math.inf
+
+    def get_before(self, key: str, until: float) -> Any:
+        """Read a key. Gives ``None`` also if the store has not answered at this time."""
+        self._until = until
+        try:
+            return self.get(key)[key]
+        except _TimeIsOver:
+            return None
+        finally:
+            self._until = math.inf
+
     def read(self, key: str) -> ReplicaRead:
         """Read a key. Raises ``Unanswered`` if only a minority answers, with a value that may be old."""
         read = ReplicaRead(self._client, key)
@@ -182,17 +206,20 @@ class ClientsReplicas(Replicas):
         return read
 
     def _get(self, keys: Any, waits_s: Iterable[float]) -> Dict[str, Any]:
-        return {key: self.read(key).value() for key in _listed(keys)}
+        return {key: noting_key(self.read(key).value(), key) for key in _listed(keys)}
 
     def _try_read(self, read: ReplicaRead, wait_s: float) -> bool:
         """Return whether all replicas that were needed have answered in time."""
         read.asked.clear()
-        self._set_timeout(round(wait_s * 1000))
+        left_s = max(self._until - time.monotonic(), _LOOK_S)
+        self._set_timeout(round(min(wait_s, left_s) * 1000))
         try:
             while self._ask_missing(read):
                 self._silent_at.pop(read.receive(), None)
         except zmq.Again:
             self._avoid(read.key, read.asked.intersection(read.unanswered()))
+            if left_s <= wait_s and not read.answers():
+                raise _TimeIsOver from None
             return False
         finally:
             self._set_timeout(-1)
@@ -232,7 +259,7 @@ class _SchedulersReplicas(Replicas):
         # Cloudburst ends if it finds no value for the DAG of another scheduler.
         if keys != _FUNCTIONS:
             return super().get(keys)
-        self._refresh(keys, _REGISTRATION_WAITS_S)
+        self._refresh(keys, REGISTRATION_WAITS_S)
         return {keys: self._last.get(keys)}
 
     def put(self, keys: Any, values: Any) -> Any:
@@ -243,7 +270,11 @@ class _SchedulersReplicas(Replicas):
 
     def put_unlisted(self, key: str, value: Any) -> Any:
         """Write a value that is no DAG."""
-        return self._try(lambda: self._put_everywhere(key, value), _REGISTRATION_WAITS_S)
+        return self._try(lambda: self._put_everywhere(key, value), REGISTRATION_WAITS_S)
+
+    def read(self, key: str, waits_s: Iterable[float]) -> Any:
+        """Read a key, with one try for each of these times."""
+        return self._get(key, waits_s)[key]
 
     def report(self, key: str, txn_id: Optional[str] = None) -> Dict[str, Any]:
         """Read the report of a cache. The branch aft-support names a transaction."""
@@ -301,6 +332,16 @@ class SchedulersAnna:
     def put(self, key: str, value: Any) -> None:
         """Write a lattice directly. Raises ``Unanswered``."""
         self._replicas.put_unlisted(key, value)
+
+    def put_listed(self, key: str, value: Any) -> bool:
+        """Like `put`, for a key that backups must find. Returns whether the store has taken it."""
+        list_for_fill(self._replicas.put_unlisted, key)
+        written = self._replicas.put_unlisted(key, value)
+        return bool(written and written[key])
+
+    def read(self, key: str, waits_s: Iterable[float]) -> Any:
+        """Read a lattice, or ``None``. Raises ``Unanswered`` after a try for each of these times."""
+        return self._replicas.read(key, waits_s)
 
 
 def refusing_without_anna(register: Callable[..., None], messages: Any) -> Callable[..., None]:

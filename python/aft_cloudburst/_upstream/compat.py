@@ -10,8 +10,9 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Callable, List
 
-from .._protocol import wire
+from .._protocol import control, wire
 from . import patches
+from .foreign_values import naming_keys
 from .patches import by
 from .plain_pickles import pickling_in_c
 
@@ -42,6 +43,7 @@ def repair_serializer() -> None:
             "Serializer._dump_numpy": lambda dump: dump if has_arrow else pickle_array,
             "Serializer._load_default": warning_of_lost_objects,
             "Serializer._load_numpy": lambda load: load if has_arrow else _unpickle_array,
+            "Serializer.load_lattice": naming_keys,
             "Serializer.dump_lattice": functools.partial(pickling_in_c, cloudpickle),
         },
     )
@@ -93,10 +95,9 @@ def repair_empty_receives() -> None:
 
 def sparing_empty_inboxes(close: Callable[[Any], None]) -> Callable[[Any], None]:
     """Empty the inbox after a function only if it has a message."""
-    zmq = import_module("zmq")
 
     def close_unless_empty(library: Any) -> None:
-        if library.recv_inbox_socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+        if control.has_message(library.recv_inbox_socket):
             close(library)
 
     return close_unless_empty

@@ -17,6 +17,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -45,6 +46,12 @@ PATIENCE_S = 180
 #: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
 _STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
 _DELETE_DAG, _UNPIN = 5006, 4010
+_CONNECT = """
+import sys
+import aft_cloudburst
+from cloudburst.client.client import CloudburstConnection
+connection = CloudburstConnection(sys.argv[1], sys.argv[1], tid=63)
+"""
 
 
 @dataclass(frozen=True)
@@ -214,12 +221,15 @@ class Cloudburst:
         """
         conf = {"mgmt_ip": None if is_local else self.ip}
         places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
-        self.environment["STANDIN_EXECUTORS"] = " ".join(f"{node.name}:{n}" for node, n in places)
+        self._locations = [f"{node.name}:{thread}" for node, thread in places]
+        self.environment["STANDIN_EXECUTORS"] = " ".join(self._locations)
         own = {"routing_address": self.ip, "policy": "locality"}
         self.schedulers = [node.name for node in self.nodes][:schedulers]
         for ip, node in zip(self.schedulers, self.nodes, strict=False):
             sidecar = (self.front_node or node).daemon
             given = [*options, *of_scheduler, *["--serve-anna"] * bool(self.front_node)]
+            # The real scheduler would take its ports on all addresses.
+            given += [f"--bind={ip}"] * (schedulers > 1)
             self._run("scheduler", {**conf, "ip": ip, "scheduler": own}, sidecar, given)
         for node, thread in places:
             executor = {
@@ -247,6 +257,12 @@ class Cloudburst:
             return len(seen) == executors
 
         until(have_all_answered, PATIENCE_S)
+
+    def wait_until_ready(self) -> None:
+        """Wait until each scheduler can place calls on all executors."""
+        for ip in self.schedulers:
+            command = self.installation.command("wait", ip, *self._locations, f"--timeout={PATIENCE_S}")
+            subprocess.run(command, env=self.environment, check=True)
 
     def reports(self) -> set[str]:
         """The executors that a real scheduler has heard of, by its log."""
@@ -333,6 +349,22 @@ class Cloudburst:
         """Repeat the registration of a DAG, and return whether that has succeeded."""
         return bool(self._ask(_CREATE_DAG, self._dags[dag.name]).success)
 
+    def operate(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run one of the adapter's commands for the first scheduler."""
+        words = self.installation.command(command, self.ip, f"--timeout={PATIENCE_S}", *arguments)
+        return subprocess.run(words, env=self.environment, capture_output=True, text=True, check=False)
+
+    def calls(self, *name: str) -> Any:
+        """What the command `calls` prints as JSON."""
+        return json.loads(self.operate("calls", "--json", *name).stdout)
+
+    def python(self, program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run a program in which `connection` is a client with the adapter."""
+        (self.place / "program.py").write_text(_CONNECT + textwrap.dedent(program))
+        command = [self.installation.python, "program.py", self.ip, *arguments]
+        how: Any = {"env": self.environment, "cwd": self.place, "timeout": 3 * PATIENCE_S}
+        return subprocess.run(command, capture_output=True, text=True, check=False, **how)
+
     def logs(self, role: str = "executor") -> str:
         """All that the processes of a role have printed or logged."""
         return "".join(log.read_text() for log in self.place.glob(f"{role}*/log*"))
@@ -389,6 +421,10 @@ class Cloudburst:
         assert response.success
         return str(response.response_id)
 
+    def accepts(self, call: Any) -> bool:
+        """Send a `DagCall`, and return whether the scheduler has taken it."""
+        return bool(self._ask(_CALL_DAG, call).success)
+
     def single(self, steps: Steps, *inputs: object, **fields: Any) -> str:
         """Call a single function, and return the key of its future."""
         arguments = {"values": [dump(one) for one in ({"steps": steps}, *inputs)]}
@@ -397,6 +433,9 @@ class Cloudburst:
 
     def put_object(self, key: str, value: object) -> None:
         """Write a key as a client with the adapter does."""
+        if self.other_store:
+            self.store.put_object(key, dump(value).SerializeToString())
+            return
         bodies = [{"body": key.encode()}, {"body": dump(value).SerializeToString()}]
         self.submit(messages().FunctionCall(name="_aft.put_object", arguments={"values": bodies}))
 
@@ -442,7 +481,7 @@ class Cloudburst:
             return messages().GenericResponse.FromString(socket.recv())
 
     def _checked(self, value: T) -> T:
-        for log, process in self._processes.items():
+        for log, process in list(self._processes.items()):
             assert process.poll() is None, f"a process of Cloudburst has ended: {log.read_text()}"
         return value
 
