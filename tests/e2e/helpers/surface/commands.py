@@ -32,7 +32,8 @@ def lines(program, *path):
         return
     text = _ask(program, *path).stdout
     yield from (f"variable {variable}" for variable in re.findall(r"\[env:\s+(\w+)", text))
-    for option in re.split(r"\n(?= {2,6}-)", text)[1:]:
+    # A long example may be wrapped just before an option.
+    for option in re.split(r"\n(?= {2,6}-)", text.partition("\nExamples:")[0])[1:]:
         flags = re.match(r" +(?:(-\w), )?(--[\w-]+)", option)
         if not flags or flags[2] == "--help":
             continue
