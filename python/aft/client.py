@@ -412,7 +412,7 @@ class Client(Runner[V]):
         """Iterate over keys as `Transaction.scan` does, without a transaction.
 
         The scan reads up to 1,000 keys at once. Each of these pages is read-atomic, and later ones can
-        show newer commits. ``fresh`` is that of `get`.
+        show newer commits. ``fresh`` works as in `get`.
         """
         return self._scan(
             Scanner(prefix, start_after, limit, values, self._settings.codec, fresh, end_before, reverse)

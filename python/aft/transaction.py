@@ -131,7 +131,7 @@ class Transaction(Generic[V]):
         return value
 
     def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
-        """Read several keys in one round trip. ``fresh`` is that of `get`."""
+        """Read several keys in one round trip. ``fresh`` works as in `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
         if fresh and checked_fresh(fresh):
             self._driver.drive(operations.require_feature(attempt, "fresh"))
@@ -343,7 +343,7 @@ class Transaction(Generic[V]):
         the prefix or none. It shows the transaction's own writes and deletes. It shows only
         keys above ``start_after`` and below ``end_before``. With ``reverse``, the greatest key comes
         first. Both bounds must begin with ``prefix``. ``limit`` is the most keys that the scan shows,
-        from 1 to 1,000,000. ``fresh`` is that of `get`.
+        from 1 to 1,000,000. ``fresh`` works as in `get`.
 
         The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
         can miss the loop's other writes.
