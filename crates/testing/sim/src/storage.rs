@@ -49,6 +49,7 @@ impl World<'_> {
         if self.service.is_some() {
             if let StoreRequest::Commit(batch, _) = &request {
                 self.sent_ids.insert(batch.commit.version.writer.transaction_id());
+                self.note_floor(batch);
             }
             return self.with_process(site, |process| process.submit(op, request));
         }
@@ -95,6 +96,13 @@ impl World<'_> {
         self.schedule(soon, SimEvent::Do { site, incarnation, op, request, report });
     }
 
+    /// A guarded commit raises its floors before it is decided, so they stay even if it never commits.
+    fn note_floor(&mut self, batch: &CommitBatch) {
+        if batch.guards.is_some() {
+            self.guarded_up_to = batch.commit.version.timestamp.max(self.guarded_up_to);
+        }
+    }
+
     /// Longest delay, in microseconds, until the store executes a request that it reported as failed. With a
     /// short retry window, some delays are so long that outcomes are forgotten before.
     fn lands_within_us(&mut self) -> u64 {
@@ -138,9 +146,7 @@ impl World<'_> {
                 if self.options.flaw == Some(Flaw::Unguarded) {
                     batch.guards = None;
                 }
-                if batch.guards.is_some() {
-                    self.guarded_up_to = batch.commit.version.timestamp.max(self.guarded_up_to);
-                }
+                self.note_floor(&batch);
                 let attempt = batch.commit.version.writer.clone();
                 let is_news = self.store.outcome_now(&attempt.transaction_id()).is_none();
                 let is_hollow =
