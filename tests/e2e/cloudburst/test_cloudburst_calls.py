@@ -211,15 +211,18 @@ def test_a_future_times_out_while_the_store_is_silent():
 
 
 def test_a_large_backlog_is_summed_up_while_calls_are_placed(tmp_path, closed_gate):
-    count = 100_000
+    count, at_once = 100_000, 500
     with started(Installation()) as cloudburst:
         stuck, other = cloudburst.dag("a"), cloudburst.dag("a")
         request = stuck.call({"a": closed_gate}).SerializeToString()
-        with cloudburst.store.context.socket(zmq.REQ) as socket:
+        with cloudburst.store.context.socket(zmq.DEALER) as socket:
             socket.connect(f"tcp://{cloudburst.ip}:5005")
-            for _ in range(count):
-                socket.send(request)
-                last = messages().GenericResponse.FromString(socket.recv()).response_id
+            # On a busy machine, a round trip for each call would take most of the time.
+            for _ in range(count // at_once):
+                for _ in range(at_once):
+                    socket.send_multipart([b"", request])
+                responses = [socket.recv_multipart()[1] for _ in range(at_once)]
+        last = messages().GenericResponse.FromString(responses[-1]).response_id
         began = time.monotonic()
         [row] = (row for row in cloudburst.calls()["dags"] if row["name"] == stuck.name)
         print(f"calls took {time.monotonic() - began:.2f} s, with the start of Python")
