@@ -6,8 +6,8 @@ from typing import Any, Dict, List, NamedTuple, Sequence
 #: The heading of the columns whose cells are ids of calls.
 CALL = "call"
 NOT_FOUND = (
-    "this scheduler knows no such call; it may have gone to another scheduler, or have ended before "
-    "this one's start or before the calls in its history"
+    "this scheduler knows no such call; it may have gone to another scheduler, have begun before "
+    "this one's start, or have ended before the calls in its history"
 )
 _COUNTS = "waiting", "running", "succeeded", "failed", "cancelled", "retries"
 

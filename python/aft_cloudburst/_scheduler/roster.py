@@ -51,7 +51,9 @@ class Roster:
         }
         for location in membership.ready():
             socket = membership.socket_of(location)
+            # An executor introduces itself to Cloudburst's policy only between two functions.
+            is_known = location in known or location in membership.slow
             # The last report may be from a process that has just been killed.
-            if location in known and socket is not None and is_connected(socket):
+            if is_known and socket is not None and is_connected(socket):
                 states[location] = control.READY
         return states

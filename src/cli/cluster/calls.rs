@@ -5,8 +5,8 @@ use std::process::{Command, ExitCode};
 
 use clap::Subcommand;
 
-use super::state::Member;
-use super::{Failure, Result, no_scheduler, open_existing};
+use super::state::{Cluster, Member};
+use super::{Failure, Result, no_scheduler, nothing_is_up};
 
 #[derive(Subcommand)]
 pub(super) enum CallsAction {
@@ -40,9 +40,9 @@ pub(super) fn run(path: &Path, action: &CallsAction, json: bool) -> Result<ExitC
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The cluster's directory is unlocked again when this returns, so a slow reader of the output blocks no other command.
 fn adapter_command(path: &Path, verb: &str) -> Result<Command> {
-    let cluster = open_existing(path)?;
+    // A drain or a stop holds the lock while it waits for the very call that the user wants to see.
+    let cluster = Cluster::open_to_read(path)?.ok_or_else(|| nothing_is_up(path))?;
     let cloudburst = cluster.state.cloudburst.as_ref().ok_or_else(no_scheduler)?;
     if cluster.running(Member::Scheduler).is_none() {
         let why =

@@ -190,8 +190,11 @@ fn act(path: &Path, action: &Action) -> Result<Option<Cluster>> {
 }
 
 fn open_existing(path: &Path) -> Result<Cluster> {
-    let why = format!("nothing is up in {}; run aft cluster up", path.display());
-    Cluster::open(path)?.ok_or(Failure(why))
+    Cluster::open(path)?.ok_or_else(|| nothing_is_up(path))
+}
+
+fn nothing_is_up(path: &Path) -> Failure {
+    Failure(format!("nothing is up in {}; run aft cluster up", path.display()))
 }
 
 fn no_scheduler() -> Failure {

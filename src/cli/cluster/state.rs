@@ -126,10 +126,10 @@ impl State {
     }
 }
 
-/// A cluster's directory, locked against other commands until the value is dropped.
+/// A cluster's directory. Once it is locked against other commands, it stays so until the value is dropped.
 pub(super) struct Directory {
     path: PathBuf,
-    _lock: File,
+    handle: File,
 }
 
 impl Directory {
@@ -139,20 +139,26 @@ impl Directory {
         Self::lock(path)
     }
 
-    fn lock(path: &Path) -> Result<Self> {
+    fn open(path: &Path) -> Result<Self> {
         let path = path.canonicalize().map_err(Failure::of_file(path))?;
-        let lock = File::open(&path).map_err(Failure::of_file(&path))?;
-        let found = lock.metadata().map_err(Failure::of_file(&path))?;
+        let handle = File::open(&path).map_err(Failure::of_file(&path))?;
+        let found = handle.metadata().map_err(Failure::of_file(&path))?;
         let shown = path.display();
         // The state file names processes to kill, so no other user may be able to write it.
         if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o002 != 0 {
             let why = format!("{shown} belongs to another user, or all users may write to it");
             return Err(Failure(format!("{why}; choose another --dir")));
         }
-        if !process::wait_until(LOCK_WAIT_MAX, || lock.try_lock().is_ok()) {
+        Ok(Self { path, handle })
+    }
+
+    fn lock(path: &Path) -> Result<Self> {
+        let directory = Self::open(path)?;
+        if !process::wait_until(LOCK_WAIT_MAX, || directory.handle.try_lock().is_ok()) {
+            let shown = directory.path.display();
             return Err(Failure(format!("another aft cluster still works in {shown}; try again")));
         }
-        Ok(Self { path, _lock: lock })
+        Ok(directory)
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -194,10 +200,19 @@ impl Cluster {
 
     /// The cluster that is up in a directory, if there is one.
     pub(super) fn open(path: &Path) -> Result<Option<Self>> {
+        Self::open_with(path, Directory::lock)
+    }
+
+    /// The same without the lock, for a command that changes neither files nor processes.
+    pub(super) fn open_to_read(path: &Path) -> Result<Option<Self>> {
+        Self::open_with(path, Directory::open)
+    }
+
+    fn open_with(path: &Path, open: fn(&Path) -> Result<Directory>) -> Result<Option<Self>> {
         if !path.try_exists().map_err(Failure::of_file(path))? {
             return Ok(None);
         }
-        let directory = Directory::lock(path)?;
+        let directory = open(path)?;
         Ok(directory.load()?.map(|state| Self { directory, state }))
     }
 

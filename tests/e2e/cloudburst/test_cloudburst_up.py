@@ -147,12 +147,23 @@ def test_a_drain_waits_for_a_call_and_ends_its_children(cluster):
         node = until(lambda: arrived.exists() and arrived.read_text().strip(), PATIENCE_S).split(".")[3]
         with subprocess.Popen([BINARY, "cluster", "drain", node], env=cluster.environment) as drain:
             until(is_draining, PATIENCE_S)
-            assert drain.poll() is None
+            [held] = cluster.state("calls")["dags"]
+            assert (held["running"], drain.poll()) == (1, None)
             (cluster.place / "open").touch()
     assert (drain.returncode, output.read_text(), arrived.read_text().count("\n")) == (0, "done\n", 1)
     assert len(cluster.processes()) == 6, (
         "the store, the scheduler, a sidecar, an executor, its parent and its committer"
     )
+
+
+def test_the_scheduler_restarts_while_a_function_runs(cluster):
+    cluster.up(1)
+    with cluster.client("hold", str(cluster.place)) as output:
+        until((cluster.place / "arrived").exists, PATIENCE_S)
+        processes = cluster.state("restart", "scheduler")["cloudburst"]["processes"]
+        assert set(column(processes, "state")) == {"up"}
+        (cluster.place / "open").touch()
+    assert output.read_text() == "done\n"
 
 
 @on_both
