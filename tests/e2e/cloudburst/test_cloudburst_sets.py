@@ -1,5 +1,6 @@
 """The store, and no scheduler, guards sets. A deleted set takes new members."""
 
+import re
 import signal
 import subprocess
 
@@ -90,6 +91,19 @@ def test_calls_that_only_add_to_a_set_run_once(cloudburst, prefix, tmp_path):
         futures.append(cloudburst.submit(dags[own % 2].call({"a": steps})))
     list(map(cloudburst.result, futures))
     assert len(cloudburst.store.elements(prefix)) == runs(tmp_path / "runs") == 20
+
+
+def test_a_get_of_many_sets_takes_few_round_trips(cloudburst, prefix):
+    def plain_reads():
+        metrics = "".join(node.daemon.admin("/metrics") for node in cloudburst.nodes)
+        return sum(map(int, re.findall(r'aft_store_call_seconds_count{call="plain"} (\d+)', metrics)))
+
+    keys = [f"{prefix}{number}" for number in range(100)]
+    cloudburst.result(cloudburst.single([["count", prefix], *(["put", key, {key}] for key in keys)]))
+    before = plain_reads()
+    cloudburst.result(cloudburst.single([["get many", keys]]))
+    assert plain_reads() - before < len(keys) / 2
+    assert [read(cloudburst, key) for key in keys[::33]] == [[key] for key in keys[::33]]
 
 
 def test_functions_see_only_the_new_members_of_a_deleted_set(cloudburst, prefix):

@@ -34,8 +34,8 @@ pub enum Errand {
     Log(LogPosition),
     /// Read the store's clock, and then its horizon.
     Horizon,
-    /// Read a plain key, even if it was missing a moment ago.
-    Plain(Key),
+    /// Read plain keys, even if they were missing a moment ago.
+    Plain(Vec<Key>),
 }
 
 /// The store's answer to an [`Errand`].
@@ -56,7 +56,7 @@ pub enum Report {
     /// The answer to [`Errand::Horizon`].
     Horizon(Option<ClockReading>, Horizon),
     /// The answer to [`Errand::Plain`].
-    Plain(Option<PlainValue>),
+    Plain(Vec<Option<PlainValue>>),
 }
 
 impl Report {
@@ -99,7 +99,7 @@ impl Errand {
                 let reading = store.clock().await;
                 Report::Horizon(reading, horizon::read(store).await?.unwrap_or_default())
             }
-            Self::Plain(key) => Report::Plain(store.plain_values(&[key]).await?.pop().flatten()),
+            Self::Plain(keys) => Report::Plain(store.plain_values(&keys).await?),
         })
     }
 }

@@ -6,7 +6,7 @@
 mod reads;
 mod unions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ use aft_core::{AttemptId, Key};
 use aft_node::{ClientReply, Errand, Event, Lifetime, NewValue, Node, Now, Refusal, Report};
 use aft_node::{ReadValue, ValueSource};
 use aft_storage::sets::{self, SetKeys, SetRecord};
-use aft_storage::{GuardSupport, LatticeType, StorageError};
+use aft_storage::{GuardSupport, LatticeType, PlainValue, StorageError};
 
 pub(crate) use reads::read;
 pub(crate) use unions::{Union, prepare};
@@ -202,17 +202,28 @@ fn record_in(read: &ReadValue) -> Result<Option<SetRecord>, Failure> {
     read.value.clone().map(SetRecord::parse).transpose().map_err(of_store)
 }
 
-/// Reads the members in a plain key from the store. The node may still remember that the key was missing a moment ago.
-async fn plain_members(
-    task: &Task,
-    key: &Key,
-    lattice: LatticeType,
-) -> Result<BTreeSet<Bytes>, Failure> {
-    let Report::Plain(found) = task.errand(Errand::Plain(key.clone()), false).await?.report else {
-        return Err(mismatch());
-    };
-    let payload = found.filter(|plain| plain.lattice == lattice).map(|plain| plain.value);
-    sets::members_in(payload.unwrap_or_default()).map_err(of_store)
+/// The plain keys of some sets, as the store has them. The node may still remember that one was missing a moment ago.
+#[derive(Default)]
+struct PlainSets(BTreeMap<Key, PlainValue>);
+
+impl PlainSets {
+    /// Reads all keys in one request, so that many sets cost no more round trips than one.
+    async fn read(task: &Task, keys: BTreeSet<Key>) -> Result<Self, Failure> {
+        if keys.is_empty() {
+            return Ok(Self::default());
+        }
+        let errand = Errand::Plain(keys.iter().cloned().collect());
+        let Report::Plain(found) = task.errand(errand, false).await?.report else {
+            return Err(mismatch());
+        };
+        Ok(Self(keys.into_iter().zip(found).filter_map(|(key, one)| Some((key, one?))).collect()))
+    }
+
+    fn members(&self, key: &Key, lattice: LatticeType) -> Result<BTreeSet<Bytes>, Failure> {
+        let found = self.0.get(key).filter(|plain| plain.lattice == lattice);
+        let payload = found.map(|plain| plain.value.clone());
+        sets::members_in(payload.unwrap_or_default()).map_err(of_store)
+    }
 }
 
 /// The result of an [`Event::Merge`].

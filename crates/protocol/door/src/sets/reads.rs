@@ -1,6 +1,6 @@
 //! Shows sets to a get. Only the guard of a set joins the read set, so each get has the newest members.
 
-use super::{Home, has_records, plain_members, record_in};
+use super::{Home, PlainSets, has_records, record_in};
 use crate::steps::Work;
 use aft_api::v1::Failure;
 use aft_core::{Key, Version};
@@ -24,12 +24,19 @@ pub(crate) async fn read(work: &mut Work<'_>, keys: Vec<Key>) -> Result<Vec<Read
     if found.is_empty() {
         return Ok(reads);
     }
+    let mut recorded = Vec::new();
     for ((key, read), record) in found.into_iter().zip(read_records(work, &names).await?) {
         let Some(record) = record_in(&record)? else { continue };
+        recorded.push((key, Home::of(task, read), read, record));
+    }
+    // The plain key comes after the record, because a member leaves the record only when the plain key has it.
+    let in_plain_keys = recorded.iter().filter(|(_, home, ..)| *home == Home::PlainKey);
+    let plain =
+        PlainSets::read(task, in_plain_keys.map(|&(key, ..)| key.clone()).collect()).await?;
+    for (key, home, read, record) in recorded {
         let lattice = record.lattice();
-        // The plain key comes after the record, because a member leaves the record only when the plain key has it.
-        let mut members = match Home::of(task, read) {
-            Home::PlainKey => plain_members(task, key, lattice).await?,
+        let mut members = match home {
+            Home::PlainKey => plain.members(key, lattice)?,
             Home::Record => Default::default(),
         };
         members.extend(record.members);

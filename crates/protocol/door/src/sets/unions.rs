@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Home, MEMBER_EXISTS, Merge, merged, plain_members, record_in};
+use super::{Home, MEMBER_EXISTS, Merge, PlainSets, merged, record_in};
 use crate::failure::{invalid, refused};
 use crate::task::Task;
 use aft_api::ErrorCode;
@@ -103,7 +103,8 @@ impl Union<'_> {
         }
         let mut present: BTreeSet<Bytes> = earlier.members.iter().cloned().collect();
         if self.home == Home::PlainKey {
-            present.extend(plain_members(task, key, earlier.lattice()).await?);
+            let plain = PlainSets::read(task, [key.clone()].into()).await?;
+            present.extend(plain.members(key, earlier.lattice())?);
         }
         if !claims.iter().any(|claim| present.contains(claim)) {
             return Ok(());
