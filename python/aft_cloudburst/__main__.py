@@ -13,6 +13,7 @@ from ._client.responses import set_default_timeout
 from ._executor.kvs_client import Outside, Store
 from ._executor.serve import serve as serve_executor
 from ._front.process import CannotServe, start_front
+from ._protocol import container
 from ._protocol.errors import UnknownCloudburst
 from ._scheduler.admission.admission import Limits
 from ._scheduler.serve import serve as serve_scheduler
@@ -47,7 +48,12 @@ def main(program: str = "python -m aft_cloudburst") -> None:
     if sys.argv[1:2] in (["calls"], ["cancel"]):
         _ask_about_calls(program, sys.argv[1])
         return
+    if sys.argv[1:2] == ["check"]:
+        del sys.argv[1]
+        _options(program)
+        return
     options = _options(program)
+    container.prepare()
     outside = Outside(options.outside_function, tuple(options.outside_prefix))
     store = Store(Sidecar(options.ipc_dir, options.transport), options.deadline, outside)
     # On the branch aft-support, the file of this module does not even parse.
@@ -193,7 +199,8 @@ def _parser(program: str) -> argparse.ArgumentParser:
         description="Run Cloudburst so that each call is one transaction of aft.",
         epilog=f"`{program} client PROGRAM.py [ARGUMENT...]` runs a client whose put_object commits. "
         "The commands `wait` and `drain` wait for executors, and take those of a node out of service. "
-        "`finish` waits for all calls of a scheduler, `calls` shows them, and `cancel` ends one.",
+        "`finish` waits for all calls of a scheduler, `calls` shows them, and `cancel` ends one. "
+        "`check ROLE [OPTION...]` only checks the options.",
     )
     parser.add_argument("role", choices=sorted(_ROLES), help="the process of Cloudburst to run")
     parser.add_argument(

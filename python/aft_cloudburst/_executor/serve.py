@@ -7,6 +7,7 @@ import traceback
 from argparse import Namespace
 from typing import Any, Callable, Sequence
 
+from .._protocol.container import ReadyFile
 from .._protocol.pushers import allow_many_files
 from .._sidecar.read_cache import Copies
 from .._upstream import patches
@@ -93,11 +94,13 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     watcher.on_needs = loop.wakeup.set
     witness = Witness(ledger, location, schedulers, dags)
     inherited = InheritedSockets(committer.descriptors)
+    ready_file = ReadyFile(location, schedulers)
 
     def serving_after(bind: Callable[..., None]) -> Callable[..., None]:
         def bind_and_note(*given: Any, **named: Any) -> None:
             bind(*given, **named)
             supervision.note_serving()
+            ready_file.note_serving()
 
         return watcher.starting_after(inherited.noting_ports(bind_and_note), witness)
 
