@@ -1,16 +1,18 @@
-# Sourced by `create` for the overlay cloudburst: checks Cloudburst's DaemonSets, and makes their patches.
+# Sourced by `create` for the overlays of Cloudburst: checks Cloudburst's DaemonSets, and makes their patches.
 # shellcheck shell=bash disable=SC2154 # `create` sets the other variables
 
 # shellcheck source=cluster/scripts/cloudburst.sh
 . "$(dirname "${BASH_SOURCE[0]}")/cloudburst.sh"
+# shellcheck source=cluster/scripts/cloudburst-store.sh
+. "$(dirname "${BASH_SOURCE[0]}")/cloudburst-store.sh"
+# shellcheck source=cluster/scripts/cloudburst-trial.sh
+. "$(dirname "${BASH_SOURCE[0]}")/cloudburst-trial.sh"
 
 readonly PATCHES=$tree/overlays/cloudburst/patches
 # The adapter's limit of 366 days.
 readonly LIFETIME_MAX_S=31622400
 restarts_cloudburst=false
-
-# setting NAME
-setting() { sed -n "s/^$1=//p" "$settings" | tail -n 1; }
+read -r -a sidecar_sets <<<"$(sets_with_sidecars "$storage")"
 
 check_adapter_settings() {
     local name value
@@ -28,8 +30,12 @@ check_adapter_settings() {
                 ;;
             *) misused "$settings sets $name, which is not in $tree/overlays/cloudburst/settings.env" ;;
         esac
-    done < <(grep '^ADAPTER_' "$settings")
+    done < <(grep '^ADAPTER_' "$work/settings")
+    check_store_settings
 }
+
+# adapted_containers DAEMON_SET: the containers that its patch gives the adapter.
+adapted_containers() { awk '/^        - name: / { name = $3 } /BASH_ENV/ { print name }' "$PATCHES/$1.yaml"; }
 
 # An executor that the patch misses would run without transactions, and nothing would show that.
 check_daemon_set() {
@@ -37,7 +43,7 @@ check_daemon_set() {
     role=$(field "$name" "{$POD.nodeSelector.role}")
     [ "$role" = "${name%-nodes}" ] || fail "$name does not select the nodes with role=${name%-nodes}, as Hydro's does"
     found=$(containers_with "$name" ROLE | awk '$2 == "executor" || $2 == "scheduler" { print $1 }' | sort | xargs)
-    wanted=$(awk '/^        - name: / { name = $3 } /BASH_ENV/ { print name }' "$PATCHES/$name.yaml" | sort | xargs)
+    wanted=$(adapted_containers "$name" | sort | xargs)
     [ "$found" = "$wanted" ] ||
         fail "$name runs Cloudburst in the containers '$found', but the patch is for '$wanted'; adapt $PATCHES/$name.yaml"
     found=$(containers_with "$name" BASH_ENV | awk -v ours="/$ADAPTER/" 'index($2, ours) != 1 { print $1 }' | xargs)
@@ -59,8 +65,6 @@ saved_cache() {
     [ -n "$host_path" ] || fail "$name has no hostPath volume named ipc, through which its executors would reach the sidecar"
     names=$(field "$name" "{$POD.containers[*].name}") || exit
     cat <<END
-metadata:
-  annotations:
     aft/cache: |-
       $cache
     aft/cache-position: "$(wc -w <<<"${names%%"$CACHE"*}" | xargs)"
@@ -69,18 +73,68 @@ metadata:
 END
 }
 
-# render_patch DAEMON_SET
-render_patch() {
+# saved_probes DAEMON_SET: the annotations from which `delete` restores the operator's own readiness probes.
+saved_probes() {
+    local container probe
+    has "$1" "{$POD.containers[*].readinessProbe}" || return 0
+    for container in $(adapted_containers "$1"); do
+        probe=$(field "$1" "{$POD.containers[?(@.name==\"$container\")].readinessProbe}") || exit
+        if [ -n "$probe" ] && ! has_our_probe "$1" "$container"; then
+            printf '    aft/probe-%s: |-\n      %s\n' "$container" "$probe"
+        fi
+    done
+}
+
+# annotations DAEMON_SET
+annotations() {
+    saved_probes "$1"
+    if [ "$1" != scheduler-nodes ]; then
+        saved_cache "$1"
+    elif [ "$storage" != anna ]; then
+        saved_routing_address
+    fi
+}
+
+# adapter_options DAEMON_SET
+adapter_options() {
     local options
     if [ "$1" = scheduler-nodes ]; then
         options="--future-lifetime $(setting ADAPTER_FUTURE_LIFETIME) $(setting ADAPTER_SCHEDULER_OPTIONS)"
+        if [ "$storage" != anna ]; then options="--serve-anna $options"; fi
     else
         options=$(setting ADAPTER_EXECUTOR_OPTIONS)
-        saved_cache "$1"
     fi
-    sed -e '/^ *#/d' -e "s|image: aft-sidecar:.*|image: \"$image\"|" \
-        -e "s|\(ADAPTER_OPTIONS, value: \)\".*\"|\1\"${options% }\"|" "$PATCHES/$1.yaml"
+    echo "${options% }"
+}
+
+# render_patch DAEMON_SET
+render_patch() {
+    local saved for_store='/# without Anna$/d'
+    saved=$(annotations "$1") || exit
+    if [ -n "$saved" ]; then printf 'metadata:\n  annotations:\n%s\n' "$saved"; fi
+    if [[ $1 == scheduler-nodes && $storage != anna ]]; then for_store="s/ADDRESS_OF_AFT_ANNA/$(routing_address)/" || exit; fi
+    sed -e '/^ *#/d' -e "$for_store" -e "s|image: aft-sidecar:.*|image: \"$image\"|" \
+        -e "s|\(ADAPTER_OPTIONS, value: \)\".*\"|\1\"$(adapter_options "$1")\"|" "$PATCHES/$1.yaml"
     echo "      nodeSelector: {$STOPPED: null}"
+}
+
+# The adapter refuses this option only when it has read Cloudburst's configuration, which the start script writes.
+refuse_pins_everywhere() {
+    local management
+    [[ " $(setting ADAPTER_SCHEDULER_OPTIONS) " == *" --pin-everywhere "* ]] || return 0
+    management=$(containers_with scheduler-nodes MGMT_IP | awk 'tolower($2) != "null" && $2 != "~"') || exit
+    [ -z "$management" ] ||
+        fail "--pin-everywhere in $settings needs local mode, but scheduler-nodes has a MGMT_IP, so nothing was changed; remove the option"
+}
+
+check_nodes() {
+    local memory
+    read_nodes
+    require_ready_nodes "$SIDECAR_PODS" "$(nodes_of "${daemon_sets[@]}" "${sidecar_sets[@]}")"
+    for_each_kind require_nodes_for
+    if $restarts_cloudburst; then for_each_kind refuse_tainted_nodes; fi
+    memory=$(rendered_field DaemonSet "{$POD.containers[?(@.name==\"sidecar\")].resources.requests.memory}")
+    require_memory "$memory" "${sidecar_sets[@]}"
 }
 
 # The API server tries each patch, so one that it refuses changes nothing, and one without effect restarts nothing.
@@ -92,6 +146,8 @@ prepare_cloudburst() {
             fail "the namespace $HYDRO_NAMESPACE has no DaemonSet $name; deploy Cloudburst first, or check the context"
     done
     in_hydro needs patch daemonsets.apps
+    refuse_other_store
+    refuse_pins_everywhere
     for name in "${daemon_sets[@]}"; do
         check_daemon_set "$name"
         patches[$name]=$(render_patch "$name")
@@ -100,6 +156,8 @@ prepare_cloudburst() {
             fail "the cluster refuses the patch of $name, so nothing was changed"
         if [ "$before" != "$after" ]; then restarts_cloudburst=true; fi
     done
+    check_nodes
+    prepare_trials
 }
 
 announce_cloudburst() {
@@ -112,16 +170,33 @@ announce_cloudburst() {
         echo "The sidecars restart one after the other."
         return
     fi
+    if [ "$storage" != anna ]; then
+        echo "Cloudburst leaves Anna, and takes no data along. Its clients must then run inside of the Kubernetes cluster."
+        return
+    fi
     echo "Once a call has written a key, Cloudburst without aft can read that key, but no longer overwrite it."
     if [ "$(setting AFT_ANNA_ISOLATION)" != false ]; then echo "Anna keeps the isolation levels permanently."; fi
 }
 
 # The manager starts first, so that an image that the cluster cannot pull leaves Cloudburst running.
 plan_before_sidecars() {
+    plan_trials
+    plan_anna_service
     $restarts_cloudburst || return 0
     change "apply all but the sidecars, with the image $image" apply --filename "$work/objects" --selector 'aft/role!=sidecar'
     change "wait until the manager runs this image" kube rollout status deployment/aft-manager --timeout "${timeout_s}s"
     plan_stop "${daemon_sets[@]}"
+}
+
+# has_ready_pod DAEMON_SET...: a DaemonSet without pods counts as ready.
+has_ready_pod() {
+    local name ready
+    for name in "$@"; do
+        ready=$(field "$name" '{.status.numberReady}') || exit
+        if [ "${ready:-0}" -gt 0 ]; then return; fi
+    done
+    echo "No pod of $* runs. Check the label role and the taints of your nodes." >&2
+    return 1
 }
 
 plan_after_sidecars() {
@@ -130,4 +205,5 @@ plan_after_sidecars() {
     fi
     if $restarts_cloudburst; then plan_start "with the adapter" "${daemon_sets[@]}"; fi
     plan_wait
+    change "find a scheduler and an executor that are ready" for_each_kind has_ready_pod
 }

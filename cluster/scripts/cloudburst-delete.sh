@@ -12,22 +12,31 @@ readonly WRITE_ONCE='test -f "$1" || { mkdir -p "${1%/*}" && printf "%s\n" "$2" 
 # The DaemonSets that have the adapter, and those that have it or are stopped.
 patched=()
 changed=()
+storage=
 
-# Removes what the patch has added to a container.
+# container_without_adapter DAEMON_SET CONTAINER ROUTING_ADDRESS: removes what the patch has added to a container.
 container_without_adapter() {
-    cat <<END
-        - name: $1
-          env: [{name: BASH_ENV, \$patch: delete}, {name: ADAPTER_OPTIONS, \$patch: delete}]
-          volumeMounts: [{mountPath: /$ADAPTER, \$patch: delete}]
-END
+    local probe variables mounts="{mountPath: /$ADAPTER, \$patch: delete}"
+    # shellcheck disable=SC2016 # $patch is a directive for Kubernetes
+    variables=$(printf '{name: %s, $patch: delete}, ' BASH_ENV ADAPTER_{OPTIONS,LOG_STDERR,READY_FILE})
+    if [ -n "$3" ]; then
+        variables+="{name: ROUTE_ADDR, value: \"$3\"}"
+        mounts+=", {mountPath: /requests, \$patch: delete}"
+    fi
+    printf '        - name: %s\n          env: [%s]\n          volumeMounts: [%s]\n' "$2" "$variables" "$mounts"
+    has_our_probe "$1" "$2" || return 0
+    probe=$(field "$1" "{.metadata.annotations.aft/probe-$2}") || exit
+    if [ -n "$probe" ]; then probe="{\$patch: replace, ${probe#\{}"; fi
+    echo "          readinessProbe: ${probe:-null}"
 }
 
 # Undoes only what `create` has changed, so that later changes by the operator stay.
 reverse_patch() {
-    local name=$1 all adapted cache host_path position container names
+    local name=$1 all adapted cache host_path position container names routing
     all=$(field "$name" "{$POD.containers[*].name}") || exit
     adapted=$(containers_with "$name" BASH_ENV) || exit
     cache=$(field "$name" '{.metadata.annotations.aft/cache}') || exit
+    routing=$(field "$name" '{.metadata.annotations.aft/routing-address}') || exit
     read -r -a names <<<"$all"
     if [ -n "$cache" ]; then
         host_path=$(field "$name" '{.metadata.annotations.aft/ipc}') || exit
@@ -39,7 +48,7 @@ reverse_patch() {
     fi
     cat <<END
 metadata:
-  annotations: {aft/cache: null, aft/cache-position: null, aft/ipc: null}
+  annotations: {$(printf 'aft/%s: null, ' cache cache-position ipc routing-address "${names[@]/#/probe-}")}
 spec:
   template:
     spec:
@@ -52,11 +61,12 @@ END
         if [ "$container" = "$CACHE" ]; then
             echo "        - $cache"
         elif grep -q "^$container /$ADAPTER/" <<<"$adapted"; then
-            container_without_adapter "$container"
+            container_without_adapter "$name" "$container" "$routing"
         fi
     done
     echo "      volumes:"
     echo "        - {name: $ADAPTER, \$patch: delete}"
+    if [ -n "$routing" ]; then echo "        - {name: aft-requests, \$patch: delete}"; fi
     if [ -n "$cache" ]; then echo "        - {name: ipc, hostPath: {\$patch: replace, ${host_path#\{}}"; fi
 }
 
@@ -101,11 +111,19 @@ prepare_cloudburst() {
         patch_daemon_set "$name" "${patches[$name]}" --dry-run=server >/dev/null ||
             fail "the cluster refuses the patch that restores $name, so nothing was changed"
     done
+    read_nodes
+    require_ready_nodes aft/role
+    if [ ${#patched[@]} -gt 0 ]; then for_each_kind refuse_tainted_nodes; fi
+    storage=$(installed_storage) || exit
     if [ ${#daemon_sets[@]} -gt 0 ]; then read_anna_config; fi
 }
 
 announce_cloudburst() {
     if [ ${#changed[@]} -gt 0 ]; then announce_restart "${changed[@]}"; fi
+    if [[ $storage == redis || $storage == postgres ]]; then
+        echo "Cloudburst returns to Anna, and finds there only what it had before aft. All later data stays in $storage."
+        return
+    fi
     cat <<'END'
 The data stays in Anna. Without aft, Cloudburst can read the keys that calls have written, but its writes to these keys
 are lost without an error. Before you send calls again, see docs/kubernetes.md#what-stays-in-anna.
@@ -118,6 +136,10 @@ plan_before_sidecars() {
 }
 
 plan_after_sidecars() {
+    if [[ $storage == redis || $storage == postgres ]]; then
+        in_hydro needs delete services
+        change "delete the service $ANNA_SERVICE" in_hydro kube delete services "$ANNA_SERVICE" --ignore-not-found
+    fi
     if [ ${#daemon_sets[@]} -eq 0 ]; then return; fi
     if [ ${#changed[@]} -gt 0 ]; then plan_start "without aft" "${changed[@]}"; fi
     plan_wait

@@ -7,12 +7,15 @@
 # Each step is one patch, and what a later step must know is in that DaemonSet. So after an interruption, either
 # script can continue from what it finds.
 
+# shellcheck source=cluster/scripts/cloudburst-nodes.sh
+. "$(dirname "${BASH_SOURCE[0]}")/cloudburst-nodes.sh"
+
 readonly HYDRO_NAMESPACE=default
 # No node has this label, so a DaemonSet that selects it has no pods.
 readonly STOPPED=aft/stopped
 readonly POD=.spec.template.spec
-# shellcheck disable=SC2034 # the files that source this one use it
-readonly CACHE=cache-container
+# shellcheck disable=SC2034 # the files that source this one use them
+readonly CACHE=cache-container ANNA_SERVICE=aft-anna
 readonly ADAPTER=aft-adapter
 # Cloudburst's DaemonSets, in the order in which they start.
 daemon_sets=()
@@ -33,6 +36,25 @@ find_daemon_sets() {
     done
 }
 
+# Prints anna, redis or postgres, and nothing before the installation.
+installed_storage() { ask get configmaps aft-sidecar --ignore-not-found --output 'jsonpath={.data.AFT_STORAGE}'; }
+
+# sets_with_sidecars STORAGE: the DaemonSets whose nodes get a sidecar. Without Anna, the schedulers answer from theirs.
+sets_with_sidecars() {
+    if [[ $1 == redis || $1 == postgres ]]; then printf 'scheduler-nodes '; fi
+    echo function-nodes gpu-nodes
+}
+
+# Runs a check once for the schedulers, and once for all DaemonSets of executors, because calls need one pod of each kind.
+for_each_kind() {
+    local name schedulers=() executors=()
+    for name in "${daemon_sets[@]}"; do
+        if [ "$name" = scheduler-nodes ]; then schedulers+=("$name"); else executors+=("$name"); fi
+    done
+    if [ ${#schedulers[@]} -gt 0 ]; then "$1" "${schedulers[@]}" || return; fi
+    if [ ${#executors[@]} -gt 0 ]; then "$1" "${executors[@]}"; fi
+}
+
 # has DAEMON_SET JSONPATH
 has() {
     local found
@@ -49,6 +71,9 @@ containers_with() {
     rows=$(field "$1" "{range $POD.containers[*]}{.name} {.env[?(@.name==\"$2\")].value}{\"\\n\"}{end}") || exit
     awk 'NF > 1' <<<"$rows"
 }
+
+# has_our_probe DAEMON_SET CONTAINER: the patches set this variable together with the readiness probe.
+has_our_probe() { has "$1" "{$POD.containers[?(@.name==\"$2\")].env[?(@.name==\"ADAPTER_LOG_STDERR\")].value}"; }
 
 # pods_of DAEMON_SET...: a selector.
 pods_of() { echo "role in ($(joined "${@%-nodes}"))"; }
@@ -75,7 +100,20 @@ await_pods() {
         sleep 1
     done
     echo "$1: $missing. See: kubectl --namespace $HYDRO_NAMESPACE describe pods --selector '$(pods_of "$1")'" >&2
+    show_unready_pods "$1"
     return 1
+}
+
+# show_unready_pods DAEMON_SET: names them, and prints the last lines of one container.
+show_unready_pods() {
+    local rows pod node container
+    local format='jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.containerStatuses[?(@.ready==false)].name}{"\n"}{end}'
+    rows=$(in_hydro ask get pods --selector "$(pods_of "$1")" --output "$format" | awk 'NF > 2') || exit
+    if [ -z "$rows" ]; then return; fi
+    while read -r pod node container; do echo "Not ready in $pod on the node $node: $container"; done <<<"$rows" >&2
+    read -r pod _ container _ <<<"$rows"
+    echo "The end of the log of $container in $pod:" >&2
+    in_hydro kube --request-timeout 30s logs "$pod" --container "$container" --tail 10 >&2 || true
 }
 
 # announce_restart DAEMON_SET...

@@ -150,9 +150,12 @@ await_end() {
     while true; do
         pods=$(ask get pods "$@" --output name) || exit
         if [ -z "$pods" ]; then return; fi
-        [ $SECONDS -lt $deadline ] || return 1
+        [ $SECONDS -lt $deadline ] || break
         sleep 1
     done
+    echo "These pods have not ended. If the machine of one is off, run kubectl delete node for it:" >&2
+    ask get pods "$@" --output 'jsonpath={range .items[*]}  {.metadata.name} on the node {.spec.nodeName}{"\n"}{end}' >&2
+    return 1
 }
 
 # change DESCRIPTION COMMAND...: one step of a plan.

@@ -6,7 +6,7 @@ mkdir -p conf
 cat >conf/cloudburst-config.yml <<END
 {"ip": "$NODE", "mgmt_ip": "$SCHEDULER",
  "executor": {"thread_id": $THREAD_ID, "scheduler_ips": ["$SCHEDULER"]},
- "scheduler": {"routing_address": "$SCHEDULER", "policy": "locality"}}
+ "scheduler": {"routing_address": "$ROUTE_ADDR", "policy": "locality"}}
 END
 status=0
 until [ $status -eq 1 ]; do

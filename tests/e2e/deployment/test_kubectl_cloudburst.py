@@ -6,6 +6,7 @@ test continues with the cluster that the one before has left.
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import shutil
 import subprocess
@@ -21,6 +22,8 @@ from manifests import TREE, pod_of
 
 SETTINGS = TREE / "overlays/cloudburst/settings.env"
 CREATE = ("create", "--store", "cloudburst", "--settings", str(SETTINGS), "--image", IMAGE)
+REDIS_SETTINGS = TREE / "overlays/cloudburst-redis/settings.env"
+ON_REDIS = ("--store", "cloudburst-redis", "--settings", str(REDIS_SETTINGS))
 NAMES = [f"{role}-nodes" for role in CONTAINERS]
 RESTART = f"restarts all pods of these DaemonSets in the namespace default: {' '.join(NAMES)}.\n"
 
@@ -68,6 +71,7 @@ def test_cloudburst_must_be_there_and_fit_the_patches(scripts: Scripts, place: P
     for role in CONTAINERS:
         (place / "hydro.json").write_text(json.dumps(daemon_set(role)))
         scripts.prepare("--namespace=default", "create", "--filename", str(place / "hydro.json"))
+    assert "no node has the role of scheduler-nodes" in refusal("no-nodes")
     scripts.prepare("label", "nodes", "one", "role=function")
     scripts.prepare("label", "nodes", "two", "role=gpu")
     scripts.prepare("label", "nodes", BROKEN_NODE, "role=scheduler")
@@ -83,6 +87,30 @@ def test_cloudburst_must_be_there_and_fit_the_patches(scripts: Scripts, place: P
     change_executors(scripts, {"name": "function-2", "env": [{"name": "BASH_ENV", "$patch": "delete"}]})
 
 
+def test_a_node_on_which_cloudburst_could_not_start_again_is_named(scripts: Scripts) -> None:
+    def refusal(recording: str) -> str:
+        ended = scripts.run(f"cloudburst-{recording}", *CREATE)
+        assert (ended.status, ended.changes) == (1, [])
+        return ended.error
+
+    scripts.change_node("two", {"conditions": [{"type": "Ready", "status": "Unknown"}]})
+    assert refusal("dead-node").endswith("kubectl delete node two\n")
+    scripts.change_node("two", {"conditions": [{"type": "Ready", "status": "True"}]})
+    # This is just below 8G.
+    scripts.change_node("one", {"allocatable": {"memory": "7812000Ki"}})
+    assert "requests 8G of memory, which is more than these nodes have" in refusal("small-node")
+    scripts.change_node("one", {"allocatable": {"memory": "32Gi"}})
+    scripts.prepare("taint", "nodes", BROKEN_NODE, "repair=soon:NoSchedule")
+    assert f"its nodes ({BROKEN_NODE}) have a taint" in refusal("tainted-node")
+    tolerant = {"spec": {"template": {"spec": {"tolerations": [{"key": "repair", "value": "soon"}]}}}}
+    scripts.prepare(
+        "--namespace=default", "patch", "daemonset/scheduler-nodes", "-p", json.dumps(tolerant)
+    )
+    tolerated = scripts.run("cloudburst-tolerated-taint", *CREATE, "--dry-run")
+    assert tolerated.status == 0, tolerated.error
+    scripts.prepare("taint", "nodes", BROKEN_NODE, "repair-")
+
+
 def test_a_dry_run_names_the_restarts(scripts: Scripts) -> None:
     ended = scripts.run("cloudburst-dry", *CREATE, "--dry-run")
     assert (ended.status, ended.changes) == (0, []), ended.error
@@ -92,12 +120,14 @@ def test_a_dry_run_names_the_restarts(scripts: Scripts) -> None:
 def test_a_create_that_fails_halfway_can_be_undone(scripts: Scripts) -> None:
     before = templates(scripts)
     scripts.prepare("label", "nodes", BROKEN_NODE, "--overwrite", "role=function")
+    scripts.prepare("label", "nodes", "two", "--overwrite", "role=scheduler")
     failed = scripts.run("cloudburst-create-fails", *CREATE, "--timeout", "8")
-    assert (failed.status, steps(failed)[-1]) == (1, "wait for the sidecars")
+    assert (failed.status, steps(failed)[-1]) == (1, "wait for the sidecars"), failed.error
     status = scripts.run("cloudburst-status-stopped", "status")
     assert status.status == 1
     assert "function-nodes: stopped; run cluster/scripts/create or" in status.out
     scripts.prepare("label", "nodes", BROKEN_NODE, "--overwrite", "role=scheduler")
+    scripts.prepare("label", "nodes", "two", "--overwrite", "role=gpu")
     ended = scripts.run("cloudburst-delete-stopped", "delete")
     assert ended.status == 0, ended.error
     assert templates(scripts) == before
@@ -113,6 +143,8 @@ def test_cloudburst_is_stopped_while_the_sidecars_start(scripts: Scripts) -> Non
     assert "no longer overwrite it" in announced
     assert "keeps the isolation levels permanently" in announced
     assert steps(ended) == [
+        "try the image, the settings and the store on each node",
+        "try the options of the adapter in Cloudburst's image",
         f"apply all but the sidecars, with the image {IMAGE}",
         "wait until the manager runs this image",
         *(f"stop the pods of {name}" for name in NAMES),
@@ -122,6 +154,7 @@ def test_cloudburst_is_stopped_while_the_sidecars_start(scripts: Scripts) -> Non
         "wait for the sidecars",
         *(f"start {name} with the adapter" for name in NAMES),
         *(f"wait for the pods of {name}" for name in NAMES),
+        "find a scheduler and an executor that are ready",
     ]
     assert ended.out.index("these pods have ended") < ended.out.index("daemonset.apps/aft-sidecar")
     status = scripts.run("cloudburst-status", "status")
@@ -135,7 +168,8 @@ def test_a_second_run_leaves_cloudburst_running(scripts: Scripts) -> None:
     assert ended.out.startswith(
         "Cloudburst's executors and schedulers keep running.\nThe sidecars restart"
     )
-    assert [change for change in ended.changes if change.startswith(("patch", "delete"))] == []
+    lasting = [change for change in ended.changes if "trial" not in change]
+    assert [change for change in lasting if change.startswith(("patch", "delete"))] == []
 
 
 def test_commands_for_other_overlays_are_refused(scripts: Scripts) -> None:
@@ -146,6 +180,9 @@ def test_commands_for_other_overlays_are_refused(scripts: Scripts) -> None:
     ended = scripts.run("cloudburst-other-store", *CREATE, "--store", "anna")
     assert (ended.status, ended.changes) == (1, [])
     assert "aft is installed for Cloudburst" in ended.error
+    ended = scripts.run("cloudburst-to-redis", *CREATE, *ON_REDIS)
+    assert (ended.status, ended.changes) == (1, [])
+    assert "installed with --store cloudburst, so nothing was changed" in ended.error
 
 
 def test_new_options_of_the_adapter_restart_cloudburst(scripts: Scripts, place: Path) -> None:
@@ -184,6 +221,43 @@ def test_delete_restores_cloudburst_and_configures_its_caches(scripts: Scripts, 
     assert sum("--container cache-container" in change for change in ended.changes) == 2
 
 
+def test_cloudburst_moves_to_redis_and_stays_there_until_delete(scripts: Scripts, place: Path) -> None:
+    def create(recording: str, old: str, new: str, *options: str) -> Ended:
+        (place / "settings").write_text(REDIS_SETTINGS.read_text().replace(old, new))
+        settings = "--settings", str(place / "settings")
+        ended = scripts.run(f"cloudburst-redis-{recording}", *CREATE, *ON_REDIS, *settings, *options)
+        assert "PASSWORD" not in ended.out + ended.error + scripts.calls.read_text()
+        return ended
+
+    before = templates(scripts)
+    scripts.prepare("label", "nodes", BROKEN_NODE, "role-")
+    scripts.prepare("label", "nodes", "two", "--overwrite", "role=scheduler")
+    ended = create("create", "", "")
+    assert ended.status == 0, ended.error
+    assert "takes no data along" in ended.out
+    (scheduler,) = pod_of(after("cloudburst-redis-create", daemon_set("scheduler")))["containers"]
+    variables = {one["name"]: one["value"] for one in scheduler["env"]}
+    assert ipaddress.ip_address(variables["ROUTE_ADDR"]).is_private
+    assert variables["ADAPTER_OPTIONS"] == "--serve-anna --future-lifetime 86400"
+
+    new_password = create("password", "PASSWORD", "PASSWORD2", "--dry-run")
+    assert "executors and schedulers keep running" in new_password.out, new_password.error
+    others = {
+        "AFT_REDIS_URL in": create("other-server", "redis.example", "other.example"),
+        "AFT_REDIS_PREFIX in": create("other-prefix", ":6379", ":6379\nAFT_REDIS_PREFIX=new:"),
+        "installed with --store cloudburst-redis": scripts.run("cloudburst-redis-to-anna", *CREATE),
+    }
+    for says, refused in others.items():
+        assert (refused.status, refused.changes) == (1, [])
+        assert says in refused.error
+
+    deleted = scripts.run("cloudburst-redis-delete", "delete")
+    assert deleted.status == 0, deleted.error
+    assert "All later data stays in redis" in deleted.out
+    assert "delete services aft-anna --ignore-not-found" in deleted.changes
+    assert templates(scripts) == before
+
+
 @pytest.mark.parametrize(
     ("arguments", "setting", "says"),
     [
@@ -192,6 +266,8 @@ def test_delete_restores_cloudburst_and_configures_its_caches(scripts: Scripts, 
         ((), "ADAPTER_FUTURE_LIFETIME=99999999", "takes seconds from 1 to"),
         ((), "ADAPTER_EXECUTOR_OPTIONS=--outside-prefix a|b", "takes options with only"),
         ((), "ADAPTER_OPTIONS=--deadline 9", "sets ADAPTER_OPTIONS, which is not in"),
+        ((), "AFT_STORAGE=redis", "contradicts --store cloudburst"),
+        ((), "ADAPTER_SCHEDULER_OPTIONS=--serve-anna", "needs another store than Anna"),
     ],
 )
 def test_broken_settings_never_reach_the_cluster(

@@ -50,6 +50,7 @@ def all_objects() -> list[Object]:
     objects = [one for name in OVERLAYS for one in rendered(f"overlays/{name}")]
     objects += [executors("on-node"), executors("in-pod"), *parse((TREE / "clients.yaml").read_text())]
     objects += parse((TREE / "plain-peers.yaml").read_text())
+    objects += parse((TREE / "overlays/cloudburst/anna-service/service.yaml").read_text())
     return list({repr(one): one for one in objects}.values())
 
 
@@ -81,7 +82,7 @@ def test_the_rendered_objects_are_the_reviewed_ones() -> None:
 
 @pytest.mark.parametrize("overlay", OVERLAYS)
 def test_a_sidecar_accepts_the_options_of_an_overlay(overlay: str) -> None:
-    store = "anna" if overlay == "cloudburst" else overlay
+    store = "anna" if overlay == "cloudburst" else overlay.removeprefix("cloudburst-")
     objects = rendered(f"overlays/{overlay}") + parse((TREE / "clients.yaml").read_text())
     (container,) = pod_of(named(objects, "DaemonSet", "aft-sidecar"))["containers"]
     given = environment_of(container, objects, example_settings(overlay), "10.0.0.21", "10.0.0.9")

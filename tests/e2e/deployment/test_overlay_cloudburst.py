@@ -41,8 +41,6 @@ from manifests import (
 )
 
 OVERLAY = TREE / "overlays/cloudburst"
-#: What the stand-in's image runs without the adapter.
-OWN_SERVER = "import signal\nopen('runs alone', 'w').close()\nsignal.pause()\n"
 
 
 class Nodes:
@@ -55,6 +53,7 @@ class Nodes:
         self.objects = rendered("overlays/cloudburst")
         self._processes: list[subprocess.Popen[bytes]] = []
         self._pods = 0
+        self._probes: list[list[str]] = []
         server = Server(ip=self.ips["scheduler"], offset="0", routing_threads=4)
         cleanup.callback(server.kill)
         cleanup.callback(self.stop_cloudburst)
@@ -92,7 +91,11 @@ class Nodes:
             mounts = self._mounts(pod, container, ip, home)
             given = {one["name"]: moved(one.get("value", ""), mounts) for one in container["env"]}
             given |= {"NODE": ip, "SCHEDULER": self.ips["scheduler"], "STANDIN_SCHEDULER": ip}
+            given["ROUTE_ADDR"] = self.ips["scheduler"]
             given["AFT_IPC_DIR"] = moved("/requests", mounts)
+            if "ADAPTER_READY_FILE" in given:
+                probe = container["readinessProbe"]["exec"]["command"]
+                self._probes.append([moved(word, mounts) for word in probe])
             self._run_image(home / container["name"], given)
         return [home / container["name"] for container in containers]
 
@@ -101,6 +104,9 @@ class Nodes:
             process = self._processes.pop()
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
+
+    def count_ready_executors(self) -> int:
+        return sum(subprocess.call(probe) == 0 for probe in self._probes)
 
     def run_dag(self, name: str, length: int, calls: int) -> Object:
         command = [sys.executable, str(FILES / "programs/on_kubernetes.py"), self.ips["scheduler"]]
@@ -126,7 +132,7 @@ class Nodes:
     def _run_image(self, home: Path, given: dict[str, str]) -> None:
         own = home / "cloudburst/server" / given["ROLE"] / "server.py"
         own.parent.mkdir(parents=True)
-        own.write_text(OWN_SERVER)
+        shutil.copy(FILES / "image/alone.py", own)
         command = ["bash", str(FILES / "image/start.sh")]
         process = subprocess.Popen(
             command, cwd=home, env=self.environment | given, start_new_session=True
@@ -170,7 +176,12 @@ def test_dags_run_over_two_nodes_until_the_overlay_is_removed(nodes: Nodes) -> N
     for sidecar in sidecars:
         sidecar.await_success("aft", "health")
     workloads = [after("cloudburst-create", daemon_set(role)) for role in CONTAINERS]
-    homes = [home for workload in workloads for home in nodes.start_cloudburst(workload)]
+    scheduler, *executors = workloads
+    homes = [home for workload in executors for home in nodes.start_cloudburst(workload)]
+    until(lambda: all((home / "log_executor.txt").exists() for home in homes), WAIT_S)
+    assert nodes.count_ready_executors() == 0, "no call can run without a scheduler"
+    homes += nodes.start_cloudburst(scheduler)
+    until(lambda: nodes.count_ready_executors() == 4, WAIT_S)
 
     # The DAG has as many functions as there are executors, and each of them adds 1 to the same key.
     first = nodes.run_dag("first", length=4, calls=5)
@@ -189,7 +200,9 @@ def test_dags_run_over_two_nodes_until_the_overlay_is_removed(nodes: Nodes) -> N
     assert second["calls"] == 24
     assert len({step["process"] for step in second["steps"]}) == 4
 
+    until(lambda: nodes.count_ready_executors() == 4, WAIT_S)
     nodes.stop_cloudburst()
+    until(lambda: nodes.count_ready_executors() == 0, WAIT_S)
     for sidecar in sidecars:
         sidecar.process.terminate()
         assert sidecar.process.wait(WAIT_S) == 0
@@ -217,6 +230,14 @@ def test_delete_undoes_the_patch_and_keeps_later_changes(role: str) -> None:
     restored = after("cloudburst-delete", with_new_image(changed))
     assert not any(restored["metadata"].get("annotations", {}).values())
     assert without_defaults(pod_of(restored)) == pod_of(with_new_image(original))
+
+
+def test_delete_gives_the_schedulers_their_routing_address_back() -> None:
+    original = daemon_set("scheduler")
+    changed = after("cloudburst-redis-create", original)
+    validate(changed, "1.29", strict=True)
+    assert "anna.example" not in json.dumps(pod_of(changed))
+    assert without_defaults(pod_of(after("cloudburst-redis-delete", changed))) == pod_of(original)
 
 
 def without_defaults(found: object) -> object:
@@ -248,6 +269,39 @@ def test_a_wrong_option_of_the_adapter_ends_the_container(place: Path) -> None:
         command, cwd=place, env=environment, capture_output=True, text=True, timeout=WAIT_S, check=False
     )
     assert (ended.returncode, ended.stderr.count("unrecognized arguments: --line")) == (1, 1)
+
+
+@pytest.mark.parametrize(("options", "status"), [("--deadline 9", 0), ("--future-lifetime 9", 2)])
+def test_the_adapter_checks_options_without_cloudburst(options: str, status: int) -> None:
+    command = [sys.executable, "-m", "aft_cloudburst", "check", "executor", *options.split()]
+    assert subprocess.run(command, cwd=ROOT / "python", timeout=WAIT_S, check=False).returncode == status
+
+
+@pytest.mark.parametrize(("setting", "copies"), [("1", 1), ("0", 0)])
+def test_the_log_reaches_both_the_file_and_the_container(place: Path, setting: str, copies: int) -> None:
+    """The executor has something to log, because it finds no sidecar."""
+    fill_image(place)
+    (ip, _), *_ = on_this_machine(1)
+    given = {
+        "ROLE": "executor",
+        "THREAD_ID": "0",
+        "NODE": ip,
+        "SCHEDULER": ip,
+        "AFT_IPC_DIR": str(place),
+    }
+    given |= {
+        "BASH_ENV": str(place / "usr/share/aft/adapter/bash-env.sh"),
+        "ADAPTER_LOG_STDERR": setting,
+    }
+    file, line = place / "log_executor.txt", "takes no work until it has a sidecar"
+    command, environment = ["bash", str(FILES / "image/start.sh")], cloudburst_image(place) | given
+    how = {"stderr": subprocess.PIPE, "text": True, "start_new_session": True}
+    with subprocess.Popen(command, cwd=place, env=environment, **how) as container:
+        try:
+            until(lambda: file.exists() and line in file.read_text(), WAIT_S)
+        finally:
+            os.killpg(container.pid, signal.SIGKILL)
+        assert container.stderr.read().count(line) == copies
 
 
 def test_the_sidecars_have_the_nodes_and_addresses_of_the_executors() -> None:

@@ -1,7 +1,7 @@
 """A real control plane of Kubernetes without machines, for recording the answers of kubectl.
 
-A thread stands in for the kubelets: it reports pods as ready, and completes their deletion.
-No container runs.
+A thread stands in for the kubelets: it reports pods as ready or as succeeded, and completes their
+deletion. No container runs.
 """
 
 from __future__ import annotations
@@ -57,6 +57,9 @@ def control_plane(programs: Path, place: Path) -> Iterator[Path]:
             process = subprocess.Popen([programs / name, *options], stdout=log, stderr=log)
             stack.callback(process.wait)
             stack.callback(process.kill)
+            # The controller manager would give up after ten seconds.
+            if name == "kube-apiserver":
+                until(lambda: fetch(server, "GET", "/healthz") == b"ok", 300)
         until(lambda: request(server, "GET", "/api/v1/namespaces/default/serviceaccounts/default"), 300)
         populate(server)
         ending = threading.Event()
@@ -107,7 +110,9 @@ def write_config(place: Path, server: str) -> Path:
 def populate(server: str) -> None:
     room = {"cpu": "8", "memory": "32Gi", "pods": "100"}
     for name in NODES:
-        node = {"metadata": {"name": name}, "status": {"capacity": room, "allocatable": room}}
+        ready = [{"type": "Ready", "status": "True"}]
+        status = {"capacity": room, "allocatable": room, "conditions": ready}
+        node = {"metadata": {"name": name}, "status": status}
         assert request(server, "POST", "/api/v1/nodes", node)
     rights, named = "/apis/rbac.authorization.k8s.io/v1", {"metadata": {"name": "viewer"}}
     rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "watch"]}
@@ -126,6 +131,8 @@ def act_as_kubelets(server: str, ending: threading.Event) -> None:
             path = f"/api/v1/namespaces/{about['namespace']}/pods/{about['name']}"
             if "deletionTimestamp" in about:
                 request(server, "DELETE", f"{path}?gracePeriodSeconds=0")
+            elif spec["restartPolicy"] == "Never":
+                request(server, "PATCH", f"{path}/status", {"status": {"phase": "Succeeded"}})
             elif "nodeName" in spec and pod["status"]["phase"] == "Pending":
                 name = spec["containers"][0]["name"]
                 ready = (name, spec["nodeName"]) != ("sidecar", BROKEN_NODE)
@@ -139,6 +146,10 @@ def act_as_kubelets(server: str, ending: threading.Event) -> None:
 
 def request(server: str, method: str, path: str, body: object = None) -> dict[str, Any]:
     """The answer of the API server. It is empty after a failure."""
+    return dict(json.loads(fetch(server, method, path, body) or "{}"))
+
+
+def fetch(server: str, method: str, path: str, body: object = None) -> bytes:
     kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
     headers = {"Authorization": "Bearer admin", "Content-Type": kind}
     data = None if body is None else json.dumps(body).encode()
@@ -147,6 +158,6 @@ def request(server: str, method: str, path: str, body: object = None) -> dict[st
     try:
         asked = urllib.request.Request(server + path, data, headers, method=method)
         with urllib.request.urlopen(asked, timeout=30, context=trusting) as answer:
-            return dict(json.load(answer))
+            return bytes(answer.read())
     except OSError:
-        return {}
+        return b""

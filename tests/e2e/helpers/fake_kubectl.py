@@ -14,7 +14,7 @@ import sys
 
 def main(arguments: list[str]) -> int:
     real, calls = os.environ["FAKE_KUBECTL_REAL"], os.environ["FAKE_KUBECTL_CALLS"]
-    if arguments[0] == "kustomize" or "--dry-run=client" in arguments:
+    if arguments[0] == "kustomize" or {"--dry-run=client", "--local"} & set(arguments):
         os.execv(real, [real, *arguments])
     if "--filename" in arguments:
         keep_applied(arguments[arguments.index("--filename") + 1], f"{calls}.applied")

@@ -15,11 +15,20 @@ CONTAINERS = {
     "gpu": ["function-1"],
 }
 ANNA_CONFIG = 'threads:\n  routing: 4\n# It\'s 100% "text", and $no `command`.\n'
+#: An operator's readiness probe, with the defaults that the API server would add.
+OWN_PROBE = {
+    "exec": {"command": ["true"]},
+    "initialDelaySeconds": 1,
+    "periodSeconds": 3,
+    "timeoutSeconds": 20,
+    "successThreshold": 1,
+    "failureThreshold": 9,
+}
 _SOCKETS = [{"name": "ipc", "mountPath": "/requests"}]
 
 
 def daemon_set(role: str) -> Object:
-    """An operator has added a container behind the cache, and a volume on each side of `ipc`."""
+    """An operator has added a probe, a container behind the cache, and volumes around `ipc`."""
     containers = [_cloudburst(role, name, thread) for thread, name in enumerate(CONTAINERS[role])]
     pod: Object = {"nodeSelector": {"role": role}, "hostNetwork": True, "containers": containers}
     if role != "scheduler":
@@ -49,8 +58,11 @@ def daemon_set(role: str) -> Object:
 
 def _cloudburst(role: str, name: str, thread: int) -> Object:
     variables = {"ROLE": "scheduler" if role == "scheduler" else "executor", "THREAD_ID": str(thread)}
+    variables["ROUTE_ADDR"] = "anna.example"
     env = [{"name": variable, "value": value} for variable, value in variables.items()]
     container = {"name": name, "image": "cloudburst.example/cloudburst:1", "env": env}
+    if name == "function-2":
+        container["readinessProbe"] = OWN_PROBE
     return container if role == "scheduler" else {**container, "volumeMounts": _SOCKETS}
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from control_plane import control_plane
+from control_plane import control_plane, request
 from manifests import CLUSTER, program
 
 RECORDINGS = Path(__file__).parents[1] / "deployment/recordings"
@@ -81,6 +81,12 @@ class Scripts:
             subprocess.run(
                 [self.real, "--namespace", "aft", *arguments], env=self.environment, check=True
             )
+
+    def change_node(self, name: str, status: dict[str, object]) -> None:
+        """Report a status as the node's kubelet would."""
+        if self.config:
+            server = json.loads(self.config.read_text())["clusters"][0]["cluster"]["server"]
+            assert request(server, "PATCH", f"/api/v1/nodes/{name}/status", {"status": status})
 
 
 @contextlib.contextmanager

@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[3]
 CLUSTER = ROOT / "cluster"
 TREE = CLUSTER / "kubernetes"
 OVERLAYS = sorted(path.name for path in (TREE / "overlays").iterdir())
-STORES = [name for name in OVERLAYS if name != "cloudburst"]
+STORES = [name for name in OVERLAYS if not name.startswith("cloudburst")]
 Object: TypeAlias = dict[str, Any]
 
 

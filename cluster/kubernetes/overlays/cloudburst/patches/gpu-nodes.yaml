@@ -1,4 +1,5 @@
 # For `kubectl patch` of Hydro's DaemonSet gpu-nodes: the executors get the adapter, and use their node's sidecar.
+# An executor creates its ADAPTER_READY_FILE when a scheduler can place calls on it.
 spec:
   template:
     spec:
@@ -20,6 +21,17 @@ spec:
           env:
             - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
             - {name: ADAPTER_OPTIONS, value: ""}
+            - {name: ADAPTER_LOG_STDERR, value: "1"}
+            - {name: ADAPTER_READY_FILE, value: /aft-adapter/function-1.ready}
+          readinessProbe:
+            exec: {command: [test, -e, /aft-adapter/function-1.ready]}
+            # The nulls remove the parts of a probe that the container already has.
+            httpGet: null
+            tcpSocket: null
+            grpc: null
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 3
           volumeMounts:
             - {name: aft-adapter, mountPath: /aft-adapter}
         # The sidecar has a pod of its own, so that it can restart while the executors keep their functions.
