@@ -120,15 +120,15 @@ need_packages() {
     "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
-# need_conda_package FOLDER PACKAGE: installs a package of conda-forge into a folder of its own.
+# need_conda_package FOLDER PACKAGE...: installs packages of conda-forge into a folder of their own.
 need_conda_package() {
     local installer
     if ! installer=$(command -v micromamba || command -v mamba || command -v conda); then
         echo "$2 comes from conda-forge: install micromamba, mamba or conda, or put its programs into $1/bin" >&2
         exit 1
     fi
-    say "Installing $2 into $1 (conda-forge)"
-    "$installer" create -y -q -p "$1" --override-channels -c conda-forge "$2"
+    say "Installing ${*:2} into $1 (conda-forge)"
+    "$installer" create -y -q -p "$1" --override-channels -c conda-forge "${@:2}"
 }
 
 # at_least WANTED FOUND: compares versions.
@@ -335,4 +335,45 @@ need_cluster_tools() {
         ) || echo "warning: apt cannot get $package; try apt-get update" >&2
     done
     export PATH=$target/bin:$PATH
+}
+
+# What the tests with real kubelets need: Kubernetes, a container runtime, a builder of images, and the files of two base images.
+need_kubelets() {
+    local made=$target/kubelets
+    export AFT_TEST_KUBELETS=$made
+    # Only root can run these tests, or make a base image.
+    if [ "$(id -u)" -ne 0 ]; then return; fi
+    need_packages buildah debootstrap nftables
+    if [ ! -x "$made/conda/bin/kubelet" ]; then
+        need_conda_package "$made/conda" kubernetes-{client,node,server}=1.34 etcd crun coredns
+    fi
+    # The package of containerd would also start a service, or replace the containerd of Docker.
+    if [ ! -x "$made/debian/usr/bin/containerd" ]; then
+        say "Unpacking containerd and its network plugins into $made/debian (apt)"
+        (
+            cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq containerd containernetworking-plugins &&
+                dpkg -x containernetworking-plugins_*.deb "$made/debian" && dpkg -x containerd_*.deb "$made/debian"
+        )
+    fi
+    # The tests have no network, so the first one already has the packages that cluster/Dockerfile installs.
+    need_base_image "$made/slim.tar" ca-certificates libstdc++6
+    # debootstrap does not follow the virtual package through which python3-zmq needs cffi.
+    need_base_image "$made/python.tar" python3-{cffi-backend,cloudpickle,protobuf,zmq}
+}
+
+# need_base_image FILE PACKAGE...: archives the files of a minimal Debian 12 with these packages.
+need_base_image() {
+    local files=$1.files
+    if [ -f "$1" ]; then return; fi
+    say "Making $1 (debootstrap)"
+    rm -rf "$files"
+    # debootstrap mounts /proc in that folder, which must not outlive an interrupted run.
+    unshare --mount debootstrap --variant=minbase --include="$(IFS=, && echo "${*:2}")" bookworm "$files" >/dev/null || {
+        echo "debootstrap has failed; see $files/debootstrap/debootstrap.log" >&2
+        exit 1
+    }
+    rm -rf "$files"/{etc/apt/sources.list,usr/share/{doc,locale,man},var/cache/apt/archives/*.deb,var/lib/apt/lists/*}
+    tar --create --numeric-owner --file "$1.new" --directory "$files" .
+    mv "$1.new" "$1"
+    rm -rf "$files"
 }

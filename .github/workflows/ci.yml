@@ -206,7 +206,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [sim-anna, sim-stores, cloudburst, cloudburst-redis, cloudburst-postgres, chains, queue-and-stores, amazon, minio-dynoxide, clients, operations, releases, upgrade, mutants, costs]
+        part: [sim-anna, sim-stores, cloudburst, cloudburst-redis, cloudburst-postgres, kubernetes, chains, queue-and-stores, amazon, minio-dynoxide, clients, operations, releases, upgrade, mutants, costs]
     steps:
       - uses: actions/checkout@v7.0.1
         with:

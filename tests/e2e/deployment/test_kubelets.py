@@ -1,0 +1,144 @@
+"""The scripts, the manifests and the image under real kubelets, with the stand-in for Cloudburst."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kubelet_cloudburst import IDLE_IMAGES, OVERLAYS, Cloudburst, Counter
+from kubelet_cluster import PATIENCE_S, Cluster, Hub, eventually, require_kubelets
+from kubelet_images import build_images
+from places import temporary_place
+
+pytestmark = pytest.mark.timeout(1800)
+
+
+@pytest.fixture(scope="module")
+def images() -> Iterator[Path]:
+    require_kubelets()
+    with temporary_place("aft-images-") as place:
+        build_images(place)
+        yield place
+
+
+@pytest.fixture
+def cluster(images: Path, place: Path) -> Iterator[Cluster]:
+    with contextlib.closing(Hub(place)) as hub:
+        cluster = Cluster(hub, images, IDLE_IMAGES)
+        yield cluster
+        sys.stdout.write(cluster.describe())
+
+
+def succeeds(ended: subprocess.CompletedProcess[str]) -> None:
+    assert ended.returncode == 0, ended.stdout
+
+
+def refusal(ended: subprocess.CompletedProcess[str]) -> str:
+    assert ended.returncode == 1, ended.stdout
+    return ended.stdout
+
+
+def with_task(command: list[str], task: str) -> list[str]:
+    return [task if word == "TASK" else word for word in command]
+
+
+def sidecars(cluster: Cluster) -> set[str]:
+    found = cluster.kubectl(
+        "get", "pods", "--namespace=aft", "--selector=aft/role=sidecar", "--output=name"
+    )
+    return set(found.split())
+
+
+def assert_is_removed(cloudburst: Cloudburst) -> None:
+    cluster = cloudburst.cluster
+    left = cluster.kubectl("get", "all,configmaps,secrets", "--namespace=aft", "--output=name").split()
+    assert set(left) <= {"configmap/kube-root-ca.crt"}
+    assert "aft" not in cluster.kubectl("get", "services,pods", "--output=name")
+    for pod in cloudburst.pods():
+        eventually(
+            lambda pod=pod: "runs alone" in cluster.kubectl("exec", pod, "--", "ls"), "Cloudburst runs"
+        )
+        if pod.startswith("function"):
+            file = "/hydro/anna-cache/conf/anna-config.yml"
+            assert "threads:" in cluster.kubectl("exec", pod, "-c", "cache-container", "--", "cat", file)
+
+
+@pytest.mark.parametrize("store", OVERLAYS)
+def test_a_counter_stays_exact_while_nodes_and_sidecars_come_and_go(
+    cluster: Cluster, store: str
+) -> None:
+    cluster.add_nodes(head="scheduler", one="function", two="function")
+    cloudburst = Cloudburst(cluster, store)
+    original = cloudburst.templates()
+    client = cloudburst.start_client()
+    succeeds(cloudburst.create())
+    counter = Counter(cluster, with_task(client, "count"))
+    assert counter.await_calls(10) == {cluster.ips["one"], cluster.ips["two"]}
+    succeeds(cloudburst.script("status"))
+
+    cluster.add_nodes(three="function")
+    cloudburst.await_pods()
+    counter.await_calls(10)
+
+    pods, old_sidecars = cloudburst.pods(), sidecars(cluster)
+    assert len(old_sidecars) == (3 if store == "anna" else 4)
+    succeeds(cloudburst.create(AFT_CACHE_BYTES_MAX="64MiB"))
+    assert not sidecars(cluster) & old_sidecars
+    assert cloudburst.pods() == pods
+    counter.await_calls(10)
+
+    cluster.kill_node("one")
+    assert counter.await_calls(10) <= {cluster.ips["two"], cluster.ips["three"]}
+    numbers, last = counter.finish()
+    sys.stdout.write(f"The calls have drawn {len(numbers)} numbers.\n")
+    assert numbers == list(range(1, last + 1))
+
+    eventually(lambda: not cluster.is_ready("one"), "Kubernetes notices the death")
+    assert "kubectl delete node one\n" in refusal(cloudburst.create(ADAPTER_FUTURE_LIFETIME="60"))
+    assert "kubectl delete node one\n" in refusal(cloudburst.delete())
+    assert cloudburst.pods() == pods
+    cluster.kubectl("delete", "node", "one")
+    succeeds(cloudburst.delete())
+    assert cloudburst.templates() == original
+    assert_is_removed(cloudburst)
+
+
+def test_mistakes_leave_cloudburst_running_or_are_shown_in_its_logs(cluster: Cluster) -> None:
+    cluster.add_nodes(head="scheduler", one="function")
+    cloudburst = Cloudburst(cluster, "redis")
+    original, pods = cloudburst.templates(), cloudburst.pods()
+    wrong_password = cloudburst.create(AFT_REDIS_URL="redis://default:s3cret@store.default.svc")
+    assert "password" in refusal(wrong_password).lower()
+    wrong_option = cloudburst.create(ADAPTER_EXECUTOR_OPTIONS="--future-lifetime 60")
+    assert "--future-lifetime is an option of the scheduler" in refusal(wrong_option)
+    wrong_image = cloudburst.create("--image", "tests.example/missing:1", "--timeout", "40")
+    assert "tests.example/missing:1" in refusal(wrong_image)
+    assert (cloudburst.templates(), cloudburst.pods()) == (original, pods)
+
+    succeeds(cloudburst.create())
+    call = cluster.hub.output(
+        "timeout", PATIENCE_S, *with_task(cloudburst.start_client(), "fail")
+    ).strip()
+    (pod,) = (name for name in cloudburst.pods() if name.startswith("function"))
+    logs = {
+        name: cluster.kubectl("logs", pod, "-c", name)
+        for name in ("function-1", "function-2", "function-3")
+    }
+    (executor,) = (name for name, log in logs.items() if f"of the call '{call}'" in log)
+    assert call in cluster.kubectl("exec", pod, "-c", executor, "--", "cat", "log_executor.txt")
+
+    # These executors start and stay up, but they find no sidecar.
+    stranded = refusal(
+        cloudburst.create("--timeout", "90", ADAPTER_EXECUTOR_OPTIONS="--ipc-dir /nowhere")
+    )
+    assert "on the node one: function-1 function-2 function-3" in stranded
+    assert "takes no work until it has a sidecar" in stranded
+    assert "function-nodes: 0 of 1 pods are ready" in refusal(cloudburst.script("status"))
+    succeeds(cloudburst.delete())
+    assert cloudburst.templates() == original
+    assert_is_removed(cloudburst)
