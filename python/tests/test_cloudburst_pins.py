@@ -193,16 +193,22 @@ def test_a_scheduler_takes_only_the_answer_to_its_pin(colocated):
 def handle_all(messages, pinning, answers):
     socket = SimpleNamespace(recv=lambda: messages.pop(0), poll=lambda _: len(messages))
     pushers = SimpleNamespace(get=lambda _: SimpleNamespace(send=answers.append))
-    pinning.handle(socket, pushers, False)
+    kvs, status, functions = None, None, {}
+    pinning.handle(socket, pushers, kvs, status, functions, False)
+
+
+def pinning_with(pin):
+    nothing_deployed = SimpleNamespace(work=lambda _tables: False)
+    return Pinning(pin, lambda _: None, nothing_deployed)
 
 
 def loading_into(loaded):
-    def pin(socket, pushers, batching):
+    def pin(socket, pushers, _kvs, _status, _functions, batching):
         loaded.append(socket.recv()[:3])
         pushers.get("inproc://answers").send(b"ok")
         return batching
 
-    return Pinning(pin, lambda _: None)
+    return pinning_with(pin)
 
 
 def test_a_busy_executor_loads_no_pin_that_has_gone_elsewhere():
@@ -231,11 +237,11 @@ def test_an_executor_reports_while_it_loads(monkeypatch):
         scheduler.rcvtimeo = 60_000
         address = f"tcp://127.0.0.1:{scheduler.bind_to_random_port('tcp://127.0.0.1')}"
 
-        def pin(_socket, pushers, _batching):
+        def pin(_socket, pushers, *_):
             pushers.get(address)
             heard.extend(label_of(scheduler.recv()) for _ in range(2))
 
-        handle_all([label.on(b"pay")], Pinning(pin, lambda _: None), [])
+        handle_all([label.on(b"pay")], pinning_with(pin), [])
     assert heard == [label._replace(kind=LOADING)] * 2
 
 

@@ -57,13 +57,13 @@ class ReadyFile:
 
     def _await_scheduler(self) -> None:
         """One scheduler suffices, because Hydro leaves a dead one in the list of each executor."""
-        sockets = [control.connect(control.shared_context(), ip, immediate=1) for ip in self._schedulers]
-        try:
+        with contextlib.ExitStack() as opened:
+            sockets = [
+                opened.enter_context(control.connect(control.shared_context(), ip, immediate=1))
+                for ip in self._schedulers
+            ]
             while not self._is_accepted(sockets):
                 pass
-        finally:
-            for socket in sockets:
-                socket.close()
 
     def _is_accepted(self, sockets: Sequence[Any]) -> bool:
         for socket in sockets:
