@@ -157,8 +157,9 @@ NUMPY: Codec[Any] = _Numpy("NUMPY")
 read-only view of the received bytes, and no copy."""
 
 CLOUDBURST: Codec[Any] = _Cloudburst("CLOUDBURST")
-"""Values are stored as Cloudburst's functions and clients store them, so each side can read and update
-those of the other. Needs no Cloudburst. Most values are pickled, so the warning at ``PICKLE`` applies."""
+"""Values are stored as Cloudburst's functions and clients store them, so each side can read and
+update those of the other. Needs no Cloudburst. Most values are pickled, so the warning at ``PICKLE``
+applies."""
 
 
 def checked_codec(codec: Codec[Any] | None) -> Codec[Any]:

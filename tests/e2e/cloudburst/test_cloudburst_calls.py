@@ -36,7 +36,9 @@ def started(installation):
         yield cloudburst
 
 
-@pytest.fixture(scope="module", params=["master", pytest.param("checkout", marks=pytest.mark.own_network)])
+@pytest.fixture(
+    scope="module", params=["master", pytest.param("checkout", marks=pytest.mark.own_network)]
+)
 def cloudburst(request):
     with started(checkout() if request.param == "checkout" else Installation()) as made:
         yield made
@@ -225,7 +227,7 @@ def test_a_large_backlog_is_summed_up_while_calls_are_placed(tmp_path, closed_ga
         last = messages().GenericResponse.FromString(responses[-1]).response_id
         began = time.monotonic()
         [row] = (row for row in cloudburst.calls()["dags"] if row["name"] == stuck.name)
-        print(f"calls took {time.monotonic() - began:.2f} s, with the start of Python")
+        print(f"calls took {time.monotonic() - began:.2f} s, with the start of Python")  # noqa: T201
         assert row["waiting"] + row["running"] == count
         assert isinstance(cloudburst.run(other.call({})), dict)
         assert cloudburst.operate("cancel", last).returncode == 0

@@ -7,7 +7,9 @@ from cloudburst_cluster import PATIENCE_S, Installation, Reference, checkout, er
 from daemon import until
 
 
-@pytest.fixture(scope="module", params=["master", pytest.param("checkout", marks=pytest.mark.own_network)])
+@pytest.fixture(
+    scope="module", params=["master", pytest.param("checkout", marks=pytest.mark.own_network)]
+)
 def cloudburst(request):
     installation = checkout() if request.param == "checkout" else Installation()
     options = "--deadline", str(PATIENCE_S)
@@ -65,7 +67,9 @@ def test_a_deletion_is_part_of_the_transaction(cloudburst, prefix):
     dag = cloudburst.dag("ab")
     assert error_of(cloudburst.run(dag.call({"a": [["delete", prefix]], "b": [["raise", "no"]]})))
     assert read(cloudburst, prefix) == 1
-    result = cloudburst.run(dag.call({"a": [["delete", prefix], ["get", prefix]], "b": [["get", prefix]]}))
+    result = cloudburst.run(
+        dag.call({"a": [["delete", prefix], ["get", prefix]], "b": [["get", prefix]]})
+    )
     assert result["read"] == result["inputs"][0]["read"] == {prefix: None}
     assert read(cloudburst, prefix) is None
     assert cloudburst.store.lww(prefix) is None
@@ -75,7 +79,9 @@ def test_a_deletion_is_part_of_the_transaction(cloudburst, prefix):
 
 def test_only_one_call_takes_a_value_that_it_deletes(cloudburst, prefix):
     cloudburst.put_object(prefix, "ticket")
-    futures = [cloudburst.single([["get", prefix], ["compute", 0.1], ["delete", prefix]]) for _ in range(6)]
+    futures = [
+        cloudburst.single([["get", prefix], ["compute", 0.1], ["delete", prefix]]) for _ in range(6)
+    ]
     assert [cloudburst.result(future)["read"][prefix] for future in futures].count("ticket") == 1
 
 
@@ -90,7 +96,9 @@ def on_a_set(cloudburst, key, first, second, in_two_functions):
     call(cloudburst, ["put", key, {1}])
     step = {"get": ["get", key], "add": ["put", key, {2}], "delete": ["delete", key]}
     a, b = ([step[name] for name in names.split()] for names in (first, second))
-    return cloudburst.run(cloudburst.dag("ab").call({"a": a, "b": b} if in_two_functions else {"b": a + b}))
+    return cloudburst.run(
+        cloudburst.dag("ab").call({"a": a, "b": b} if in_two_functions else {"b": a + b})
+    )
 
 
 @pytest.mark.parametrize("in_two_functions", [False, True])

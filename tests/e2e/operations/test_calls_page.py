@@ -12,7 +12,7 @@ from ports import free_port
 from test_page import browser  # noqa: F401
 
 pytestmark = pytest.mark.own_network
-MARKUP = "\"><img src=x onerror=alert(1)><script>alert(2)</script>&amp;"
+MARKUP = '"><img src=x onerror=alert(1)><script>alert(2)</script>&amp;'
 
 
 def test_the_page_leads_to_the_story_of_a_call_and_shows_markup_as_text(browser, tmp_path):  # noqa: F811

@@ -81,7 +81,9 @@ class CloudburstConnection:
     def call_dag(self, dname, arg_map, direct_response=False, output_key=None, client_id=None):
         """Give the direct response, `None` if it is late, or else the future."""
         address = self.response_address if direct_response else ""
-        call = messages.DagCall(name=dname, response_address=address, output_key=output_key, client_id=client_id)
+        call = messages.DagCall(
+            name=dname, response_address=address, output_key=output_key, client_id=client_id
+        )
         for name, arguments in arg_map.items():
             for argument in arguments:
                 call.function_args[name].values.add(body=pickle.dumps(argument))
