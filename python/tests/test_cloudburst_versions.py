@@ -201,3 +201,12 @@ def test_in_the_end_the_executors_have_exactly_the_current_versions(mode):
 def test_what_is_no_dag_is_refused(functions, connections, why):
     with pytest.raises(ValueError, match=why):
         Manifest("d", functions, connections).check()
+
+
+def test_a_deployment_waits_for_a_spare_executor_that_is_not_ready():
+    needed = NeededVersions(Mode(is_local=False))
+    executors = [Executor("a:0", {}), Executor("b:0", {}, is_ready=False)]
+    assert staging.has_room(needed, executors, 1)
+    assert not staging.has_room(needed, executors, 2)
+    with pytest.raises(Refused, match=r"needs 3 spare executors.* there are 2"):
+        staging.has_room(needed, executors, 3)

@@ -179,6 +179,8 @@ class Deployer:
             if time.monotonic() >= began + self._deadline_s:
                 free = sum(one.is_free and one.is_ready for one in deployed.executors)
                 why = staging.too_few_executors(count, free)
+                if any(one.is_free and not one.is_ready for one in deployed.executors):
+                    raise Refused(f"some spare executors are not ready, so {why}")
                 raise Refused(f"an earlier version still has calls, so {why}")
             yield
             deployed.look()

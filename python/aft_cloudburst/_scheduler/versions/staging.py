@@ -12,14 +12,15 @@ def has_room(needed: NeededVersions, executors: Sequence[Executor], count: int) 
     """Whether a version with this many functions can be staged. ``Refused`` if waiting cannot help."""
     if needed.mode.is_local:
         return True
-    ready = [one for one in executors if one.is_ready and not one.has_registered_function]
+    # An executor that is not ready, such as one whose sidecar restarts, may be ready in a moment.
+    usable = [one for one in executors if not one.has_registered_function]
     current = {version.id for version in needed.current.values()}
     soon_free = [
-        one for one in ready if current.isdisjoint(map(version_of, filter(one.holds, one.deployed)))
+        one for one in usable if current.isdisjoint(map(version_of, filter(one.holds, one.deployed)))
     ]
     if len(soon_free) < count:
         raise Refused(too_few_executors(count, len(soon_free)))
-    return sum(one.is_free for one in ready) >= count
+    return sum(one.is_free and one.is_ready for one in usable) >= count
 
 
 def too_few_executors(needed: int, spare: int) -> str:
