@@ -181,6 +181,14 @@ def test_a_call_waits_for_executors_until_the_deadline(kind):
         with cloudburst.without_executor(cloudburst.executors()[0].pid):
             cloudburst.restart_scheduler()
             assert "no living executor" in error_of(cloudburst.run(payment("a")))
+
+
+@on_both
+def test_a_call_waits_for_an_executor_that_starts_after_its_scheduler(kind):
+    with started(kind, executors=1) as cloudburst:
+        deploy(cloudburst, "only")
+        with cloudburst.without_executor(cloudburst.executors()[0].pid):
+            cloudburst.restart_scheduler()
             future = cloudburst.submit(payment("a"))
         assert (cloudburst.result(future), cloudburst.result("a")) == (["only", "only"], 1)
 

@@ -228,8 +228,6 @@ class Cloudburst:
         for ip, node in zip(self.schedulers, self.nodes, strict=False):
             sidecar = (self.front_node or node).daemon
             given = [*options, *of_scheduler, *["--serve-anna"] * bool(self.front_node)]
-            # The real scheduler would take its ports on all addresses.
-            given += [f"--bind={ip}"] * (schedulers > 1)
             self._run("scheduler", {**conf, "ip": ip, "scheduler": own}, sidecar, given)
         for node, thread in places:
             executor = {
@@ -499,10 +497,13 @@ class Cloudburst:
         self._cleanup.callback(daemon.kill)
         return daemon
 
-    def _run(self, role: str, conf: object, sidecar: Daemon, options: Sequence[str]) -> None:
+    def _run(self, role: str, conf: Any, sidecar: Daemon, options: Sequence[str]) -> None:
         home = self.place / f"{role}{len(self._processes)}"
         home.mkdir()
         (home / "conf.yml").write_text(json.dumps(conf))
+        # The real Cloudburst would take its ports on all addresses, also those of other clusters.
+        if self.installation.path != Installation.path:
+            options = [f"--bind={conf['ip']}", *options]
         command = self.installation.command(role, "conf.yml", "--ipc-dir", str(sidecar.ipc), *options)
         self._spawn(home, command)
 

@@ -47,7 +47,9 @@ def suite_of(version, directory):
 @pytest.mark.parametrize(
     ("version", "module"), [(version, module) for version in VERSIONS for module in modules_of(version)]
 )
-def test_the_cloudburst_tests_of_a_release_pass(version, module, place):
+def test_the_cloudburst_tests_of_a_release_pass(version, module, place, monkeypatch):
+    # These tests would start the real Cloudburst on all addresses, beside clusters with the same ports.
+    monkeypatch.delenv("AFT_TEST_CLOUDBURST", raising=False)
     tree = suite_of(version, place / "release")
     ended = run_suite(tree, f"e2e/{version}", "--timeout=500", f"{FOLDER}/{module}.py")
     assert ended.returncode == 0, ended.stdout + ended.stderr
