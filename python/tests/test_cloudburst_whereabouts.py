@@ -119,6 +119,16 @@ def test_a_slow_function_delays_only_its_own_call(new_world, holds_global_lock):
         assert slow.runs == 1
 
 
+def test_new_calls_avoid_an_executor_as_soon_as_its_function_has_run_for_a_second(new_world):
+    for seed in range(SEEDS // 10):
+        world = new_world(seed, 1, "ab")
+        world.run_for(world.random.uniform(0, 1))
+        occupy(world, "a", 100)
+        job = world.submit(Job(world.schedulers[0], ["ab"]), 1.05)
+        world.run_for(5)
+        assert (job.effects, job.context.retry.moves) == (1, 0), seed
+
+
 def test_a_move_for_speed_repeats_no_function_that_has_sent_a_message(new_world):
     moves = 0
     for seed in range(SEEDS):

@@ -47,6 +47,8 @@ class Membership:
         #: The executors that one function occupies, and those with a long queue.
         self.slow: FrozenSet[str] = frozenset()
         self.with_queues: FrozenSet[str] = frozenset()
+        #: The executors that can become slow before their next report. No call moves for that reason.
+        self.maybe_slow: FrozenSet[str] = frozenset()
 
     def expect(self, location: str) -> None:
         """In any thread: take note of an executor that Cloudburst knows."""
@@ -77,7 +79,8 @@ class Membership:
             process.is_dead = False
         # `find_deaths` brings all else up to date in a moment.
         is_unwell = process.away_since is not None or process.obstacle or process.is_slow(self._clock())
-        if died or is_unwell or any(report.location in some for some in (self.away, self.slow)):
+        was_unwell = any(report.location in some for some in (self.away, self.slow, self.maybe_slow))
+        if died or is_unwell or was_unwell or process.may_be_slow():
             self._derive()
         return died
 
@@ -105,7 +108,7 @@ class Membership:
 
     def note_function_end(self, location: str) -> None:
         """Let new calls use an executor that was slow, without a wait for its next report."""
-        if location in self.slow:
+        if location in self.slow or location in self.maybe_slow:
             self._executors[location].note_function_end()
             self._derive()
 
@@ -234,4 +237,5 @@ class Membership:
             name: one.present_at for name, one in executors if one.present_at <= now - SILENT_S
         }
         self.slow = frozenset(name for name, one in executors if one.is_slow(now))
+        self.maybe_slow = frozenset(name for name, one in executors if one.may_be_slow())
         self.with_queues = frozenset(name for name, one in executors if one.has_queue())

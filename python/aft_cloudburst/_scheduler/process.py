@@ -11,6 +11,8 @@ OVERDUE_S = 1.5
 _UNHEARD_S = 1.0
 #: An executor that has been running one function for this long delays the calls in its queue.
 SLOW_S = 1.0
+#: Reports are 0.7 s apart, so a function that has run for this long can be slow before the next one.
+_SOON_SLOW_S = 0.3
 #: An obstacle has existed for about this long when the scheduler learns of it.
 OBSTACLE_AGE_S = 3.0
 #: A committer is paused or stuck if its executor has reported for this long without it.
@@ -109,6 +111,10 @@ class Process:
     def is_slow(self, now: float) -> bool:
         """Whether one function occupies the executor. Code in C can keep it from reporting."""
         return self._busy_s >= SLOW_S or now >= self.reported_at + OVERDUE_S
+
+    def may_be_slow(self) -> bool:
+        """Whether the executor can be slow by now, although its last report does not say so."""
+        return self._busy_s >= _SOON_SLOW_S
 
     def has_queue(self) -> bool:
         """Whether a further call would wait there for long."""

@@ -115,7 +115,7 @@ class Rules:
         # A call that has moved must not land behind the next long queue.
         with_queues = membership.with_queues if call.context.retry.moves else ()
         groups = (membership.slow, call.avoided, *self.admission.avoided_by(call), with_queues)
-        return [some for some in groups if some]
+        return [some for some in (*groups, membership.maybe_slow) if some]
 
     def retry_unplaced(self, call: Any, detail: str = "") -> None:
         """Count it as a failed try that a call has found no executors."""
