@@ -26,8 +26,14 @@ RATE = int(os.environ.get("AFT_TEST_RATE", "300"))
 CLIENTS, ACCOUNTS = 6, 1000
 SAMPLE_S = 5
 GROWTH_MAX = 1.2
-#: The outcome of an id stays for 100 s, and all other garbage for less.
-LIFETIMES = ("--txn-lifetime=5s", "--txn-timeout=4s", "--clock-bound=2s", "--retry-window=50s")
+#: The outcome and the result of an id stay for 100 s, and all other garbage for less.
+LIFETIMES = (
+    "--txn-lifetime=5s",
+    "--txn-timeout=4s",
+    "--clock-bound=2s",
+    "--retry-window=50s",
+    "--result-lifetime=100s",
+)
 FUTURE_LIFETIME = ("--future-lifetime", "30")
 
 

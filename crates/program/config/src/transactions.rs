@@ -26,6 +26,11 @@ pub struct Transactions {
     /// The store keeps outcomes for twice this time. At least 10 times --txn-lifetime and 4 times --clock-bound.
     #[arg(long, value_name = "DURATION", default_value = "2h", value_parser = seconds(0.001..=1e10))]
     pub retry_window: Duration,
+    /// The least time for which the store keeps the result of work with an id
+    ///
+    /// A result always stays for twice --retry-window. Lower this only if no sidecar of the store has a longer window.
+    #[arg(long, value_name = "DURATION", default_value = "4h", value_parser = seconds(0.001..=1e10))]
+    pub result_lifetime: Duration,
     /// How far the newest commit of this node may be ahead of this machine's clock at the start
     ///
     /// The sidecar does not start with a larger difference, because one of the two was dated by a wrong clock.

@@ -508,6 +508,7 @@ fn new_door(
         connection_transactions_max: limits.client_txn_max,
         reads_newest: matches!(config.transactions.consistency, ConsistencyKind::Lww),
         watches_max: config.limits.watches_max,
+        result_lifetime: config.transactions.result_lifetime,
         partial_loss_within: Duration::from_secs(if is_cluster { 180 } else { 0 }),
         node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
         entropy: Some(aft_door::system_entropy),

@@ -58,6 +58,8 @@ pub struct Config {
     /// How old the writes can be that one server of the store loses alone, while the others keep later ones. 0 for a store that
     /// loses nothing, or only the end of all its writes.
     pub partial_loss_within: Duration,
+    /// The least time for which the store keeps the records of an id.
+    pub result_lifetime: Duration,
     /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
     pub node_address: fn(&str) -> Result<String, String>,
     /// Fills a buffer with bytes that no program can guess, for the secrets of tokens, and returns whether it could. `None`
@@ -72,6 +74,7 @@ impl Default for Config {
         Self {
             message_bytes_max: 128 << 20,
             keys_max: 65_536,
+            result_lifetime: Duration::from_secs(4 * 3_600),
             connection_transactions_max: 25_000,
             connection_requests_max: 16_384,
             watches_max: 50_000,

@@ -28,9 +28,6 @@ use aft_api::v1::{self, Failure, ResultFormat, StepResult, StoredResult};
 use aft_core::{Key, TransactionId, abbreviated};
 use aft_node::{Lifetime, NewValue, ReadValue, SessionToken, ValueSource};
 
-/// Records last this long, or twice the retry window if that is longer. For so long the store keeps outcomes.
-const LIFETIME_MIN: Duration = Duration::from_secs(4 * 3_600);
-
 /// The bytes that name each format in a result.
 const FORMATS: [(ResultFormat, &[u8]); 7] = [
     (ResultFormat::Json, b"j"),
@@ -173,8 +170,9 @@ fn hash_change(hash: &mut Sha256, change: &v1::Change) {
     hash.update(change.encode_length_delimited_to_vec());
 }
 
+/// The store keeps outcomes for twice the retry window, and a replay needs the records for as long.
 fn lifetime(task: &Task, remember: Duration) -> Duration {
-    LIFETIME_MIN.max(task.shared.node.retry_window * 2).max(remember)
+    task.shared.config.result_lifetime.max(task.shared.node.retry_window * 2).max(remember)
 }
 
 /// A record that lasts as long as its id protects.
