@@ -210,3 +210,11 @@ def test_a_deployment_waits_for_a_spare_executor_that_is_not_ready():
     assert not staging.has_room(needed, executors, 2)
     with pytest.raises(Refused, match=r"needs 3 spare executors.* there are 2"):
         staging.has_room(needed, executors, 3)
+
+
+def test_no_second_executor_loads_a_staged_function_that_has_ended_one():
+    needed = NeededVersions(Mode(is_local=True))
+    needed.staged = Version(versions.new_id(), 0, Manifest("d", ["a"], []))
+    (function,) = needed.staged.functions()
+    assert needed.replies([Executor("b:0", {})], [], {}).orders
+    assert not needed.replies([Executor("b:0", {})], [], {function: 1}).orders

@@ -78,5 +78,7 @@ class NeededVersions:
         functions = [name for version in self.versions.values() for name in version.functions()]
         harmless = [name for name in functions if deaths.get(name, 0) < DEATHS_MAX]
         staged = self.staged.functions() if self.staged else []
+        # One death fails the deployment, so no second executor may get the function meanwhile.
+        staged = [name for name in staged if not deaths.get(name)]
         needed = [*self.versions, *([self.staged.id] if self.staged else [])]
         return Replies(needed, plan(executors, harmless, staged, self.mode))
