@@ -57,11 +57,7 @@ def test_a_counter_stays_exact_while_one_of_two_replicas_is_away(prefix, tmp_pat
             replica.start()
         else:
             replica.process.send_signal(signal.SIGCONT)
-        # This test judges only the counter. After a lost update, one number would never arrive.
-        numbers = set()
-        while len(numbers) < 8:
-            numbers.add(cloudburst.response())
-        assert numbers == set(range(1, 9))
+        assert {cloudburst.response() for _ in range(8)} == set(range(1, 9))
         for dag in dags:
             assert cloudburst.run_directly(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 8}
 

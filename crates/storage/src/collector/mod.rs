@@ -12,6 +12,8 @@
 
 mod revisits;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,6 +51,7 @@ pub trait Collectable: Sync {
     async fn replace_state(&self, old: &Bytes, new: &Bytes) -> Result<bool, StorageError>;
 
     /// The commits that follow a position. A position stays valid after a failover, because it is stored beside the log.
+    /// Of two positions, the earlier one has the smaller bytes.
     async fn log_page(&self, position: &LogPosition) -> Result<LogPage, StorageError>;
 
     /// Deletes about [`Sweep::entries_max`] superseded versions of keys, and the records of commits without any other version.

@@ -67,7 +67,8 @@ pub(super) fn limit(revisits: &mut Vec<LogStretch>, sweep: &Sweep, now: Timestam
 
 fn merged(earlier: LogStretch, later: LogStretch) -> LogStretch {
     LogStretch {
-        position: earlier.position,
+        // A visit reads on beyond its last commit, so its rest may have passed the beginning of the next stretch.
+        position: earlier.position.min(later.position),
         // Both may begin on the same page.
         done_before: 0,
         first: earlier.first.min(later.first),
