@@ -12,6 +12,7 @@ from .._protocol import control, versions
 from .._protocol.versions import Manifest, Progress
 from .._upstream import ports
 from .._upstream.code_pickles import by_value
+from .code_digest import digest_of_code
 
 _POLL_S = 0.02
 #: A request is repeated after this time, because the scheduler may have restarted.
@@ -36,10 +37,11 @@ def deploy(
     manifest.check()
     code = [_serialized(function, functions[function]) for function in functions]
     digest = hashlib.sha256(manifest.encode())
+    messages = import_module("cloudburst.shared.proto.cloudburst_pb2")
     for body in code:
-        digest.update(hashlib.sha256(body).digest())
+        digest.update(digest_of_code(messages.Value.FromString(body).body))
     bodies = [manifest._replace(digest=digest.hexdigest()).encode(), *code]
-    progress = _follow(connection, bodies)
+    progress = _follow(connection, messages, bodies)
     if progress.state == versions.FAILED:
         raise RuntimeError(f"cannot deploy {name!r}: {progress.why}")
     return progress.number
@@ -66,9 +68,8 @@ def _serialized(name: str, function: Any) -> bytes:
     return body
 
 
-def _follow(connection: Any, bodies: Sequence[bytes]) -> Progress:
+def _follow(connection: Any, messages: Any, bodies: Sequence[bytes]) -> Progress:
     """Send a deployment, and wait for its end. Only the scheduler that has it knows its ticket."""
-    messages = import_module("cloudburst.shared.proto.cloudburst_pb2")
     ticket = os.urandom(versions.TICKET_BYTES)
     whole = ticket + messages.Arguments(values=[{"body": body} for body in bodies]).SerializeToString()
     with _connect(connection) as socket:
