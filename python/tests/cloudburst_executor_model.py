@@ -206,6 +206,12 @@ class Process(Queues):
             yield world.now + world.random.uniform(0.001, 0.01)
             self._store(job, read if takes_turns else {}, commit_id)
             yield world.now + world.delay()
+            while self.obstacle:
+                yield world.now + 0.001
+            if not self.ledger.pass_gate(placed.name, is_answering=True):
+                raise Abandoned
+            yield world.now + world.delay()
+            job.responses += 1
             ended_try = placed.name
             self.ledger.note_outcome(placed.name, roll_call.ANSWERED)
         finally:

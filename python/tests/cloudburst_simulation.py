@@ -37,6 +37,8 @@ class Job(Call):
         self.updates, self.puts = updates, puts
         self.response_address = name if is_direct else ""
         self.runs, self.effects, self.errors, self.answered_at = 0, 0, [], None
+        #: How many results the sinks have sent to the caller.
+        self.responses = 0
         #: How often each function has sent its message.
         self.sent = collections.Counter()
 

@@ -170,6 +170,25 @@ def test_calls_leave_an_executor_that_cannot_serve_them_within_seconds(new_world
     assert world.schedulers[0].rules.membership.ready() in (["b", "c"], ["c", "b"])
 
 
+def test_a_commit_that_ends_while_its_call_is_taken_away_gets_one_response(new_world):
+    moves = 0
+    for seed in range(SEEDS):
+        world = new_world(seed, 1, "ab")
+        world._delay_max_s = 0.1
+        job = world.submit(Job(world.schedulers[0], ["ab"], updates=["counter"]))
+        while not job.effects:
+            world.run_for(0.0001)
+        [placed] = world.schedulers[0].rules.tries.running.values()
+        process = world.executors[placed.sink_location].process
+        process.obstacle = "the store does not answer"
+        world.at(world.now + world.random.uniform(0.5, 2), setattr, process, "obstacle", "")
+        world.drain(DEADLINE_S)
+        world.run_for(2)
+        assert (job.effects, job.errors, job.responses) == (1, [], 1), seed
+        moves += job.context.retry.moves
+    assert SEEDS / 4 < moves < SEEDS
+
+
 def test_calls_stay_while_no_executor_can_serve_them_and_fail_after_the_deadline(new_world):
     world = new_world(1, 1, "ab")
     for executor in world.executors.values():

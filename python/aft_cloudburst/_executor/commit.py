@@ -194,6 +194,8 @@ def carry_out(
             raise Abandoned
         # The answer may overtake the token, since new calls on these keys wait for that.
         if commit.answer:
+            if not link.ledger.pass_gate(commit.try_name, is_answering=True):
+                raise Abandoned
             send(Answer(*commit.answer))
         ended_try = commit.try_name
     except Exception as error:

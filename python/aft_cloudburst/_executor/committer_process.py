@@ -96,7 +96,7 @@ class CommitterProcess:
         Sink(self._cloudburst, sidecar, answers).conclude_commit(details, self._link.schedulers, error)
 
     def _answer(self, answer: Answer) -> None:
-        if self._link.ledger.pass_gate(answer.try_name):
+        if self._link.ledger.pass_gate(answer.try_name, is_answering=True):
             self._send(answer)
             self._link.tell_end(answer.try_name)
 

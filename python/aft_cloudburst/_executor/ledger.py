@@ -17,6 +17,7 @@ import weakref
 from typing import Callable, Iterable, List, Tuple
 
 from .._protocol.roll_call import (
+    ANSWERING,
     DONE,
     DROP,
     HELD,
@@ -161,14 +162,19 @@ class Ledger:
                 _TIME.pack_into(memory, used_at, now)
         memory[entry + _PROGRESS] = DONE if is_done else NOT_BEGUN
 
-    def pass_gate(self, try_name: str) -> bool:
-        """Whether a sink may end its call. After ``True``, no scheduler can withdraw the try."""
+    def pass_gate(self, try_name: str, is_answering: bool = False) -> bool:
+        """Whether a sink may end its call. After ``True``, no scheduler can withdraw the try.
+
+        ``is_answering``: its message follows at once, which a scheduler that drops the try must see.
+        """
         self._lock.acquire()
         try:
             entry, _ = self._use(try_name, SINK, self._clock())
             if self._memory[entry + _GATE] in (HELD, WITHDRAWN):
                 return False
             self._memory[entry + _GATE] = PASSED
+            if is_answering:
+                self._memory[entry + _OUTCOME] = ANSWERING
             return True
         finally:
             self._lock.release()

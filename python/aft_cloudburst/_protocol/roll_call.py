@@ -10,8 +10,9 @@ NOT_BEGUN, RUNNING, DONE = range(3)
 #: A function's gate. It cannot begin behind a held or withdrawn gate, and a sink cannot end its call
 #: there. A sink's gate is passed before the commit, the response or the error leaves the executor.
 OPEN, HELD, WITHDRAWN, PASSED = range(4)
-#: How a sink has ended: the caller has its answer, or the scheduler must do the rest.
-UNDECIDED, ANSWERED, RETURNED = range(3)
+#: How a sink has ended: the caller has its answer, or the scheduler must do the rest. Between
+#: `ANSWERING` and `ANSWERED`, its message leaves whatever becomes of the gate.
+UNDECIDED, ANSWERED, RETURNED, ANSWERING = range(4)
 
 #: What a scheduler can ask for. `HOLD` closes the gate of a function that has not begun, until `RESUME`.
 #: `WITHDRAW` closes a gate permanently unless it is passed, and `DROP` closes even a passed one.

@@ -75,12 +75,18 @@ class Search:
         #: Since when each function has been due, and nowhere to be seen.
         self._absent_since: Dict[str, float] = {}
         self._returned_since: Optional[float] = None
+        #: When the scheduler has decided to close the passed gate of the sink.
+        self._dropped_at: Optional[float] = None
 
     def judge(self, around: Surroundings) -> Verdict:
         """Decide on the latest sightings."""
         sink = self.sightings.get(self.placed.sink)
         if sink is not None and sink.outcome == ANSWERED:
             return Verdict.END
+        if self._dropped_at is not None:
+            is_answering = sink is not None and sink.outcome == roll_call.ANSWERING
+            is_prompt = around.now < self._dropped_at + _TRANSIT_MAX_S
+            return Verdict.WATCH if is_answering and is_prompt else Verdict.TAKE_OVER
         if self.reason is None:
             self.reason = self._find_death() or self._find_loss(around) or self._find_obstacle(around)
         if self.reason is None and self._can_cancel():
@@ -212,8 +218,16 @@ class Search:
             is_lost = around.now >= (self._returned_since or around.now) + _TRANSIT_S
             return Verdict.TAKE_OVER if is_lost else Verdict.WATCH
         if process.is_gone or (has_passed and process.obstacle):
-            return self._without_sink(process, around)
+            verdict = self._without_sink(process, around)
+            if verdict is Verdict.TAKE_OVER and has_passed and self.placed.commit_id:
+                return self._drop(around)
+            return verdict
         return Verdict.ORDER if is_new else Verdict.WATCH
+
+    def _drop(self, around: Surroundings) -> Verdict:
+        """Silence a sink whose commit may end at any moment, or the caller could get two answers."""
+        self._dropped_at = around.now
+        return self._order({self.placed.sink: roll_call.DROP})
 
     def _without_sink(self, process: Process, around: Surroundings) -> Verdict:
         if self.placed.is_replaceable or self.is_overdue or (process.is_gone and not process.may_return):
