@@ -122,7 +122,7 @@ def second_and_last_fifth(samples):
 @pytest.mark.own_network
 @pytest.mark.timeout(SECONDS_MAX + 600)
 @pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
-def test_data_memory_files_and_processor_time_stay_level(kind, capsys):
+def test_data_memory_files_and_processor_time_stay_level(kind, request):
     installation = checkout() if os.environ.get("AFT_TEST_CLOUDBURST") else Installation()
     with contextlib.ExitStack() as cleanup:
         cloudburst = cleanup.enter_context(
@@ -141,8 +141,6 @@ def test_data_memory_files_and_processor_time_stay_level(kind, capsys):
         assert sum(cloudburst.result(f"account {number}") for number in range(ACCOUNTS)) == calls
 
     figures = {name: second_and_last_fifth(samples) for name, samples in series.items()}
-    with capsys.disabled():
-        print(f"\n{kind}: {calls} calls in {seconds:.0f} s")  # noqa: T201
-        for name, (early, late) in figures.items():
-            print(f"{name}: {early:.2f}, then {late:.2f}")  # noqa: T201
+    # The report in target/logs has these also if the test passes.
+    request.node.user_properties += [("calls", calls), ("seconds", round(seconds)), *figures.items()]
     assert {name: pair for name, pair in figures.items() if pair[1] > GROWTH_MAX * pair[0]} == {}

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from cloudburst_cluster import FILES, PATIENCE_S, Installation, error_of, gate, running, runs
+from cloudburst_stores import only_anna
 from daemon import BINARY, until
 
 
@@ -123,6 +124,7 @@ def test_a_set_under_a_committed_value_takes_no_members(cloudburst, prefix):
     assert b"another kind" in upload(cloudburst, prefix, 2).stderr
 
 
+@only_anna
 def test_without_isolation_levels_a_deleted_set_refuses_members(prefix):
     with deployed() as cloudburst:
         cloudburst.result(cloudburst.single([["put", prefix, {1}]]))
