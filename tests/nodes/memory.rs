@@ -161,6 +161,30 @@ fn a_million_requests_leave_no_memory_in_use() {
     assert!(bytes_each < 8.0, "memory grows by {bytes_each} bytes with each transaction");
 }
 
+/// Each step leaves a commit that a listener may ask for, and the outcome of an attempt without writes.
+fn growth_of_histories(retry_window: Duration) -> f64 {
+    let mut lone = Lone::new(NodeConfig { collects: true, retry_window, ..NodeConfig::default() });
+    lone.handle(Event::Listeners(vec!["10.0.0.9".into()]));
+    slope(40_000, |number| {
+        let txn = lone.start();
+        lone.put(&txn, vec![(key(format!("k{}", number % 100)), Bytes::from_static(b"v"))]);
+        lone.commit(txn);
+        let txn = lone.start();
+        lone.commit(txn);
+        lone.pass(Duration::from_millis(50));
+    })
+}
+
+#[test]
+fn memory_is_level_after_twice_the_retry_window() {
+    if !is_alone("memory_is_level_after_twice_the_retry_window") {
+        return;
+    }
+    let after = growth_of_histories(Duration::from_secs(50));
+    let before = growth_of_histories(Duration::from_secs(7200));
+    assert!(after < 30.0 && before > 200.0, "{before} bytes with each step, and then {after}");
+}
+
 const KEYS: usize = 60;
 
 /// Commits the same keys again and again. Returns the growth of memory in bytes per commit.

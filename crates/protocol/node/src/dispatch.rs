@@ -65,6 +65,7 @@ impl Parts {
         }
         garbage.start(turn);
         transactions.attempts.running.epochs.release(turn.now.elapsed);
+        transactions.attempts.outcomes.pass_time(turn.now.elapsed);
         if let Some(event) = self.hold_while_reloading(turn, event) {
             self.dispatch(turn, event);
         }

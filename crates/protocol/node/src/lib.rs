@@ -22,6 +22,7 @@
 //! - Every decision about a request is made within one call of [`Node::handle`].
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod aging;
 mod attempts;
 mod balancing;
 mod config;

@@ -62,7 +62,7 @@ impl Attempts {
     pub(crate) fn new(config: Arc<NodeConfig>, hasher: &FixedState) -> Self {
         Self {
             running: RunningAttempts::new(hasher),
-            outcomes: RecentOutcomes::new(config.recent_outcomes_max, hasher),
+            outcomes: RecentOutcomes::new(config.recent_outcomes_max, config.retry_window, hasher),
             tombstones: AttemptTombstones::new(config.attempt_tombstones_max, hasher),
             is_draining: false,
             hasher: hasher.clone(),

@@ -1,15 +1,17 @@
 //! Recent outcomes: what the node remembers of attempts that have ended. With it, the node repeats the same answer when
 //! a client asks again, and gives a useful reason when a client uses an ended attempt.
 //!
-//! The memory is bounded in entries and in bytes, and drops the oldest entries first. Everything that must last is in
+//! The memory is bounded in entries, bytes and age, and drops the oldest entries first. Everything that must last is in
 //! the store. This memory saves requests to the store, and holds two things that the store never gets: commits without
 //! writes, and aborts before the commit record was sent.
 
 use std::collections::VecDeque;
 use std::hash::Hash;
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
 
+use crate::aging;
 use crate::peer::SessionToken;
 use crate::refusal::Refusal;
 use aft_core::{AttemptId, Map, TransactionId};
@@ -29,6 +31,14 @@ pub(crate) struct RecentOutcomes {
     /// Attempts that committed without writes and whose outcome is not stored. Other attempts of the same ids may still
     /// write.
     read_only: Recent<AttemptId, ()>,
+    times: Times,
+}
+
+/// What decides whether an entry is old.
+#[derive(Debug, Clone, Copy, Default)]
+struct Times {
+    now: Duration,
+    retry_window: Duration,
 }
 
 /// Why an attempt has ended on this node.
@@ -63,17 +73,23 @@ impl Decided {
 }
 
 impl RecentOutcomes {
-    pub(crate) fn new(entries_max: usize, hasher: &FixedState) -> Self {
+    pub(crate) fn new(entries_max: usize, retry_window: Duration, hasher: &FixedState) -> Self {
         Self {
             decided: Recent::new(entries_max.min(DECIDED_MAX), hasher),
             aborted: Recent::new(entries_max, hasher),
             read_only: Recent::new(entries_max, hasher),
+            times: Times { now: Duration::ZERO, retry_window },
         }
+    }
+
+    /// Takes the time of the event that the node handles.
+    pub(crate) fn pass_time(&mut self, now: Duration) {
+        self.times.now = now;
     }
 
     pub(crate) fn decide(&mut self, base: TransactionId, decided: Decided) {
         let bytes = base.as_str().len() + decided.bytes();
-        self.decided.insert(base, decided, bytes);
+        self.decided.insert(base, decided, bytes, self.times);
     }
 
     /// Forgets the outcomes that the store has told, because it may have lost them.
@@ -83,7 +99,7 @@ impl RecentOutcomes {
 
     /// Notes that an attempt committed without writes and that its outcome is not stored.
     pub(crate) fn note_read_only(&mut self, attempt: &AttemptId) {
-        self.read_only.insert(attempt.clone(), (), attempt.as_str().len());
+        self.read_only.insert(attempt.clone(), (), attempt.as_str().len(), self.times);
     }
 
     /// Whether an attempt committed without writes and without a stored outcome.
@@ -95,7 +111,7 @@ impl RecentOutcomes {
     /// effect.
     pub(crate) fn note_aborted(&mut self, attempt: AttemptId, why: Refusal, is_local: bool) {
         let bytes = attempt.as_str().len() + why.bytes();
-        self.aborted.insert(attempt, Gone { why, is_local, wrote: false }, bytes);
+        self.aborted.insert(attempt, Gone { why, is_local, wrote: false }, bytes, self.times);
     }
 
     /// Notes that an ended attempt has written something.
@@ -140,8 +156,8 @@ impl RecentOutcomes {
 #[derive(Debug)]
 struct Recent<K, V> {
     map: Map<K, V>,
-    /// The keys from oldest to newest, each with the memory of its entry in bytes.
-    order: VecDeque<(K, usize)>,
+    /// The keys from oldest to newest, each with the memory of its entry in bytes, and with its time.
+    order: VecDeque<(K, usize, Duration)>,
     entries_max: usize,
     bytes: usize,
 }
@@ -153,14 +169,18 @@ impl<K: Clone + Eq + Hash, V> Recent<K, V> {
     }
 
     /// `bytes` is the memory of the entry's texts.
-    fn insert(&mut self, key: K, value: V, bytes: usize) {
+    fn insert(&mut self, key: K, value: V, bytes: usize, times: Times) {
         let bytes = bytes + ENTRY_BYTES;
         if self.map.insert(key.clone(), value).is_none() {
-            self.order.push_back((key, bytes));
+            self.order.push_back((key, bytes, times.now));
             self.bytes += bytes;
         }
-        while self.order.len() > self.entries_max || self.bytes > BYTES_MAX {
-            let Some((oldest, bytes)) = self.order.pop_front() else { break };
+        let old = aging::forgettable(&self.order, times.retry_window, |(.., at)| {
+            times.now.saturating_sub(*at)
+        });
+        let most = self.entries_max.min(self.order.len() - old);
+        while self.order.len() > most || self.bytes > BYTES_MAX {
+            let Some((oldest, bytes, _)) = self.order.pop_front() else { break };
             self.bytes -= bytes;
             self.map.remove(&oldest);
         }
@@ -174,10 +194,10 @@ mod tests {
     #[test]
     fn what_is_remembered_is_bounded_in_entries_and_in_bytes() {
         let mut few = Recent::new(3, &FixedState::with_seed(0));
-        (0..5).for_each(|n| few.insert(n, n, 10));
+        (0..5).for_each(|n| few.insert(n, n, 10, Times::default()));
         assert_eq!((few.map.contains_key(&1), few.map.len()), (false, 3));
         let mut large = Recent::new(usize::MAX, &FixedState::with_seed(0));
-        (0..5).for_each(|n| large.insert(n, n, BYTES_MAX / 3));
+        (0..5).for_each(|n| large.insert(n, n, BYTES_MAX / 3, Times::default()));
         assert_eq!((large.map.contains_key(&2), large.map.len()), (false, 2));
         assert!(large.bytes <= BYTES_MAX);
     }

@@ -24,7 +24,7 @@ use crate::peer::{
     SessionToken,
 };
 use crate::timers::Timer;
-use crate::{NodeConfig, Turn};
+use crate::{NodeConfig, Turn, aging};
 use aft_core::{Commit, Key, Map, Set};
 
 /// Most keys in one batch, because the receiver installs a batch in one step. A batch of a single commit may have more.
@@ -263,9 +263,12 @@ impl Gossip {
         self.unsent_keys += commit.keys.len();
         self.recent.push_back(commit.clone());
         self.recent_bytes += commit.memory_bytes();
-        while self.recent.len() > self.config.gossip_recent_max
-            || self.recent_bytes > RECENT_BYTES_MAX
-        {
+        let now = commit.version.timestamp.0;
+        let old = aging::forgettable(&self.recent, self.config.retry_window, |earlier| {
+            Duration::from_nanos(now.saturating_sub(earlier.version.timestamp.0))
+        });
+        let most = self.config.gossip_recent_max.min(self.recent.len() - old);
+        while self.recent.len() > most || self.recent_bytes > RECENT_BYTES_MAX {
             let Some(oldest) = self.recent.pop_front() else { break };
             self.recent_bytes -= oldest.memory_bytes();
         }
