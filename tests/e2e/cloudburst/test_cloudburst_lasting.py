@@ -26,6 +26,7 @@ RATE = int(os.environ.get("AFT_TEST_RATE", "300"))
 CLIENTS, ACCOUNTS = 6, 1000
 SAMPLE_S = 5
 GROWTH_MAX = 1.2
+PER_CALL, OF_CLIENTS = "ms of processor time per call", "ms of the clients' processor time per call"
 #: The outcome and the result of an id stay for 100 s, and all other garbage for less.
 LIFETIMES = (
     "--txn-lifetime=5s",
@@ -100,17 +101,19 @@ def levels_of(cloudburst, pids):
 def watch(cloudburst, clients, runs):
     """Give a series of samples for each figure."""
     pids, series = processes_of(cloudburst), defaultdict(list)
-    calls, seconds = 0, 0.0
+    calls, seconds = 0, {PER_CALL: 0.0, OF_CLIENTS: 0.0}
     while not any(run.done() for run in runs):
         time.sleep(SAMPLE_S)
         for name, level in levels_of(cloudburst, pids).items():
             series[name].append(level)
-        before = calls, seconds
+        calls_before, before = calls, seconds
         calls = sum(client.calls for client in clients)
-        seconds = sum(map(cpu_seconds, pids.values())) + cloudburst.other_store.cpu_seconds()
-        series["ms of processor time per call"].append(
-            1000 * (seconds - before[1]) / max(1, calls - before[0])
-        )
+        seconds = {
+            PER_CALL: sum(map(cpu_seconds, pids.values())) + cloudburst.other_store.cpu_seconds(),
+            OF_CLIENTS: time.process_time(),
+        }
+        for name, total in seconds.items():
+            series[name].append(1000 * (total - before[name]) / max(1, calls - calls_before))
     return series
 
 
@@ -143,4 +146,7 @@ def test_data_memory_files_and_processor_time_stay_level(kind, request):
     figures = {name: second_and_last_fifth(samples) for name, samples in series.items()}
     # The report in target/logs has these also if the test passes.
     request.node.user_properties += [("calls", calls), ("seconds", round(seconds)), *figures.items()]
+    # The clients do the same for each call. If they need more time, the machine has become slower.
+    (early, late), (clients_early, clients_late) = figures[PER_CALL], figures.pop(OF_CLIENTS)
+    figures[PER_CALL] = early, late / max(1, clients_late / clients_early)
     assert {name: pair for name, pair in figures.items() if pair[1] > GROWTH_MAX * pair[0]} == {}
