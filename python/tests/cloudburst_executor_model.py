@@ -211,7 +211,7 @@ class Process(Queues):
             if not self.ledger.pass_gate(placed.name, is_answering=True):
                 raise Abandoned
             yield world.now + world.delay()
-            job.responses += 1
+            world.responses += 1
             ended_try = placed.name
             self.ledger.note_outcome(placed.name, roll_call.ANSWERED)
         finally:

@@ -37,8 +37,6 @@ class Job(Call):
         self.updates, self.puts = updates, puts
         self.response_address = name if is_direct else ""
         self.runs, self.effects, self.errors, self.answered_at = 0, 0, [], None
-        #: How many results the sinks have sent to the caller.
-        self.responses = 0
         #: How often each function has sent its message.
         self.sent = collections.Counter()
 
@@ -183,6 +181,8 @@ class World:
         self._events, self._arrivals, self._delay_max_s = [], {}, self.random.choice([0.0002, 0.002])
         #: The number of writes of each key, and all calls.
         self.store, self.jobs = collections.Counter(), []
+        #: How many results all sinks have sent to callers.
+        self.responses = 0
         #: For the id of each commit: the id to which it forwards, or else the id itself.
         self.commits = {}
         #: The process behind each socket that reports, and the number of orders in all roll calls.

@@ -153,7 +153,8 @@ def test_the_backlog_takes_the_same_memory_for_each_call(new_world):
             sizes.append(tracemalloc.get_traced_memory()[0])
     finally:
         tracemalloc.stop()
-    assert sizes[1] < 2.2 * sizes[0] < 2.2 * 5000 * 1500
+    # A job takes about 1,700 bytes if other tests have given their jobs further attributes.
+    assert sizes[1] < 2.2 * sizes[0] < 2.2 * 5000 * 2000
 
 
 def test_a_call_that_is_slower_than_the_deadline_commits_beside_quick_ones(new_world):

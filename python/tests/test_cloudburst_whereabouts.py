@@ -184,7 +184,7 @@ def test_a_commit_that_ends_while_its_call_is_taken_away_gets_one_response(new_w
         world.at(world.now + world.random.uniform(0.5, 2), setattr, process, "obstacle", "")
         world.drain(DEADLINE_S)
         world.run_for(2)
-        assert (job.effects, job.errors, job.responses) == (1, [], 1), seed
+        assert (job.effects, job.errors, world.responses) == (1, [], 1), seed
         moves += job.context.retry.moves
     assert SEEDS / 4 < moves < SEEDS
 
