@@ -49,4 +49,7 @@ def assert_accessible(page):
     checker = os.environ.get("AFT_TEST_AXE")
     if checker:
         page.evaluate(Path(checker).read_text())
-        assert page.evaluate("axe.run().then((found) => found.violations.map((one) => one.id))") == []
+        for scheme in ("dark", "light"):
+            page.emulate_media(color_scheme=scheme)
+            violations = page.evaluate("axe.run().then((found) => found.violations)")
+            assert [(one["id"], node["html"]) for one in violations for node in one["nodes"]] == []

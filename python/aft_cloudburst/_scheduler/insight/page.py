@@ -13,12 +13,13 @@ POLICY = (
     "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; "
     "base-uri 'none'; frame-ancestors 'none'"
 )
-#: The colours and measures are those of the sidecar's page.
+#: The colours and measures follow the sidecar's page. The blue is darker, so that a link on the
+#: grey background has the contrast that WCAG asks for.
 _STYLE = """
 :root {
   color-scheme: light dark;
   --page: #f3f5f8; --card: #fff; --line: #dde2ea; --text: #182130; --muted: #556173;
-  --blue: #2b6cde; --grey: #98a3b3;
+  --blue: #2563d4; --grey: #98a3b3;
 }
 @media (prefers-color-scheme: dark) {
   :root {
