@@ -87,6 +87,8 @@ pub(super) struct Site {
     pub(super) guards: bool,
     /// Whether the present incarnation has such low limits that it refuses some requests for ever.
     pub(super) is_tight: bool,
+    /// Whether the index of some incarnation was too small, on a store that cannot find older versions.
+    pub(super) had_short_index: bool,
 }
 
 impl Site {
@@ -108,6 +110,7 @@ impl Site {
             drains: false,
             guards: false,
             is_tight: false,
+            had_short_index: false,
         };
         (0..options.nodes.clamp(1, SITES_MAX)).map(site).collect()
     }
@@ -222,6 +225,8 @@ impl World<'_> {
         self.sites[number].is_tight = tight;
         // The queue lists keys. If the store cannot do that, the node must know all keys.
         let may_evict = self.workload == Workload::Node || profile.lists_keys;
+        let finds_older_versions = store.is_none() || profile.index_is_cache;
+        self.sites[number].had_short_index |= may_evict && small && !finds_older_versions;
         let hoards = self.options.flaw == Some(Flaw::Hoarding);
         let config = NodeConfig {
             address: address(number),

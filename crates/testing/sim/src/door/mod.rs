@@ -95,6 +95,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         freezes: world.doors.freezes.clone(),
         had_wrong_clock: world.sites.iter().any(|site| site.clock.was_ever_wrong()),
         had_wild_clock: world.was_wild(),
+        had_short_index: world.sites.iter().any(|site| site.had_short_index),
         is_damaged: world.is_damaged,
         is_unreadable: world.is_unreadable,
         expects_commits,

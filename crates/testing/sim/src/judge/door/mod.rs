@@ -50,6 +50,8 @@ pub(crate) struct Circumstances {
     pub(crate) had_wrong_clock: bool,
     /// A clock was wrong by years, so results and undeclared groups may have expired.
     pub(crate) had_wild_clock: bool,
+    /// An index was too small for all keys, on a store that cannot find older versions.
+    pub(crate) had_short_index: bool,
     /// The store has damaged or lost some data.
     pub(crate) is_damaged: bool,
     /// The store has damaged data that it cannot repair.

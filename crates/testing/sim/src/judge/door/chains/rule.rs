@@ -156,9 +156,11 @@ impl Judge<'_> {
         let are_orders_in_time = *slowest_order + EXACT_TO < WAIT_FOR_COMMITS;
         // A moment is a time, so the clocks must agree on which commits came before it.
         let has_moment = self.circumstances.has_exact_clocks && is_quick && are_orders_in_time;
+        // Such a node cannot tell what an evicted key held at the moment, so it reads the newest version.
+        let keeps_moment = has_moment && !self.circumstances.had_short_index;
         let is_wrong = match joined.state() {
             State::Committed => is_complete(listed) && numbers[0] != numbers[1],
-            _ => joined.reason() == "fractured" && *tries == REPORT_TRIES && has_moment,
+            _ => joined.reason() == "fractured" && *tries == REPORT_TRIES && keeps_moment,
         };
         if is_wrong && !self.may_be_lost(began.saturating_sub(PREPARES_WITHIN), joined.ended()) {
             self.broken(AGREE, what);
