@@ -129,6 +129,21 @@ def test_new_calls_avoid_an_executor_as_soon_as_its_function_has_run_for_a_secon
         assert (job.effects, job.context.retry.moves) == (1, 0), seed
 
 
+@pytest.mark.parametrize("holds_global_lock", [False, True])
+def test_a_try_at_a_slow_executor_leaves_its_other_executors_idle(new_world, holds_global_lock):
+    world = new_world(1, 1, "abc")
+    [scheduler] = world.schedulers
+    slow = occupy(world, "a", 100)
+    world.executors["a"].process.is_silent = holds_global_lock
+    queued = [world.submit(Job(scheduler, functions)) for functions in (["a", "b"], ["b", "a"])]
+    world.run_for(5)
+    working = world.submit(Job(scheduler, ["c"], seconds=100))
+    world.run_for(0.1)
+    rescue = scheduler.rules.rescue
+    assert {placed.call for placed in rescue.stalled()} == {slow, *queued}
+    assert (working.runs, rescue.working_executors()) == (1, {"c"})
+
+
 def test_a_move_for_speed_repeats_no_function_that_has_sent_a_message(new_world):
     moves = 0
     for seed in range(SEEDS):

@@ -210,7 +210,7 @@ class DagCall(Call):
         self.is_id_used = True
         request = shared.cloudburst.messages.DagCall.FromString(self._request)
         request.client_id = dag.encoded_context if context is dag.context else context.encode()
-        self._replace_lost_pins()
+        self.add_missing_pins()
         recorder = _Recorder(shared, self, avoided)
         schedule_id = self._schedule_id(context)
         dags = {request.name: (dag.dag, [dag.first_source])}
@@ -238,7 +238,7 @@ class DagCall(Call):
             for name, location in placed.locations.items()
         }
 
-    def _replace_lost_pins(self) -> None:
+    def add_missing_pins(self) -> None:
         self._shared.policy.pin_elsewhere(self._dag.dag)
 
     def _schedule_id(self, context: CallContext) -> str:

@@ -155,9 +155,9 @@ class Dispatcher:
         self._wakeup.set()
 
     def busy_executors(self) -> Set[str]:
-        """Name the executors that a running call needs."""
+        """Name the executors that are not known to be slow, but could keep a pin waiting."""
         with self._lock:
-            return self._roster.busy_executors()
+            return self._rules.rescue.working_executors()
 
     def _run(self) -> None:
         # ZeroMQ's own poller makes further system calls for each wait.

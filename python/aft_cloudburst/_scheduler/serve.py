@@ -42,6 +42,8 @@ from .versions.planning import Mode
 
 #: A dead executor is forgotten this long after the deadline of its calls.
 _DEAD_KEPT_S = 30.0
+#: The pause between two looks for executors that lack the functions of stalled calls.
+_SPREAD_S = 0.5
 
 
 def serve(cloudburst: Cloudburst, store: Any, conf: Any, options: Namespace) -> None:
@@ -176,7 +178,18 @@ class _Scheduler:
             self._ip,
             self._options,
         )
+        if self._options.pin_everywhere:
+            self._jobs.add(self._spread_for_stalled_calls)
         return policy
+
+    def _spread_for_stalled_calls(self) -> None:
+        """Give the calls behind a slow function somewhere to go, also if no new call adds the pins."""
+        self._jobs.add(self._spread_for_stalled_calls, _SPREAD_S)
+        with self._dispatcher.rules() as rules:
+            calls = {placed.call.group: placed.call for placed in rules.rescue.stalled()}
+        for call in calls.values():
+            if not call.obstacle():
+                call.add_missing_pins()
 
     def _follow_deployments(self, mode: Mode) -> None:
         catalog = Catalog(self._anna, lambda name: self._cloudburst.utils.get_func_kvs_name(name))

@@ -60,6 +60,21 @@ def test_a_slow_function_delays_only_its_own_call(slow, prefix, tmp_path):
         assert "is retried" not in cloudburst.logs() + cloudburst.logs("scheduler")
 
 
+def test_a_call_moves_to_an_executor_that_was_busy_when_the_dag_was_registered(prefix, tmp_path):
+    with started(of_scheduler=EVERYWHERE) as cloudburst:
+        earlier = tmp_path / "earlier"
+        earlier.mkdir()
+        cloudburst.single(gate(earlier))
+        until(lambda: runs(earlier / "arrived"), PATIENCE_S)
+        until(lambda: "busy" in [one["state"] for one in cloudburst.calls()["executors"]], PATIENCE_S)
+        dag, _ = occupy(cloudburst, tmp_path, [["wait for", str(tmp_path / "never")]])
+        future = cloudburst.submit(dag.call({"a": [["count", prefix]]}))
+        # No later call of the DAG makes the scheduler look for executors that lack its function.
+        (earlier / "open").touch()
+        assert isinstance(cloudburst.result(future), dict)
+        assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
+
+
 def continuation_to(dag):
     return {"name": dag.name, "call": dag.call({})}
 

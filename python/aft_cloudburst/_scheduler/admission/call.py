@@ -179,6 +179,9 @@ class Call:
         """List the `replicas` of each function, and the executors on which it could be pinned."""
         return self.replicas()
 
+    def add_missing_pins(self) -> None:
+        """In the main loop: pin the `pinned_functions` on the executors that should have them."""
+
     def awaited_executors(self) -> Collection[str]:
         """Name the busy executors of which the call needs one. Any thread may call this method."""
         return ()

@@ -21,7 +21,7 @@ _POLL_S = 0.02
 class SpreadingPolicy(SidecarAwarePolicy):
     """Is only for local mode, in which an executor can hold several functions."""
 
-    #: Names the executors with a call. The scheduler sets this before its first pin.
+    #: Names the executors that work on a call. The scheduler sets this before its first pin.
     busy_executors: Callable[[], Collection[str]]
 
     def __init__(self, *given: Any, **named: Any) -> None:

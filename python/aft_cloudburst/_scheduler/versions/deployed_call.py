@@ -38,7 +38,7 @@ class DeployedCall(DagCall):
             return Placement(None, detail=self._obstacle_of(self._version))
         return super().place(context, avoided)
 
-    def _replace_lost_pins(self) -> None:
+    def add_missing_pins(self) -> None:
         """Leave that to `DeployedDags`, which does not wait for executors."""
 
 

@@ -95,6 +95,11 @@ class Search:
             return self._withdraw(sink, around)
         return self._leave_slow_queue(around)
 
+    def is_stalled(self, now: float) -> bool:
+        """Whether each function that is due runs or is queued at a slow executor."""
+        due = self._due() if self.sightings.keys() == self.steps.keys() else []
+        return bool(due) and all(self._is_slow(name, now) for name in due)
+
     def _can_cancel(self) -> bool:
         call = self.placed.call
         # A sink that does not know this scheduler can promise nothing.
