@@ -169,6 +169,7 @@ tune_for_one_run() {
     # The tests spend more time in the program than the compiler does. Below level 2, a crate calls the generic code that
     # unoptimized libraries have instantiated. Debug assertions would only check the standard library; overflows are still checked.
     export CARGO_PROFILE_DEV_OPT_LEVEL=2 CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false
+    export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$root/scripts/testing/rustc-for-tests}
     # Without its cache, Python compiles pip, pytest and the linters at each start.
     unset PYTHONDONTWRITEBYTECODE
 }
