@@ -141,6 +141,13 @@ def test_a_pin_is_sent_again_only_while_an_executor_lives(dies):
     assert (scheduler.pin(), len(scheduler.asked)) == ((False, 1) if dies else (True, 3))
 
 
+def test_a_pin_for_a_further_replica_is_not_sent_again():
+    scheduler = Scheduler([EXECUTOR], 2)
+    function = SimpleNamespace(name="pay", gpu=False)
+    is_pinned = scheduler.policy.pin_function("shop", function, [], tries_once=True)
+    assert (is_pinned, len(scheduler.asked)) == (False, 1)
+
+
 def test_a_pin_fails_after_it_has_killed_three_executors():
     def restart(asked):
         scheduler.kill(asked, label_of(scheduler.pins["pin 0"][-1]).activity)

@@ -67,6 +67,20 @@ def test_a_busy_or_new_executor_gets_the_pin_when_it_is_idle(monkeypatch):
     assert [node for _, node, _ in scheduler.policy.pins] == ["a", "c", "d", "b"]
 
 
+def test_an_executor_that_gets_work_during_another_pin_is_left_out(monkeypatch):
+    scheduler = Scheduler("a", "b", "c")
+    pin = CloudburstsPolicy.pin_function
+
+    def pin_slowly(policy, *given):
+        if policy.pins:
+            scheduler.busy.add("c:0")
+        return pin(policy, *given)
+
+    monkeypatch.setattr(CloudburstsPolicy, "pin_function", pin_slowly)
+    scheduler.register("pay")
+    assert [node for _, node, _ in scheduler.policy.pins] == ["a", "b"]
+
+
 def test_only_a_function_that_is_alone_is_pinned_with_batching():
     scheduler = Scheduler("a")
     scheduler.register("first", batching=True)

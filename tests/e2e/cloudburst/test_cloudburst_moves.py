@@ -7,7 +7,16 @@ import time
 
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Installation, error_of, gate, messages, running, runs
+from cloudburst_cluster import (
+    PATIENCE_S,
+    Installation,
+    Reference,
+    error_of,
+    gate,
+    messages,
+    running,
+    runs,
+)
 from daemon import until
 
 EVERYWHERE = ("--pin-everywhere",)
@@ -60,7 +69,8 @@ def test_a_slow_function_delays_only_its_own_call(slow, prefix, tmp_path):
         assert "is retried" not in cloudburst.logs() + cloudburst.logs("scheduler")
 
 
-def test_a_call_moves_to_an_executor_that_was_busy_when_the_dag_was_registered(prefix, tmp_path):
+@pytest.mark.parametrize("dependents", [0, 2])
+def test_a_call_moves_to_an_executor_that_was_busy_at_the_registration(dependents, prefix, tmp_path):
     with started(of_scheduler=EVERYWHERE) as cloudburst:
         earlier = tmp_path / "earlier"
         earlier.mkdir()
@@ -69,9 +79,11 @@ def test_a_call_moves_to_an_executor_that_was_busy_when_the_dag_was_registered(p
         until(lambda: "busy" in [one["state"] for one in cloudburst.calls()["executors"]], PATIENCE_S)
         dag, _ = occupy(cloudburst, tmp_path, [["wait for", str(tmp_path / "never")]])
         future = cloudburst.submit(dag.call({"a": [["count", prefix]]}))
+        # Each executor gets a call that waits for this one, and is idle meanwhile.
+        later = [cloudburst.single([], Reference(future)) for _ in range(dependents)]
         # No later call of the DAG makes the scheduler look for executors that lack its function.
         (earlier / "open").touch()
-        assert isinstance(cloudburst.result(future), dict)
+        assert all(isinstance(cloudburst.result(one), dict) for one in (future, *later))
         assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
 
 

@@ -106,7 +106,7 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
             self._taken.add(executor)
         return executor
 
-    def pin_function(self, dag_name: str, function: Any, *more: Any) -> Any:
+    def pin_function(self, dag_name: str, function: Any, *more: Any, tries_once: bool = False) -> Any:
         membership = self._membership
         self._deployments.note_pin(dag_name, function.name)
         free = self._free_for(function)
@@ -114,7 +114,9 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
         if membership.dead.issuperset(map(location_of, free)):
             return function.name not in self._pinned_here and self._adopt_pin(dag_name, function.name)
         self._pinned_here.add(function.name)
-        watching = self._deployments.slow_pins.watching(self, membership, function.name, free)
+        watching = self._deployments.slow_pins.watching(
+            self, membership, function.name, free, tries_once
+        )
         try:
             with _without(free, membership.dead, membership.away, membership.slow), watching:
                 return super().pin_function(dag_name, function, *more)

@@ -105,7 +105,9 @@ class SlowPins:
         return name in self._fatal_at and time.monotonic() < self._fatal_at[name] + _BARRED_S
 
     @contextlib.contextmanager
-    def watching(self, policy: Any, membership: Membership, name: str, free: Any) -> Iterator[None]:
+    def watching(
+        self, policy: Any, membership: Membership, name: str, free: Any, tries_once: bool
+    ) -> Iterator[None]:
         """Follow the time-outs of a pin on the executors ``free``. May raise `NoExecutor`."""
         # Cloudburst calls itself if it cannot place functions together. A pin must have only one label.
         if isinstance(policy.pusher_cache, _Exchange):
@@ -133,7 +135,7 @@ class SlowPins:
                 _log.error("%s is not pinned: %d executors died of its pin", name, _DEATHS_MAX)
                 self._fatal_at[name] = time.monotonic()
                 raise NoExecutor from None
-            if membership.dead.issuperset(map(location_of, free)):
+            if tries_once or membership.dead.issuperset(map(location_of, free)):
                 raise NoExecutor from None
 
         socket, pushers = policy.pin_accept_socket, policy.pusher_cache

@@ -31,11 +31,11 @@ class SpreadingPolicy(SidecarAwarePolicy):
         self._exiting: Dict[str, int] = {}
         self._exiting_until = 0.0
 
-    def pin_function(self, dag_name: str, function: Any, *more: Any) -> Any:
+    def pin_function(self, dag_name: str, function: Any, *more: Any, **named: Any) -> Any:
         # A pin that reaches an executor while it exits is lost, which Cloudburst notices after 10 s.
         while self._still_exiting():
             time.sleep(_POLL_S)
-        is_pinned = super().pin_function(dag_name, self._harmless(dag_name, function), *more)
+        is_pinned = super().pin_function(dag_name, self._harmless(dag_name, function), *more, **named)
         if is_pinned:
             self._spread(dag_name, function)
         return is_pinned
@@ -64,15 +64,21 @@ class SpreadingPolicy(SidecarAwarePolicy):
         """Pin a function on the idle executors that lack it. A busy one would block the scheduler."""
         free = self._free_for(function)
         everyone = set(map(location_of, free))
-        lacking = everyone.intersection(self._membership.present()) - self._membership.slow
+        lacking = everyone.intersection(self._membership.present())
         lacking -= self._holders(dag_name, function.name) | self._still_exiting()
         if lacking:
-            lacking.difference_update(self.busy_executors())
+            lacking -= self._occupied()
         for location in sorted(lacking):
             if self._deployments.slow_pins.is_fatal(function.name):
                 return
+            # A function may have begun there during the last pin, and one can still overtake this pin.
+            if location in self._occupied():
+                continue
             with _without(free, everyone - {location}):
-                super().pin_function(dag_name, self._harmless(dag_name, function), [])
+                super().pin_function(dag_name, self._harmless(dag_name, function), [], tries_once=True)
+
+    def _occupied(self) -> Set[str]:
+        return {*self._membership.slow, *self.busy_executors()}
 
     def _holders(self, dag_name: str, function_name: str) -> Set[str]:
         pending = [one for name, one in self.pending_dags.get(dag_name, ()) if name == function_name]

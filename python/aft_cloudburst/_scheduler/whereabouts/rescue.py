@@ -74,13 +74,13 @@ class Rescue:
             self.roll_calls.hurry(self._tries.on(changed))
 
     def stalled(self) -> List[Try]:
-        """List the tries that can go on only at slow executors."""
+        """While any executor is slow, list the tries that run no function on a prompt one."""
         tries = self._tries.running.values() if self._membership.slow else ()
         now = self._clock()
         return [placed for placed in tries if placed.search and placed.search.is_stalled(now)]
 
     def working_executors(self) -> Set[str]:
-        """Name the executors of the other tries. A stalled try gives its prompt executors no work."""
+        """Name the executors of the other tries. Some of them may not have begun a function yet."""
         tries = set(self._tries.running.values()).difference(self.stalled())
         return {location for placed in tries for location in placed.locations.values()}
 

@@ -96,9 +96,10 @@ class Search:
         return self._leave_slow_queue(around)
 
     def is_stalled(self, now: float) -> bool:
-        """Whether each function that is due runs or is queued at a slow executor."""
-        due = self._due() if self.sightings.keys() == self.steps.keys() else []
-        return bool(due) and all(self._is_slow(name, now) for name in due)
+        """Whether each function that is due is at a slow executor, in a queue, or suspended."""
+        seen = self.sightings
+        due = self._due() if seen.keys() == self.steps.keys() else []
+        return bool(due) and all(seen[name].is_queued or self._is_slow(name, now) for name in due)
 
     def _can_cancel(self) -> bool:
         call = self.placed.call
