@@ -12,7 +12,7 @@ import zmq
 from aft_cloudburst._executor.loading import surviving_errors
 from aft_cloudburst._executor.pins import Pinning
 from aft_cloudburst._protocol.control import Report
-from aft_cloudburst._protocol.pin_labels import LOADING, PIN, Label, label_of, new_pin_id
+from aft_cloudburst._protocol.pin_labels import LOADING, PIN, WITHDRAWN, Label, label_of, new_pin_id
 from aft_cloudburst._scheduler.membership import Membership
 from aft_cloudburst._scheduler.pins.deployments import Deployments
 from aft_cloudburst._scheduler.pins.peers import FORWARDED
@@ -146,6 +146,53 @@ def test_a_pin_for_a_further_replica_is_not_sent_again():
     function = SimpleNamespace(name="pay", gpu=False)
     is_pinned = scheduler.policy.pin_function("shop", function, [], tries_once=True)
     assert (is_pinned, len(scheduler.asked)) == (False, 1)
+
+
+class BehindWork(Scheduler):
+    """Cloudburst draws the first free executor. Executor 0 turns slow, and answers after `polls`."""
+
+    def __init__(self, executors, polls, is_loading=False):
+        super().__init__([("127.0.0.1", tid) for tid in range(executors)], 0)
+        self.polls, self._polls_max, self._is_loading = 0, polls, is_loading
+        self.policy.pin_accept_socket.poll = self._poll
+        for tid in range(executors):
+            self.start(f"127.0.0.1:{tid}")
+
+    def _pin(self, dag_name, function, colocated):
+        self._executors = [min(self.policy.unpinned_cpu_executors)]
+        return super()._pin(dag_name, function, colocated)
+
+    def _poll(self, _ms):
+        if self.asked[-1] != EXECUTOR:
+            return True
+        self.polls += 1
+        self.membership.note_report(Report("127.0.0.1:0", True, incarnation="0", busy_s=2), b"socket")
+        # The report of a load's end can overtake the answer.
+        is_loading = self._is_loading and self.polls == 1
+        activity = label_of(self.pins["pin 0"][-1]).activity if is_loading else ""
+        self.membership.process_at("127.0.0.1:0").activity = activity
+        return self.polls >= self._polls_max
+
+
+@pytest.mark.parametrize("colocated", [[], ["ship"]])
+def test_a_pin_behind_slow_work_goes_to_another_executor_at_once(colocated):
+    scheduler = BehindWork(2, polls=1000)
+    assert scheduler.pin(colocated)
+    assert ([tid for _, tid in scheduler.asked], scheduler.polls) == ([0, 1], 1)
+    assert [label_of(one).kind for one in scheduler.pins["pin 0"]] == [PIN, WITHDRAWN]
+
+
+def test_a_pin_for_a_further_replica_does_not_wait_behind_slow_work():
+    scheduler = BehindWork(1, polls=1000)
+    function = SimpleNamespace(name="pay", gpu=False)
+    is_pinned = scheduler.policy.pin_function("shop", function, [], tries_once=True)
+    assert (is_pinned, scheduler.polls) == (False, 1)
+
+
+@pytest.mark.parametrize(("executors", "is_loading"), [(1, False), (2, True)])
+def test_a_pin_waits_for_the_only_executor_and_for_its_own_constructor(executors, is_loading):
+    scheduler = BehindWork(executors, polls=100, is_loading=is_loading)
+    assert (scheduler.pin(), scheduler.asked, scheduler.polls) == (True, [EXECUTOR], 100)
 
 
 def test_a_pin_fails_after_it_has_killed_three_executors():

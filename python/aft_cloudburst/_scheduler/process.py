@@ -110,7 +110,11 @@ class Process:
 
     def is_slow(self, now: float) -> bool:
         """Whether one function occupies the executor. Code in C can keep it from reporting."""
-        return self._busy_s >= SLOW_S or now >= self.reported_at + OVERDUE_S
+        return self.is_occupied() or now >= self.reported_at + OVERDUE_S
+
+    def is_occupied(self) -> bool:
+        """Whether a report says that one piece of work has taken long. That can be a pin, too."""
+        return self._busy_s >= SLOW_S
 
     def may_be_slow(self) -> bool:
         """Whether the executor can be slow by now, although its last report does not say so."""

@@ -11,6 +11,7 @@ from cloudburst_cluster import (
     PATIENCE_S,
     Installation,
     Reference,
+    checkout,
     error_of,
     gate,
     messages,
@@ -67,6 +68,17 @@ def test_a_slow_function_delays_only_its_own_call(slow, prefix, tmp_path):
         assert [cloudburst.result(key) for key in keys] == [1] * 7
         assert runs(tmp_path / "arrived") == 1
         assert "is retried" not in cloudburst.logs() + cloudburst.logs("scheduler")
+
+
+@pytest.mark.parametrize("options", [(), EVERYWHERE], ids=["checkout", "checkout-everywhere"])
+def test_a_registration_does_not_wait_for_a_function_that_has_just_begun(options, prefix, tmp_path):
+    with running(checkout(), "--deadline", str(PATIENCE_S), of_scheduler=options) as cloudburst:
+        occupy(cloudburst, tmp_path, [["wait for", str(tmp_path / "never")]])
+        # Cloudburst draws an executor for each function, so it is likely to draw the slow one.
+        dag = cloudburst.dag("ab bc cd de ef fg gh")
+        assert isinstance(cloudburst.run(dag.call({"a": [["count", prefix]]})), dict)
+        assert cloudburst.result(prefix) == 1
+        assert "Pin operation" not in cloudburst.logs("scheduler")
 
 
 @pytest.mark.parametrize("dependents", [0, 2])

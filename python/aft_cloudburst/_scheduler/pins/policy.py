@@ -9,7 +9,7 @@ from typing import Any, Callable, Collection, Dict, Iterator, List, Optional, Se
 from ..._protocol.versions import version_of
 from ..membership import Membership
 from .deployments import Deployments
-from .slow_pins import Executor, NoExecutor, location_of
+from .slow_pins import Executor, NoExecutor, Occupied, location_of
 
 #: A function gets another executor after this time. A quick restart should use up no free executor.
 _PINNED_ELSEWHERE_AFTER_S = 3.0
@@ -122,6 +122,9 @@ class SidecarAwarePolicy(_Policy):  # type: ignore[misc]
                 return super().pin_function(dag_name, function, *more)
         except NoExecutor:
             return False
+        except Occupied:
+            # Cloudburst would draw from the same executors again, and so perhaps the slow one.
+            return SidecarAwarePolicy.pin_function(self, dag_name, function, *more)
         except ValueError:
             # Cloudburst draws from the executors that are left, also from none.
             _log.warning("all free executors have refused the function %s", function.name)

@@ -3,6 +3,8 @@
 Cloudburst sends such a pin to the next executor, and forgets the first one. That one would miss the
 deletion of its DAG, and serve the old code beside the new one. So the pin is withdrawn, which helps if
 the executor was busy with a call. If it was loading, it gets the deletion.
+
+A pin that waits behind slow work is withdrawn at once, if another executor can take it.
 """
 
 import contextlib
@@ -34,6 +36,10 @@ def location_of(executor: Executor) -> str:
 
 class NoExecutor(Exception):
     """No executor is going to answer a pin."""
+
+
+class Occupied(Exception):
+    """A pin has waited behind slow work, and another executor can take it."""
 
 
 class _Exchange:
@@ -108,7 +114,7 @@ class SlowPins:
     def watching(
         self, policy: Any, membership: Membership, name: str, free: Any, tries_once: bool
     ) -> Iterator[None]:
-        """Follow the time-outs of a pin on the executors ``free``. May raise `NoExecutor`."""
+        """Follow the time-outs of a pin on the executors ``free``. May raise the errors above."""
         # Cloudburst calls itself if it cannot place functions together. A pin must have only one label.
         if isinstance(policy.pusher_cache, _Exchange):
             yield
@@ -118,11 +124,25 @@ class SlowPins:
         label = Label(PIN, new_pin_id())
         self._fatal_at.pop(name, None)
 
+        loading: Set[str] = set()
+
+        def must_move(location: str) -> bool:
+            process = membership.process_at(location)
+            # A slow constructor occupies its executor, too, but would be as slow on any other.
+            if process and process.activity == label.activity:
+                loading.add(location)
+            if location in loading or not (process and process.is_occupied()):
+                return False
+            others = set(map(location_of, free)).difference([location], membership.away, membership.slow)
+            return tries_once or bool(others)
+
         def begin_wait(address: str) -> Callable[[], bool]:
             location = location_of(executors[address])
             process = membership.process_at(location)
 
             def is_in_vain() -> bool:
+                if must_move(location):
+                    return True
                 has_died = process.is_dead if process else location in membership.dead
                 # If no executor is left, one may be restarting, as after the deletion of a DAG.
                 return has_died and not membership.dead.issuperset(map(location_of, free))
@@ -137,6 +157,8 @@ class SlowPins:
                 raise NoExecutor from None
             if tries_once or membership.dead.issuperset(map(location_of, free)):
                 raise NoExecutor from None
+            if must_move(location_of(executors[address])):
+                raise Occupied from None
 
         socket, pushers = policy.pin_accept_socket, policy.pusher_cache
         exchange = _Exchange(socket, pushers, label, begin_wait, note_time_out)
