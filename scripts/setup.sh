@@ -225,12 +225,18 @@ need_python_for_tests() {
         -r "$root/scripts/bench/requirements.txt"
 }
 
+# Debian's and Ubuntu's Node.js is too old, so the machine must have its own.
+need_node() {
+    local wanted
+    wanted=$(sed -n 's/^ *"node": ">=\(.*\)"/\1/p' "$root/clients/typescript/package.json")
+    need_version Node.js "$wanted" "$(node -p process.versions.node 2>/dev/null)" "see https://nodejs.org/en/download"
+}
+
 # Builds the examples in Node.js, Go and Java. Their tests reach no registry of packages.
 need_grpc_examples() {
     local language packages=(golang-github-golang-protobuf-1-5-dev golang-google-grpc-dev protoc-gen-go protoc-gen-go-grpc
         protobuf-compiler-grpc-java-plugin libgrpc-java libprotobuf-java libnetty-java libguava-java libperfmark-java
         libgeronimo-annotation-1.3-spec-java)
-    command -v npm >/dev/null || packages+=(npm)
     command -v go >/dev/null || packages+=(golang-go)
     command -v javac >/dev/null || packages+=(default-jdk-headless)
     need_packages "${packages[@]}" || echo "warning: the examples in examples/grpc may not be tested" >&2
@@ -242,7 +248,7 @@ need_grpc_examples() {
 # Chromium, its driver and the checker of accessibility, for the tests of the admin page. Ubuntu has Chromium only as a
 # snap: there the machine must have a program `chromium`.
 need_browser() {
-    local axe=axe-core-4.14.1
+    local axe=axe-core-4.14.2
     say "Installing playwright into $venv (pip)"
     pip_install 'playwright>=1.48'
     if ! command -v chromium >/dev/null && grep -qx ID=debian /etc/os-release; then need_packages chromium; fi

@@ -29,6 +29,9 @@ jobs:
           # Tests take the clients of earlier releases from the history.
           fetch-depth: 0
       - run: rustup toolchain install stable --profile default && rustup default stable
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: .ci/run
 
   upgrade:
@@ -153,6 +156,9 @@ jobs:
           tar -czf "$stem-$ARCH-debug.tgz" aft.debug -C .. profiles
           rm aft.debug SHA256SUMS
           if [ "$ARCH" != x86_64 ]; then rm ./*-any.whl; fi
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Pack the TypeScript client
         if: matrix.arch == 'x86_64'
         working-directory: clients/typescript
@@ -212,6 +218,9 @@ jobs:
         with:
           fetch-depth: 0
       - run: rustup toolchain install stable --profile default && rustup default stable
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # The runner's conda installs MinIO, and further versions of PostgreSQL.
       - run: PATH=$PATH:$CONDA/bin scripts/test-long ${{ matrix.part }}
       - if: failure()

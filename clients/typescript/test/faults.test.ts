@@ -95,7 +95,7 @@ test("a sidecar without the batched request is refused by name", async (context)
   const { directory } = new Sidecar(context);
   // Like release 0.2.0, this server answers a get and closes the connection on an unknown kind.
   const server = createServer((socket) =>
-    socket.on("data", (request) =>
+    socket.on("data", (request: Buffer) =>
       request[8] === 2 ? socket.write(Buffer.of(0, 0, 0, 4, ...request.subarray(4, 8))) : socket.end(),
     ),
   );
