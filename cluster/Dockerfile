@@ -2,7 +2,7 @@
 # Build it from the root of the repository:
 #   docker build --file cluster/Dockerfile --tag aft-sidecar:0.9.0 .
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # libzmq is compiled from source.
 RUN apt-get update && apt-get install --yes --no-install-recommends g++
 WORKDIR /source

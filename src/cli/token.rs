@@ -74,8 +74,9 @@ fn make(args: &TokenArgs) -> Result<(), String> {
 
 /// The entry begins with a line feed, because the file's last line may lack one.
 fn entry(args: &TokenArgs, token: &str) -> String {
-    let (name, digest) = (toml::Value::from(args.name.as_str()), Sha256::digest(token));
-    let mut entry = format!("\n[[token]]\nname = {name}\nsha256 = \"{digest:x}\"\n");
+    let (name, digest) =
+        (toml::Value::from(args.name.as_str()), hex::encode(Sha256::digest(token)));
+    let mut entry = format!("\n[[token]]\nname = {name}\nsha256 = \"{digest}\"\n");
     if !args.prefix.is_empty() {
         entry += &format!("prefixes = {}\n", toml::Value::from(args.prefix.clone()));
     }

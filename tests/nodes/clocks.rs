@@ -254,7 +254,7 @@ fn most_nodes_outvote_the_stores_clock_only_while_their_commits_are_safe() {
         let reading = ClockReading { wall_ns: noon_and(ahead_s), slack: Duration::ZERO };
         one.handle(Event::StoreClock(reading));
         let skew = ClockSkew { from: "the store".into(), ahead_ms: -1_000 * ahead_s };
-        let skew = Some(skew).filter(|_| !safe.contains(&ahead_s));
+        let skew = (!safe.contains(&ahead_s)).then_some(skew);
         assert_eq!(one.put("k").err(), skew.clone().map(Refusal::ClockSkew), "{ahead_s}");
         assert_eq!(one.node.status().clock_off, skew);
     }

@@ -125,7 +125,7 @@ fn user() -> u32 {
 fn host_and_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let host = if host.is_empty() { "127.0.0.1" } else { host };
-    Some((host.to_owned(), port.parse().ok()?)).filter(|_| is_host(host))
+    is_host(host).then_some((host.to_owned(), port.parse().ok()?))
 }
 
 fn is_host(text: &str) -> bool {

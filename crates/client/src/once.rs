@@ -77,7 +77,7 @@ impl Once {
         // All clients shorten a long name in this way, so they can replay each other's work.
         self.name.operation = match operation.len() {
             ..=OPERATION_BYTES_MAX => operation,
-            _ => format!("{:x}", Sha256::digest(operation)),
+            _ => hex::encode(Sha256::digest(operation)),
         };
         self
     }

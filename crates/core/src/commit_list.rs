@@ -42,7 +42,7 @@ impl CommitList {
         self.change(|commits| commits.retain(|commit| commit.version != *version));
     }
 
-    pub(crate) fn take_oldest(&mut self, count: usize) -> SmallVec<[Arc<Commit>; 4]> {
+    pub(crate) fn take_oldest(&mut self, count: usize) -> SmallVec<Arc<Commit>, 4> {
         if count == 0 {
             return SmallVec::new();
         }

@@ -436,7 +436,7 @@ impl VersionIndex {
         key: &Key,
         than: &Version,
         at_most: usize,
-    ) -> SmallVec<[Arc<Commit>; 4]> {
+    ) -> SmallVec<Arc<Commit>, 4> {
         let Some(known) = self.keys.get_mut(key) else { return SmallVec::new() };
         let older = known.commits.partition_point(|commit| commit.version < *than);
         // The newest version always stays.

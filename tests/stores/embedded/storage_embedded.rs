@@ -331,7 +331,7 @@ async fn commit_until_killed() {
     let committers = (0..16).map(|committer| {
         let (store, round) = (store.clone(), round.clone());
         tokio::spawn(async move {
-            for n in 0.. {
+            for n in 0..u64::MAX {
                 let name = format!("{round}-{committer}-{n}");
                 let bytes = if n % 8 == 0 { 50_000 } else { 100 };
                 commit(&store, &batch(&name, 4, bytes)).await.unwrap();

@@ -69,8 +69,8 @@ impl Calls {
 
     fn range(&mut self) -> TextRange {
         let prefix = ["", "k", "k1", LONG_PREFIX][self.rng.usize(0..4)].to_owned();
-        let after = Some(self.key()).filter(|_| self.rng.bool());
-        let up_to = Some(self.key()).filter(|_| self.rng.bool());
+        let after = self.rng.bool().then(|| self.key());
+        let up_to = self.rng.bool().then(|| self.key());
         TextRange::of(&KeyRange { prefix, after, up_to })
     }
 
@@ -182,11 +182,11 @@ impl Calls {
             7 => Call::LatestVersions((0..4).map(|_| self.name()).collect()),
             8 | 9 => Call::Log {
                 after: LogMark::default(),
-                except: Some(self.rng.i64(0..2)).filter(|_| self.rng.bool()),
+                except: self.rng.bool().then(|| self.rng.i64(0..2)),
                 commits_max: self.rng.i64(1..20),
             },
             10 => Call::Superseded {
-                from: Some(self.version()).filter(|_| self.rng.bool()),
+                from: self.rng.bool().then(|| self.version()),
                 before: first + self.rng.i64(0..40),
                 versions_max: self.rng.i64(2..20),
             },
@@ -210,7 +210,7 @@ impl Calls {
                 reverse: number.is_multiple_of(2),
             },
             15 => Call::ForgetKeys {
-                after: Some(self.attempt().0).filter(|_| self.rng.bool()),
+                after: self.rng.bool().then(|| self.attempt().0),
                 ended_before: first + self.rng.i64(0..60),
                 commits_max: self.rng.i32(1..20),
             },

@@ -236,7 +236,7 @@ impl KeyFile {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    format!("{:.12x}", Sha256::digest(bytes))
+    hex::encode(&Sha256::digest(bytes)[..6])
 }
 
 fn pem(label: &str, bytes: &[u8]) -> String {

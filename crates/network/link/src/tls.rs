@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
@@ -34,7 +34,7 @@ pub struct ClusterKey {
 impl ClusterKey {
     /// Prepares both sides of a handshake.
     pub fn new(file: KeyFile) -> Result<Self, KeyError> {
-        let (provider, roots) = (Arc::new(default_provider()), roots(file.authorities())?);
+        let (provider, roots) = (provider(), roots(file.authorities())?);
         let Identity { certificate, private_key, .. } = &file.used;
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -79,13 +79,18 @@ fn roots<'a>(
     Ok(Arc::new(roots))
 }
 
+fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 /// Checks that the authority has signed the certificate. Returns the end of its validity, since the Unix epoch.
 pub(crate) fn verify(
     authority: &CertificateDer<'static>,
     certificate: &CertificateDer<'static>,
 ) -> Result<Duration, KeyError> {
     let roots = roots(std::iter::once(authority))?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(default_provider()));
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider());
     let (verifier, name) = (verifier.build().map_err(KeyError::invalid)?, name()?);
     let verify_at = |time| verifier.verify_server_cert(certificate, &[], &name, &[], time);
     // rustls shows the dates of a certificate only in its errors.

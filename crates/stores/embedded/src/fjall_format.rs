@@ -20,7 +20,7 @@
 
 /// The version of fjall whose formats these are.
 #[cfg(test)]
-const VERSION: &str = "3.1.13";
+const VERSION: &str = "3.1.14";
 
 /// First byte of a batch.
 pub const START: u8 = 1;

@@ -60,8 +60,8 @@ impl BatchHeader {
     pub fn encode(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         let fields = [self.batch, self.next_entry, self.engine_sequence];
-        for (field, bytes) in fields.into_iter().zip(bytes.chunks_exact_mut(8)) {
-            bytes.copy_from_slice(&field.to_be_bytes());
+        for (field, bytes) in fields.into_iter().zip(bytes.as_chunks_mut().0) {
+            *bytes = field.to_be_bytes();
         }
         bytes
     }

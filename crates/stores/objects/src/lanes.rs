@@ -142,7 +142,7 @@ impl Lanes {
     /// Whether the service throttled a request recently. Each call counts as one background request that has ended.
     fn is_overloaded(&self) -> bool {
         let less = |count: usize| count.checked_sub(1);
-        self.throttled.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.throttled.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     /// Adapts the background limit after a background request that took the time `took`. Returns `true` if the limit

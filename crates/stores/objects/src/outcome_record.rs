@@ -107,7 +107,7 @@ impl OutcomeRecord {
     pub fn decode(id: &TransactionId, stored: Bytes) -> Result<Self, StorageError> {
         let (outcome, mut stored) = outcome_object::decode(id, stored)?;
         let values = std::mem::take(&mut stored.values);
-        let gone = stored.gone.chunks_exact(2).map(|run| u64::from(run[1])).sum::<u64>();
+        let gone = stored.gone.as_chunks::<2>().0.iter().map(|run| u64::from(run[1])).sum::<u64>();
         if gone > GONE_MAX || named(&stored, &values) > PARTS_MAX {
             let why = format!("the outcome of {id} names more objects than a commit can have");
             return Err(StorageError::Damaged(why));
@@ -199,7 +199,7 @@ impl OutcomeRecord {
 
     /// With parts: positions of the deleted values.
     fn gone(&self) -> BTreeSet<u32> {
-        let runs = self.stored.gone.chunks_exact(2);
+        let runs = self.stored.gone.as_chunks::<2>().0.iter();
         runs.flat_map(|run| run[0]..run[0].saturating_add(run[1])).collect()
     }
 

@@ -25,7 +25,7 @@ impl ClaimStore for RedisStore {
             [&partition.claims, &partition.latest_versions].map(|hash| (&hash[..], key.as_str()))
         });
         let found = self.server.fields(&fields.collect::<Vec<_>>()).await?;
-        let found = keys.iter().zip(found.chunks_exact(2)).map(|(key, found)| {
+        let found = keys.iter().zip(found.as_chunks::<2>().0).map(|(key, found)| {
             let mut stored = decode(key, found[0].clone())?;
             if let Some(latest) = found[1].as_deref().and_then(names::parse_latest_version) {
                 stored.claims.note_committed(&latest);

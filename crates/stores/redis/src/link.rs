@@ -252,7 +252,7 @@ struct Keeper {
 
 impl Keeper {
     async fn run(mut self, mut first: Option<Arc<dyn Connection>>) {
-        for number in 1.. {
+        for number in 1..u64::MAX {
             let connection = match first.take() {
                 Some(first) => first,
                 None => self.connect().await,

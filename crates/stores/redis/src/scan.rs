@@ -48,5 +48,8 @@ pub(super) async fn scan_hash(
     let scan = Command::new("HSCAN").arg(name).number(cursor);
     let scan = scan.arg("COUNT").number(count.max(1) as u64);
     let (next, found): (_, Vec<Bytes>) = server.ask(scan).await?;
-    Ok((next, found.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()))
+    Ok((
+        next,
+        found.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+    ))
 }

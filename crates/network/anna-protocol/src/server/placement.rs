@@ -23,7 +23,7 @@ pub struct NoSuchThread {
 pub struct NotAPeer(pub Member);
 
 /// Servers that keep a key.
-pub type Replicas = SmallVec<[Member; 3]>;
+pub type Replicas = SmallVec<Member, 3>;
 
 /// Assigns each key to some servers, and to one storage thread on each of these servers. The thread depends on the
 /// key's hash until the key is moved.
@@ -49,8 +49,7 @@ impl Placement {
     /// The servers that keep a key. The order is the same on all servers.
     pub fn replicas(&self, key: &str) -> Replicas {
         let living = self.members.iter().filter(|member| !self.departed.contains(member));
-        let mut ranked: SmallVec<[_; 4]> =
-            living.map(|member| (rank(member, key), member)).collect();
+        let mut ranked: SmallVec<_, 4> = living.map(|member| (rank(member, key), member)).collect();
         ranked.sort_unstable_by_key(|(rank, member)| (*rank, member.ip, member.port_offset));
         ranked.iter().take(self.replication).map(|(_, member)| **member).collect()
     }

@@ -38,7 +38,7 @@ impl Answer {
     }
 
     /// The bytes to write next.
-    fn rest(&self) -> SmallVec<[IoSlice<'_>; 4]> {
+    fn rest(&self) -> SmallVec<IoSlice<'_>, 4> {
         let in_body = self.written.saturating_sub(self.head.len());
         let head = self.head.get(self.written..).filter(|rest| !rest.is_empty());
         head.into_iter().chain(self.body.rest(in_body)).take(SLICES_MAX).map(IoSlice::new).collect()

@@ -13,7 +13,7 @@ use aft_core::{Key, Timestamp, Write};
 
 impl Written {
     pub(super) fn of(key: &Key, write: Write) -> Self {
-        let expires_ns = Some(write.expires.0).filter(|_| write.expires != Timestamp::NEVER);
+        let expires_ns = (write.expires != Timestamp::NEVER).then_some(write.expires.0);
         Self { key: key.to_string(), value: write.value, expires_ns, ..Self::default() }
     }
 

@@ -230,7 +230,7 @@ pub(crate) struct RunningAttempts {
     running: Map<AttemptId, Attempt>,
     /// The running attempts of each id. An attempt that begins on this node fences all others of its id, but more
     /// attempts may come from other nodes.
-    of_id: Map<TransactionId, SmallVec<[AttemptId; 1]>>,
+    of_id: Map<TransactionId, SmallVec<AttemptId, 1>>,
     /// Ids for which an attempt is about to begin, each with the number of open look-ups of its outcome.
     opening: Map<TransactionId, usize>,
     buffered_bytes: usize,

@@ -211,7 +211,7 @@ impl Chooser<'_> {
                 return Err(ChooseError::Refuse(Refusal::TooManyReads { max: READS_MAX }));
             }
             let own = self.own_write(get, key).map(|Write { value, expires }| {
-                let value = Some(value).filter(|_| get.as_of < expires);
+                let value = (get.as_of < expires).then_some(value);
                 let expires = if value.is_some() { expires } else { Timestamp::NEVER };
                 Chosen::Here(ReadValue { value, source: ValueSource::OwnWrite, expires })
             });

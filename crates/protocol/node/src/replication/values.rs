@@ -14,8 +14,6 @@ use aft_core::{Key, Version};
 const ENTRY_OVERHEAD_BYTES: usize = 160;
 /// Most cached keys that are returned at once. A list of millions of keys would block the worker.
 const KEYS_TOLD_MAX: usize = 1 << 16;
-/// Assumed size of a value in bytes. It sets the initial size of the cache's tables.
-const TYPICAL_VALUE_BYTES: usize = 4096;
 /// The values that this node has overwritten take at most one in this many bytes of the cache.
 const OVERWRITTEN_SHARE: u64 = 16;
 /// Most overwritten values that are listed. Smaller values than this allows would cost more in the list than they free.
@@ -63,9 +61,7 @@ pub(crate) struct Values {
 
 impl Values {
     pub(super) fn new(bytes_max: u64, hasher: &FixedState) -> Self {
-        let items = (bytes_max as usize / TYPICAL_VALUE_BYTES).clamp(64, 1 << 20);
-        let cache =
-            Cache::with(items, bytes_max, ByBytes, hasher.clone(), DefaultLifecycle::default());
+        let cache = Cache::with(bytes_max, ByBytes, hasher.clone(), DefaultLifecycle::default());
         let overwritten_bytes_max = bytes_max / OVERWRITTEN_SHARE;
         Self { cache, overwritten: VecDeque::new(), overwritten_bytes: 0, overwritten_bytes_max }
     }

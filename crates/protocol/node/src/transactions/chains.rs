@@ -50,7 +50,7 @@ impl Transactions {
         let attempt = self.attempts.get_mut(txn).filter(|_| self.config.chains_commits)?;
         attempt.chained = Some((key, last.as_ref().map(|(version, _)| version.clone())));
         let (version, write) = last?;
-        let value = Some(write.value).filter(|_| attempt.as_of < write.expires);
+        let value = (attempt.as_of < write.expires).then_some(write.value);
         let expires = if value.is_some() { write.expires } else { Timestamp::NEVER };
         Some(ReadValue { value, source: ValueSource::Committed(version), expires })
     }

@@ -17,15 +17,20 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use webpki::RawPublicKeyEntity;
+use x509_cert::Version;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::{rfc4519, rfc5912};
 use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, NameConstraints, SubjectAltName};
-use x509_cert::{Certificate, TbsCertificate, Version};
 
 use super::name_constraints;
+
+/// The library's default profile rewrites some dates when it encodes a certificate, whose signature would then not fit.
+pub(super) type Certificate = CertificateInner<Raw>;
+type TbsCertificate = TbsCertificateInner<Raw>;
 
 /// Largest number of authorities between a server's certificate of version 1 and a trusted one.
 const INTERMEDIATES_MAX: u8 = 4;
@@ -86,7 +91,7 @@ impl ServerCertVerifier for Verifier {
                 }
                 if *checks_name && web_name().is_err() {
                     let parsed = parse(certificate)?;
-                    check_common_name(&parsed.tbs_certificate, host)?;
+                    check_common_name(parsed.tbs_certificate(), host)?;
                     check_readable(intermediates, store, roots)?;
                     check_names(&parsed, intermediates, roots, Some(host))?;
                 } else if let Ok(parsed) = parse(certificate) {
@@ -150,7 +155,7 @@ impl Verifier {
         if roots.contains(certificate) {
             return Ok(());
         }
-        if certificate.tbs_certificate.version != Version::V1 {
+        if certificate.tbs_certificate().version() != Version::V1 {
             return Err(error);
         }
         let others: Vec<_> = intermediates.iter().filter_map(|other| parse(other).ok()).collect();
@@ -158,7 +163,7 @@ impl Verifier {
         for below in 0..=INTERMEDIATES_MAX {
             let is_issuer = |issuer: &Certificate, is_root: bool| {
                 is_current(issuer, now)
-                    && may_issue(&issuer.tbs_certificate, below, is_root)
+                    && may_issue(issuer.tbs_certificate(), below, is_root)
                     && self.has_issued(issuer, last)
             };
             if roots.iter().any(|root| is_issuer(root, true)) {
@@ -173,14 +178,14 @@ impl Verifier {
     fn has_issued(&self, issuer: &Certificate, certificate: &Certificate) -> bool {
         let (Ok(key), Ok(message), Ok(used), Some(signature)) = (
             public_key(issuer),
-            certificate.tbs_certificate.to_der(),
-            certificate.signature_algorithm.to_der(),
-            certificate.signature.as_bytes(),
+            certificate.tbs_certificate().to_der(),
+            certificate.signature_algorithm().to_der(),
+            certificate.signature().as_bytes(),
         ) else {
             return false;
         };
         let Ok(used) = AnyRef::from_der(&used) else { return false };
-        issuer.tbs_certificate.subject == certificate.tbs_certificate.issuer
+        issuer.tbs_certificate().subject() == certificate.tbs_certificate().issuer()
             && self.algorithms.all.iter().any(|algorithm| {
                 algorithm.signature_alg_id().as_ref() == used.value()
                     && is_signed(&key, *algorithm, &message, signature)
@@ -191,18 +196,19 @@ impl Verifier {
 /// Whether a certificate may sign others, with `below` authorities between itself and the server. An authority with
 /// constraints that this module does not check may sign nothing.
 fn may_issue(issuer: &TbsCertificate, below: u8, is_root: bool) -> bool {
-    if issuer.version == Version::V1 {
+    if issuer.version() == Version::V1 {
         return is_root;
     }
     let (Ok(Some((_, basic))), Ok(usage)) =
-        (issuer.get::<BasicConstraints>(), issuer.get::<KeyUsage>())
+        (issuer.get_extension::<BasicConstraints>(), issuer.get_extension::<KeyUsage>())
     else {
         return false;
     };
     let known = [BasicConstraints::OID, KeyUsage::OID, NameConstraints::OID];
-    let mut critical = issuer.extensions.iter().flatten().filter(|extension| extension.critical);
+    let mut critical =
+        issuer.extensions().into_iter().flatten().filter(|extension| extension.critical);
     let are_names_understood = issuer
-        .get::<NameConstraints>()
+        .get_extension::<NameConstraints>()
         .is_ok_and(|found| found.is_none_or(|(_, names)| name_constraints::are_understood(&names)));
     critical.all(|extension| known.contains(&extension.extn_id))
         && are_names_understood
@@ -218,8 +224,9 @@ fn check_readable(
     roots: &[Certificate],
 ) -> Result<(), Error> {
     intermediates.iter().try_for_each(|other| parse(other).map(drop))?;
-    let is_constrained =
-        |root: &&Certificate| !matches!(root.tbs_certificate.get::<NameConstraints>(), Ok(None));
+    let is_constrained = |root: &&Certificate| {
+        !matches!(root.tbs_certificate().get_extension::<NameConstraints>(), Ok(None))
+    };
     let constrained = store.roots.iter().filter(|root| root.name_constraints.is_some()).count();
     match constrained <= roots.iter().filter(is_constrained).count() {
         true => Ok(()),
@@ -234,7 +241,8 @@ fn check_names(
     roots: &[Certificate],
     host: Option<&ServerName<'_>>,
 ) -> Result<(), Error> {
-    let alternatives = certificate.tbs_certificate.get::<SubjectAltName>().ok().flatten();
+    let alternatives =
+        certificate.tbs_certificate().get_extension::<SubjectAltName>().ok().flatten();
     let of_dns = |name: &GeneralName| match name {
         GeneralName::DnsName(name) => Some(name.to_string()),
         _ => None,
@@ -244,7 +252,7 @@ fn check_names(
     if names.is_empty() {
         // As in OpenSSL, a common name counts if it looks like the name of a host.
         let common =
-            common_name(&certificate.tbs_certificate).and_then(|name| str::from_utf8(name).ok());
+            common_name(certificate.tbs_certificate()).and_then(|name| str::from_utf8(name).ok());
         names.extend(
             common.filter(|name| name.contains('.') && !name.contains(' ')).map(str::to_owned),
         );
@@ -255,15 +263,15 @@ fn check_names(
 }
 
 fn common_name(certificate: &TbsCertificate) -> Option<&[u8]> {
-    let mut parts = certificate.subject.0.iter().flat_map(|part| part.0.iter());
-    parts.find(|part| part.oid == rfc4519::CN).map(|part| part.value.value())
+    certificate.subject().iter().find(|part| part.oid == rfc4519::CN).map(|part| part.value.value())
 }
 
 /// Accepts a host in the common name, unless the certificate has alternative names of the host's kind.
 fn check_common_name(certificate: &TbsCertificate, host: &ServerName<'_>) -> Result<(), Error> {
     let host = host.to_str();
     let is_ip = host.parse::<IpAddr>().is_ok();
-    let names = certificate.get::<SubjectAltName>().map_err(|_| CertificateError::BadEncoding)?;
+    let names =
+        certificate.get_extension::<SubjectAltName>().map_err(|_| CertificateError::BadEncoding)?;
     let has_others = names.iter().flat_map(|(_, names)| &names.0).any(|name| match name {
         GeneralName::DnsName(_) => !is_ip,
         GeneralName::IpAddress(_) => is_ip,
@@ -281,7 +289,7 @@ fn check_common_name(certificate: &TbsCertificate, host: &ServerName<'_>) -> Res
 
 /// The hash that binds a login to the server's certificate (RFC 5929). `None` if the signature has no known hash function.
 pub(super) fn hash_for_channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    Some(match parse(certificate).ok()?.signature_algorithm.oid {
+    Some(match parse(certificate).ok()?.signature_algorithm().oid {
         rfc5912::MD_5_WITH_RSA_ENCRYPTION
         | rfc5912::SHA_1_WITH_RSA_ENCRYPTION
         | rfc5912::SHA_256_WITH_RSA_ENCRYPTION
@@ -313,13 +321,13 @@ fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, Error> {
 }
 
 fn is_current(certificate: &Certificate, now: UnixTime) -> bool {
-    let validity = &certificate.tbs_certificate.validity;
+    let validity = certificate.tbs_certificate().validity();
     let [first, last] = [validity.not_before, validity.not_after].map(|at| at.to_unix_duration());
     (first.as_secs()..=last.as_secs()).contains(&now.as_secs())
 }
 
 fn public_key(certificate: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-    let key = certificate.tbs_certificate.subject_public_key_info.to_der();
+    let key = certificate.tbs_certificate().subject_public_key_info().to_der();
     Ok(key.map_err(|_| CertificateError::BadEncoding)?.into())
 }
 

@@ -178,8 +178,7 @@ impl Connected {
         *session.progress.lock() = progress.clone();
         // Other sidecars have sessions for both calls. And the explicit transactions of two calls must not mix.
         let may_share = self.sessions.is_ephemeral && session.is_read_committed;
-        let (ride, rider) =
-            self.seat.offer(Some(&call).filter(|_| may_share && !session.is_pooled()));
+        let (ride, rider) = self.seat.offer((may_share && !session.is_pooled()).then_some(&call));
         let own = pin!(async {
             let answer = self.answer(session, &call, &call).await;
             drop(ride);

@@ -6,10 +6,11 @@
 use std::net::IpAddr;
 
 use rustls::{CertificateError, Error, OtherError};
-use x509_cert::Certificate;
 use x509_cert::ext::pkix::NameConstraints;
 use x509_cert::ext::pkix::constraints::name::GeneralSubtrees;
 use x509_cert::ext::pkix::name::GeneralName;
+
+use super::certificates::Certificate;
 
 #[derive(Debug, thiserror::Error)]
 #[error("an authority's name constraints do not allow {0}")]
@@ -24,11 +25,11 @@ pub(super) fn check<'a>(
     names: &[String],
 ) -> Result<(), Error> {
     let mut unvisited: Vec<_> = known.collect();
-    let mut issuers = vec![&certificate.tbs_certificate.issuer];
+    let mut issuers = vec![certificate.tbs_certificate().issuer()];
     while let Some(issuer) = issuers.pop() {
-        for authority in unvisited.extract_if(.., |one| one.tbs_certificate.subject == *issuer) {
-            issuers.push(&authority.tbs_certificate.issuer);
-            let constraints = authority.tbs_certificate.get::<NameConstraints>();
+        for authority in unvisited.extract_if(.., |one| one.tbs_certificate().subject() == issuer) {
+            issuers.push(authority.tbs_certificate().issuer());
+            let constraints = authority.tbs_certificate().get_extension::<NameConstraints>();
             let Some((_, constraints)) = constraints.map_err(|_| CertificateError::BadEncoding)?
             else {
                 continue;

@@ -141,6 +141,7 @@ impl Address {
 impl Servers for Address {
     async fn connect(&self, to: Target) -> Result<Arc<dyn Connection>> {
         // rustls needs a default if a process links two cryptography providers. Only the first call has an effect.
+        #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut connecting = pin!(self.connection(to));
         let background = self.background.as_ref().filter(|_| to.purpose == Purpose::WriteLarge);

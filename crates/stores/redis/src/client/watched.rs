@@ -179,7 +179,11 @@ async fn encrypted(socket: Metered, address: &ConnectionAddr) -> RedisResult<Box
     }
     let mut authorities = RootCertStore::empty();
     authorities.add_parsable_certificates(found.certs);
-    let config = ClientConfig::builder().with_root_certificates(authorities).with_no_client_auth();
+    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let config = builder.with_root_certificates(authorities).with_no_client_auth();
     let name = ServerName::try_from(host.clone())?;
     Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, socket).await?))
 }

@@ -203,7 +203,7 @@ impl Doubtful {
             }
             Left::Mixed => {
                 let mut page = **new;
-                for (n, sector) in page.chunks_exact_mut(SECTOR_BYTES).enumerate() {
+                for (n, sector) in page.as_chunks_mut::<SECTOR_BYTES>().0.iter_mut().enumerate() {
                     if let Some(earlier) = self.earlier.get(rng.usize(..=self.earlier.len())) {
                         sector.copy_from_slice(&earlier[n * SECTOR_BYTES..][..SECTOR_BYTES]);
                     }

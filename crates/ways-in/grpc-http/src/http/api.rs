@@ -120,8 +120,8 @@ fn with_common_parameters(path: &str, mut operation: Operation) -> Operation {
     for (name, place, description) in common {
         let required = if place == ParameterIn::Path { Required::True } else { Required::False };
         let parameter = ParameterBuilder::new().name(name).parameter_in(place).required(required);
-        parameters
-            .push(parameter.description(Some(description)).schema(Some(String::schema())).build());
+        let parameter = parameter.description(Some(description)).schema(Some(String::schema()));
+        parameters.push(parameter.build().into());
     }
     operation
 }

@@ -13,6 +13,7 @@ use http::header::{
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
+use utoipa::openapi::RefOr;
 use utoipa::openapi::path::{Operation, ParameterIn};
 
 use super::running::Running;
@@ -49,7 +50,10 @@ pub(super) struct Obeyed {
 impl Obeyed {
     pub(super) fn by(operation: &Operation) -> Arc<Self> {
         let names = |place: ParameterIn| -> Vec<String> {
-            let all = operation.parameters.iter().flatten();
+            let all = operation.parameters.iter().flatten().filter_map(|one| match one {
+                RefOr::T(parameter) => Some(parameter),
+                RefOr::Ref(_) => None,
+            });
             all.filter(|one| one.parameter_in == place).map(|one| one.name.to_lowercase()).collect()
         };
         Arc::new(Self {

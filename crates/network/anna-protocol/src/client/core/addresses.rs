@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 /// Endpoint of a thread of the store. Equal endpoints share one text; see [`Peers`](super::peers).
 pub(super) type Addr = Arc<str>;
 /// Endpoints of a key's replicas.
-pub(super) type Addrs = SmallVec<[Addr; 1]>;
+pub(super) type Addrs = SmallVec<Addr, 1>;
 
 struct Entry {
     addrs: Addrs,

@@ -25,7 +25,7 @@ use aft_core::timers::TimerId;
 const PROBE: Duration = Duration::from_secs(10);
 
 /// Numbers of routing endpoints, each with the share in which a look-up counts there.
-pub(super) type Targets = SmallVec<[(usize, Standing); 4]>;
+pub(super) type Targets = SmallVec<(usize, Standing), 4>;
 
 /// An endpoint of the routing tier.
 struct Endpoint {
@@ -96,13 +96,13 @@ impl Routing {
 /// An open look-up.
 pub(super) struct Lookup {
     /// Request numbers of the latest tries.
-    pub(super) numbers: SmallVec<[u64; 2]>,
+    pub(super) numbers: SmallVec<u64, 2>,
     /// Number of tries so far.
     pub(super) tries: u32,
     /// Start time of the current try.
     pub(super) since: Duration,
     /// Numbers of the endpoints that the current try asks.
-    pub(super) asked: SmallVec<[usize; 4]>,
+    pub(super) asked: SmallVec<usize, 4>,
     /// Whether the look-up pauses because the routing tier knows no storage servers. `timer` ends the pause.
     pub(super) is_pausing: bool,
     /// Whether the routing tier answered the latest try that it knows no storage servers.
@@ -112,7 +112,7 @@ pub(super) struct Lookup {
     /// Whether the key has passed its vetting since the last try.
     pub(super) is_vetted: bool,
     /// Operations that wait for the addresses.
-    pub(super) waiters: SmallVec<[OpId; 1]>,
+    pub(super) waiters: SmallVec<OpId, 1>,
     pub(super) timer: TimerId,
 }
 

@@ -185,7 +185,7 @@ struct Request {
     departed: bool,
     /// Whether the request had to wait because the thread owed too many answers.
     was_held: bool,
-    tuples: SmallVec<[Tuple; 1]>,
+    tuples: SmallVec<Tuple, 1>,
 }
 
 struct Tuple {

@@ -138,7 +138,7 @@ pub(super) struct PendingOperation {
     /// Replicas that left a request of this operation unanswered, the latest one last.
     pub(super) silent: Addrs,
     /// Numbers of the requests that may still be answered.
-    pub(super) requests: SmallVec<[u64; 2]>,
+    pub(super) requests: SmallVec<u64, 2>,
     /// Whether a request of this operation was ever handed to the network.
     pub(super) sent: bool,
 }

@@ -213,7 +213,7 @@ impl Core {
         let current = requests.filter(|request| request.tuples.iter().any(is_current));
         // A request that has waited in the client does not show that the thread accepts no connection.
         let unanswered = |one: &Request| (one.to.clone(), one.at, one.departed || one.was_held);
-        let silent: SmallVec<[_; 2]> = current.map(unanswered).collect();
+        let silent: SmallVec<_, 2> = current.map(unanswered).collect();
         for (to, ..) in &silent {
             op.silent.retain(|addr| addr != to);
             op.silent.push(to.clone());

@@ -35,7 +35,7 @@ struct Room {
     /// Whether the look-up has to wait for answers that will probably come soon.
     is_busy: bool,
     /// The endpoints that only a vetted look-up can reach. Empty if the look-up can do without them.
-    jammed: SmallVec<[usize; 4]>,
+    jammed: SmallVec<usize, 4>,
 }
 
 /// The number of the message in which a try of a look-up asks one endpoint.
@@ -236,7 +236,7 @@ impl Core {
             let op = self.ops.get(id);
             op.is_some_and(|op| op.stage == Stage::ResolvingAddresses && op.key == key)
         };
-        lookup.waiters.retain(waits);
+        lookup.waiters.retain_mut(waits);
         if lookup.waiters.is_empty() && (lookup.tries >= PREFETCH_TRIES || !was_sent) {
             self.end_lookup(&key);
         } else {

@@ -117,7 +117,7 @@ impl Cluster {
         let out = Duration::from_millis(self.rng.u64(100..OUT_MS_MAX));
         let hangs = self.rng.bool();
         // With a quorum, nothing has to wait until a server that only hangs has caught up.
-        self.outages.last = Some(server).filter(|_| !(hangs && self.outages.has_quorum));
+        self.outages.last = (!(hangs && self.outages.has_quorum)).then_some(server);
         self.schedule(out, Happening::Returns(server));
         if hangs {
             self.news.events.push("anna: a server hangs");
