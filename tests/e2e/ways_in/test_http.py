@@ -61,6 +61,13 @@ def test_every_key_has_its_own_value(daemon: Daemon, call: Http) -> None:
         assert call("GET", path_of(key)).code == "KEY_NOT_FOUND"
 
 
+def test_a_type_beyond_ascii_comes_back(call: Http) -> None:
+    # Python sends and reads the bytes of a header as Latin-1.
+    kind = 'text/plain; name="café"'.encode().decode("latin-1")
+    assert call("PUT", path_of("a"), b"1", {"Content-Type": kind}).status == 204
+    assert call("GET", path_of("a")).headers["content-type"] == kind
+
+
 def test_a_value_of_another_client_has_no_old_type(daemon: Daemon, call: Http) -> None:
     call("PUT", path_of("a"), b"<p>", {"Content-Type": "text/html"})
     with aft.Client(daemon.ipc) as client:

@@ -128,7 +128,10 @@ fn pairs(text: Option<String>) -> Option<Vec<(String, String)>> {
 }
 
 fn headers(get: Variables<'_>) -> Option<Vec<(HeaderName, HeaderValue)>> {
-    let header = |(name, value): (String, String)| Some((name.parse().ok()?, value.parse().ok()?));
+    // A value can be any UTF-8, and `parse` takes only ASCII.
+    let header = |(name, value): (String, String)| {
+        Some((name.parse().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
+    };
     pairs(of_exporter(get, "HEADERS"))?.into_iter().map(header).collect()
 }
 
@@ -206,5 +209,12 @@ mod tests {
                 "{why}"
             );
         }
+    }
+
+    #[test]
+    fn a_header_may_have_any_text() {
+        let variables = "EXPORTER_OTLP_ENDPOINT=http://a EXPORTER_OTLP_HEADERS=team=caf%C3%A9";
+        let found = settings(None, 1.0, variables).unwrap().unwrap();
+        assert_eq!(found.headers[0].1.as_bytes(), "café".as_bytes());
     }
 }

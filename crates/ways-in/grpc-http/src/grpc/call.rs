@@ -155,7 +155,8 @@ mod tests {
             ("5é", None),
             ("-5m", None),
         ] {
-            let header = (http::HeaderName::from_static(TIMEOUT), text.parse().unwrap());
+            let value = text.as_bytes().try_into().unwrap();
+            let header = (http::HeaderName::from_static(TIMEOUT), value);
             let found = deadline(&HeaderMap::from_iter([header]));
             assert_eq!(found, deadline_ms.map(Duration::from_millis), "{text:?}");
         }

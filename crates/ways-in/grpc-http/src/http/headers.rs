@@ -47,7 +47,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Described {
 /// Describes a value in a response.
 #[allow(clippy::disallowed_methods)] // The time that is left only informs the client.
 pub(super) fn describe(entry: &Entry, headers: &mut HeaderMap) {
-    let stored = HeaderValue::from_str(&entry.content_type).ok();
+    // A stored type can be any UTF-8, and `from_str` takes only ASCII.
+    let stored = HeaderValue::from_bytes(entry.content_type.as_bytes()).ok();
     headers.insert(CONTENT_TYPE, stored.filter(|stored| !stored.is_empty()).unwrap_or(UNKNOWN));
     if entry.expires_ms != 0 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -150,7 +150,7 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let Parts { status, error, url, mut members } = *self.0;
         let (code, failure, reply) = (error.code(), error.failure(), error.reply());
-        let location = url.as_deref().and_then(|url| HeaderValue::from_str(url).ok());
+        let location = url.as_deref().and_then(|url| HeaderValue::from_bytes(url.as_bytes()).ok());
         members.remove("id");
         let details = Details {
             r#type: format!("urn:aft:error:{code}"),
