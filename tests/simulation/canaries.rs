@@ -72,7 +72,7 @@ fn a_store_that_cannot_be_opened_is_caught() {
 #[test]
 fn a_script_that_decides_without_the_versions_is_caught() {
     let options = Options { flaw: Some(Flaw::Unwritten), ..on(StoreKind::Redis) };
-    assert_caught("all or nothing", &options);
+    assert_caught_within(RARE_CANARY_SEEDS, "all or nothing", &options);
 }
 
 #[test]

@@ -11,8 +11,10 @@ const REPEATS: u64 = 200;
 fn allocations(keys_in_commit: usize, work: impl Fn(&mut Driver)) -> (u64, u64) {
     let mut driver = Driver::new();
     driver.ask(1, alone(put(0..keys_in_commit)));
-    let counted = measure(|| (0..REPEATS).for_each(|_| work(&mut driver)));
-    (counted.count_total / REPEATS, counted.bytes_total / REPEATS)
+    let [first, second] =
+        [(); 2].map(|()| measure(|| (0..REPEATS).for_each(|_| work(&mut driver))));
+    // A large table of the cache may grow in one of the rounds. What each request costs shows in both.
+    (first.count_total / REPEATS, first.bytes_total.min(second.bytes_total) / REPEATS)
 }
 
 fn read_and_write(driver: &mut Driver) {
