@@ -43,7 +43,13 @@ impl RedisSource {
             connection.set_read_timeout(Some(REPLY_WITHIN))?;
             Ok(connection)
         };
-        let mut connection = connect().map_err(|why| failed(&name, why))?;
+        let mut connection = connect().map_err(|why| match why.kind() {
+            // The server's answer to a login can repeat the password.
+            redis::ErrorKind::AuthenticationFailed => {
+                failed(&name, "Password authentication failed - AuthenticationFailed")
+            }
+            _ => failed(&name, why),
+        })?;
         // A user without the right to INFO gets the error MOVED from a cluster instead.
         let about = redis::cmd("INFO").arg("cluster").query::<String>(&mut connection);
         if about.is_ok_and(|about| about.contains("cluster_enabled:1")) {

@@ -137,6 +137,19 @@ def test_a_server_that_comes_later(serve: Callable[..., Redis], launch: Callable
     daemon.wait_for_log("neither an append-only file nor replicas")
 
 
+def test_no_error_shows_a_password_that_the_server_repeats(serve, launch, place):
+    redis = serve("--rename-command", "AUTH", "").start()
+    url = redis.url.replace("//", "//:hush@")
+    target = launch("--storage", "memory").wait_until_ready()
+    own = ["--ipc-dir", str(place / "other"), "--admin", "127.0.0.1:0"]
+    for done in (
+        run("sidecar", *own, "--storage", "redis", "--redis-url", url),
+        run("load", "--ipc-dir", str(target.ipc), url),
+    ):
+        assert "Password authentication failed" in done.stderr, done.stderr
+        assert "hush" not in done.stderr
+
+
 def test_options_that_make_no_sense(serve: Callable[..., Redis], place: Path) -> None:
     redis = serve("--maxmemory", "50mb", "--maxmemory-policy", "allkeys-lfu").start()
     locked = serve().start()

@@ -143,6 +143,8 @@ impl Servers for Address {
         // rustls needs a default if a process links two cryptography providers. Only the first call has an effect.
         #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
         let _ = rustls::crypto::ring::default_provider().install_default();
+        // The library would keep the authorities that it has read first, also if their file changes.
+        redis::invalidate_cert_bundle();
         let mut connecting = pin!(self.connection(to));
         let background = self.background.as_ref().filter(|_| to.purpose == Purpose::WriteLarge);
         let connection = std::future::poll_fn(|context| {
@@ -162,6 +164,7 @@ impl Servers for Address {
     }
 
     async fn subscribe(&self, channel: &str) -> Result<BoxStream<'static, String>> {
+        redis::invalidate_cert_bundle();
         let subscribing = async {
             let server = match &self.sentinel {
                 Some(sentinels) => sentinels.master_of(&self.servers).await?,

@@ -147,6 +147,9 @@ fn reply_of(value: Value) -> Reply {
     }
 }
 
+/// Stands for the server's answer to a login, which can repeat the password. Programs match this text.
+const LOGIN_REFUSED: &str = "Password authentication failed - AuthenticationFailed";
+
 /// The error as the server sent it.
 fn text_of(error: &ServerError) -> String {
     [error.code(), error.details().unwrap_or_default()].join(" ").trim_end().to_owned()
@@ -162,9 +165,8 @@ fn server_error(error: &RedisError) -> Option<String> {
 fn fault_of(error: &RedisError) -> Fault {
     match (server_error(error), error.kind()) {
         (Some(text), _) => Fault::of_reply(&text),
-        (None, ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig) => {
-            Fault::new(FaultKind::Refused, error.to_string())
-        }
+        (None, ErrorKind::AuthenticationFailed) => Fault::new(FaultKind::Refused, LOGIN_REFUSED),
+        (None, ErrorKind::InvalidClientConfig) => Fault::new(FaultKind::Refused, error.to_string()),
         (None, _) => Fault::new(FaultKind::Unanswered, error.to_string()),
     }
 }
