@@ -213,8 +213,8 @@ mod tests {
 
     #[test]
     fn a_header_may_have_any_text() {
-        let variables = "EXPORTER_OTLP_ENDPOINT=http://a EXPORTER_OTLP_HEADERS=team=caf%C3%A9";
+        let variables = "EXPORTER_OTLP_ENDPOINT=http://a EXPORTER_OTLP_HEADERS=team=%C3%A9quipe";
         let found = settings(None, 1.0, variables).unwrap().unwrap();
-        assert_eq!(found.headers[0].1.as_bytes(), "café".as_bytes());
+        assert_eq!(found.headers[0].1.as_bytes(), "équipe".as_bytes());
     }
 }
