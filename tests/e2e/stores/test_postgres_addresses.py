@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
+import ssl
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -162,6 +165,27 @@ def test_the_certificates_of_the_manual(hosted: Hosted) -> None:
     assert not hosted.refusal(hosted.url("sslmode=require"))
     assert not hosted.refusal(hosted.checked("verify-full", "own"))
     assert "certificate" in hosted.refusal(hosted.checked("verify-full", "root"))
+
+
+def test_a_signature_holds_for_a_date_in_the_long_form(hosted):
+    """Years before 2050 should have two digits, but an authority may write four, and sign those."""
+    place, key = hosted.place, ("-newkey", "rsa:2048", "-nodes", "-keyout")
+    openssl(place, "req", "-x509", "-days", "1", *key, "rsa.key", "-subj", "/CN=rsa", "-out", "rsa.pem")
+    openssl(place, "req", *key, "long.key", "-subj", "/CN=localhost", "-out", "csr")
+    signed = ("-CA", "rsa.pem", "-CAkey", "rsa.key", "-CAcreateserial", "-sha256", "-days", "36500")
+    openssl(place, "x509", "-req", "-in", "csr", *signed, "-outform", "DER", "-out", "der")
+
+    # OpenSSL writes four digits only for a distant year, so the test replaces that year and signs again.
+    soon = b"%d" % (time.gmtime().tm_year + 2)
+    der, count = re.subn(rb"(?<=\x18\x0f)\d{4}(?=\d{10}Z)", soon, (place / "der").read_bytes())
+    assert count == 1
+    (place / "body").write_bytes(der[4 : 8 + int.from_bytes(der[6:8], "big")])
+    openssl(place, "dgst", "-sha256", "-sign", "rsa.key", "-out", "signature", "body")
+    signature = (place / "signature").read_bytes()
+    (place / "long.pem").write_text(ssl.DER_cert_to_PEM_cert(der[: -len(signature)] + signature))
+
+    hosted.show("long")
+    assert not hosted.refusal(hosted.checked("verify-full", "rsa"))
 
 
 def test_an_authority_signs_only_the_names_that_it_may(hosted: Hosted) -> None:
