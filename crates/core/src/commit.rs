@@ -134,6 +134,21 @@ impl Commit {
         (expires != Timestamp::NEVER).then(|| expires.max(self.version.timestamp))
     }
 
+    /// The time at which the first record of the commit's id expires, such as its result. [`Timestamp::NEVER`] if the commit
+    /// has stored no such record. `None` if that is unknown, because this is an excerpt or the remains of a collected commit.
+    pub fn end_of_records(&self) -> Option<Timestamp> {
+        if self.keys.is_empty() || !self.is_whole() {
+            return None;
+        }
+        if !self.has_expiry {
+            return Some(Timestamp::NEVER);
+        }
+        let records = self.keys.iter().filter(|written| written.key.is_record_of_id());
+        // A deletion stores no record.
+        let ends = records.map(|written| written.expires).filter(|end| *end != Timestamp(0));
+        Some(ends.min().unwrap_or(Timestamp::NEVER))
+    }
+
     /// Whether a listing by a transaction with the place `at` should have this latest version of `key`, or may lack an older
     /// one because of it: the version has a value at that time, or is newer.
     pub fn is_news(&self, key: &Key, at: Timestamp) -> bool {

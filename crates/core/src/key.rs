@@ -60,6 +60,11 @@ impl Key {
         self.0.starts_with(RESULTS)
     }
 
+    /// Like [`is_result`](Self::is_result), but without the keys of tokens, which have the same prefix and other lifetimes.
+    pub(crate) fn is_record_of_id(&self) -> bool {
+        self.is_result() && !self.0.starts_with(TOKENS)
+    }
+
     /// Whether Cloudburst's scheduler has made this key for a future: a UUID of version 8, whose third group is `8af7`.
     pub fn is_future(&self) -> bool {
         self.0.len() == 36 && self.0.get(13..19) == Some("-8af7-")

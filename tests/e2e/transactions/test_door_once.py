@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from aft._wire import v1_pb2 as v1
 
+from daemon import run as run_aft
 from daemon import until
 from door import add, delete, get, is_missing, json_result, put
 
@@ -131,6 +134,30 @@ def test_a_replay_tells_a_lost_result_from_none(door):
     assert replay(door).result.format == v1.RESULT_FORMAT_GONE
     door.do(put("k"), attempt=door.do(begin={}, once={"id": "other"}).attempt, commit={})
     assert replay(door, id="other").result.format == v1.RESULT_FORMAT_NONE
+
+
+@pytest.mark.parametrize("window", ["2s", "5m"])
+def test_a_result_that_expires_under_other_settings_is_not_taken_for_none(start, door_of, window):
+    times = ("--txn-lifetime=200ms", "--clock-bound=200ms")
+    first = start(*times, "--retry-window=2s", "--result-lifetime=1s")
+    door = door_of(first)
+    # On a busy machine, an attempt may outlast so short a lifetime.
+    until(
+        lambda: (
+            not door.ask(put("k"), begin={}, once={"id": "event"}, commit=json_result(b"7")).error.code
+        )
+    )
+    first.kill()
+    second = start(*times, f"--retry-window={window}")
+    door = door_of(second)
+    replay(door)
+
+    def has_only_the_written_key():
+        counts = json.loads(run_aft("inspect", "--json", "--node", second.admin_address).stdout)
+        return counts["usage"]["keys"] == 1 and second.counter("aft_index_keys") <= 1
+
+    until(has_only_the_written_key, 60)
+    assert replay(door).result.format == v1.RESULT_FORMAT_GONE
 
 
 def test_a_result_above_a_limit_fails_the_commit_unless_it_is_optional(start, door_of):

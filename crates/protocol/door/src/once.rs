@@ -171,8 +171,12 @@ fn hash_change(hash: &mut Sha256, change: &v1::Change) {
 }
 
 /// The store keeps outcomes for twice the retry window, and a replay needs the records for as long.
+fn shortest_lifetime(task: &Task, remember: Duration) -> Duration {
+    (task.shared.node.retry_window * 2).max(remember)
+}
+
 fn lifetime(task: &Task, remember: Duration) -> Duration {
-    task.shared.config.result_lifetime.max(task.shared.node.retry_window * 2).max(remember)
+    shortest_lifetime(task, remember).max(task.shared.config.result_lifetime)
 }
 
 /// A record that lasts as long as its id protects.
@@ -338,14 +342,9 @@ pub(crate) async fn replay(
     token: Option<&SessionToken>,
 ) -> Result<(StoredResult, Vec<StepResult>), Failure> {
     let (record, identity) = read_records(task, name, token).await?;
-    let has_expired = |token: &SessionToken| {
-        token.at != SessionToken::NOTHING
-            && Duration::from_nanos(task.now().wall_ns.saturating_sub(token.at.0))
-                > lifetime(task, plan.once.remember)
-    };
     let (fingerprint, mut result) = match &record {
         Some(ReadValue { value: Some(record), .. }) => decode_result(record),
-        None if !token.is_some_and(has_expired) => Default::default(),
+        None if !may_have_expired(task, plan, token).await => Default::default(),
         _ => (Bytes::new(), without_value(ResultFormat::Gone)),
     };
     let is_known = identity.is_some();
@@ -376,6 +375,19 @@ pub(crate) async fn replay(
         result = without_value(ResultFormat::NotStored);
     }
     Ok((result, results))
+}
+
+/// Whether a result is perhaps missing because it has expired, and not because its function returned nothing. The node that
+/// stored the result has chosen its lifetime, and may have other settings than this one.
+async fn may_have_expired(task: &Task, plan: &Plan, token: Option<&SessionToken>) -> bool {
+    let Some(token) = token.filter(|token| token.at != SessionToken::NOTHING) else { return false };
+    let (id, now_ns) = (token.attempt.transaction_id(), task.now().wall_ns);
+    let age = Duration::from_nanos(now_ns.saturating_sub(token.at.0));
+    match task.consult(move |_, node| node.end_of_records(&id)).await {
+        Some(end) => end.0 <= now_ns || age > lifetime(task, plan.once.remember),
+        // Nothing tells what a collected commit has written.
+        None => age > shortest_lifetime(task, plan.once.remember),
+    }
 }
 
 fn has_value(result: &StoredResult) -> bool {

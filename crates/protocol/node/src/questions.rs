@@ -118,6 +118,11 @@ impl Node {
         (wrote || commit.is_whole()).then_some(wrote)
     }
 
+    /// The [end of the records](aft_core::Commit::end_of_records) of an id whose outcome this node has just reported.
+    pub fn end_of_records(&self, id: &TransactionId) -> Option<Timestamp> {
+        self.parts.transactions.attempts.outcomes.end_of_records(id)
+    }
+
     /// The running attempts whose commits have been sent to the store, and have no answer yet.
     pub fn commits_in_flight(&self) -> impl Iterator<Item = &AttemptId> {
         self.parts.transactions.commits_in_flight().filter(|attempt| self.runs(attempt))

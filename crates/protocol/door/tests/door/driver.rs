@@ -164,6 +164,14 @@ impl Driver {
         Self { scans_log: self.scans_log, ..driver }.with_node(self.node.config().clone(), 5)
     }
 
+    /// Like [`beside`](Self::beside), with other times for ids and their results.
+    pub fn beside_with(&self, retry_window: Duration, result_lifetime: Duration) -> Self {
+        let config = NodeConfig { retry_window, ..self.node.config().clone() };
+        let driver = self.beside().with_node(config, 11);
+        let door = Door::new(Config { result_lifetime, ..Config::default() }, &driver.node, 12);
+        Self { door, ..driver }
+    }
+
     /// Two nodes that know each other. The test carries their messages.
     pub fn peers() -> [Self; 2] {
         let (first, addresses) = (Self::with(true, Config::default()), ["10.0.0.1", "10.0.0.2"]);

@@ -18,6 +18,7 @@ mod quotas;
 mod ranges;
 mod rare_orders;
 mod receive;
+mod results;
 mod sets;
 mod views;
 mod watch;

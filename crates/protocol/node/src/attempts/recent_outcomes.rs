@@ -14,7 +14,7 @@ use foldhash::fast::FixedState;
 use crate::aging;
 use crate::peer::SessionToken;
 use crate::refusal::Refusal;
-use aft_core::{AttemptId, Map, TransactionId};
+use aft_core::{AttemptId, Map, Timestamp, TransactionId};
 
 /// Memory for each kind of recent outcomes, in bytes.
 const BYTES_MAX: usize = 32 << 20;
@@ -26,7 +26,8 @@ const ENTRY_BYTES: usize = 160;
 /// Attempts that have ended recently, and transaction ids that were decided recently.
 #[derive(Debug)]
 pub(crate) struct RecentOutcomes {
-    decided: Recent<TransactionId, Decided>,
+    /// Each outcome with the [end of its records](aft_core::Commit::end_of_records).
+    decided: Recent<TransactionId, (Decided, Option<Timestamp>)>,
     aborted: Recent<AttemptId, Gone>,
     /// Attempts that committed without writes and whose outcome is not stored. Other attempts of the same ids may still
     /// write.
@@ -87,9 +88,14 @@ impl RecentOutcomes {
         self.times.now = now;
     }
 
-    pub(crate) fn decide(&mut self, base: TransactionId, decided: Decided) {
+    pub(crate) fn decide(
+        &mut self,
+        base: TransactionId,
+        decided: Decided,
+        end_of_records: Option<Timestamp>,
+    ) {
         let bytes = base.as_str().len() + decided.bytes();
-        self.decided.insert(base, decided, bytes, self.times);
+        self.decided.insert(base, (decided, end_of_records), bytes, self.times);
     }
 
     /// Forgets the outcomes that the store has told, because it may have lost them.
@@ -144,7 +150,11 @@ impl RecentOutcomes {
     }
 
     pub(crate) fn decided(&self, base: &TransactionId) -> Option<&Decided> {
-        self.decided.map.get(base)
+        self.decided.map.get(base).map(|(decided, _)| decided)
+    }
+
+    pub(crate) fn end_of_records(&self, base: &TransactionId) -> Option<Timestamp> {
+        self.decided.map.get(base)?.1
     }
 
     pub(super) fn why_aborted(&self, attempt: &AttemptId) -> Option<&Refusal> {

@@ -311,14 +311,15 @@ impl Transactions {
                     // attempt has committed.
                     let (attempt, at) = (txn.clone(), SessionToken::NOTHING);
                     let token = SessionToken { attempt, at, place: None };
-                    self.attempts.outcomes.decide(base, Decided::Committed(Some(token)));
+                    self.attempts.outcomes.decide(base, Decided::Committed(Some(token)), None);
                     AttemptEnd::ReadOnly
                 } else {
                     let number = self.replication.gossip.queue(turn, &batch.commit);
                     let place = Some((self.config.origin(), number));
                     let at = batch.commit.version.timestamp;
                     let token = SessionToken { attempt: txn.clone(), at, place };
-                    self.attempts.outcomes.decide(base, Decided::Committed(Some(token)));
+                    let decided = Decided::Committed(Some(token));
+                    self.attempts.outcomes.decide(base, decided, batch.commit.end_of_records());
                     self.keep_values(turn, &batch);
                     self.replication.push(turn, &batch.commit, number);
                     AttemptEnd::Committed(batch.commit)

@@ -233,14 +233,15 @@ impl Transactions {
         base: &TransactionId,
         outcome: &Outcome,
     ) {
-        let decided = match outcome {
+        let (decided, end_of_records) = match outcome {
             Outcome::Committed(commit) => {
                 self.replication.learn_confirmed(turn, commit);
                 let Version { timestamp: at, writer: attempt } = commit.version.clone();
-                Decided::Committed(Some(SessionToken { attempt, at, place: None }))
+                let token = SessionToken { attempt, at, place: None };
+                (Decided::Committed(Some(token)), commit.end_of_records())
             }
-            Outcome::Aborted => Decided::Aborted,
+            Outcome::Aborted => (Decided::Aborted, None),
         };
-        self.attempts.outcomes.decide(base.clone(), decided);
+        self.attempts.outcomes.decide(base.clone(), decided, end_of_records);
     }
 }
