@@ -27,7 +27,8 @@ def test_up_finishes_an_interrupted_command(cluster, command, afterwards):
     scheduler = cluster.up(2)["cloudburst"]["processes"][0]["pid"]
     # The command waits for the scheduler's answer.
     os.kill(scheduler, signal.SIGSTOP)
-    arguments = [BINARY, "cluster", command, "1"]
+    # A shell lets its background jobs ignore SIGINT, and the command would inherit that.
+    arguments = ["env", "--default-signal=INT", BINARY, "cluster", command, "1"]
     with subprocess.Popen(arguments, env=cluster.environment, start_new_session=True) as stopping:
         until(Path(f"/proc/{stopping.pid}/task/{stopping.pid}/children").read_text, PATIENCE_S)
         os.killpg(stopping.pid, signal.SIGINT)
