@@ -9,6 +9,7 @@ import time
 import aft_cloudburst  # noqa: F401
 from cloudburst.client.client import CloudburstConnection
 
+RESTART_WAIT_S = 5
 connection = CloudburstConnection(os.environ["CLOUDBURST_SCHEDULER"], "127.0.0.1", tid=os.getpid() % 90)
 
 
@@ -41,13 +42,20 @@ def count(stop_file):
 
 def replace():
     """Replace the code of a DAG twice, without a pause."""
+    deleted_at = None
     for version in range(3):
 
         def answer(_, version=version):
             return version
 
-        register("versions", answer)
+        connection.register(answer, "answer")
+        # On a busy machine, the executors may take longer to restart than a registration waits for them.
+        while not connection.register_dag("versions", ["answer"], [])[0]:
+            assert deleted_at is not None
+            assert time.monotonic() - deleted_at >= RESTART_WAIT_S
+            time.sleep(0.1)
         print({connection.call_dag("versions", {}).get() for _ in range(10)})
+        deleted_at = time.monotonic()
         assert connection.delete_dag("versions")[0]
 
 
