@@ -161,7 +161,10 @@ def test_a_branch_that_polls_a_set_gets_the_members_of_a_sibling_that_updates(cl
 
 
 def test_a_set_among_very_many_reads_is_guarded(cloudburst, prefix, tmp_path):
-    slow = [["get many", [prefix] * 10_001], *gate(tmp_path), ["put", prefix, {1}]]
+    # Anna is asked for each key without a commit. On a busy machine, so many would outlast the request.
+    cloudburst.run(cloudburst.dag("a").call({"a": [["put", prefix + "other", 1]]}))
+    keys = [prefix + "other"] * 10_000 + [prefix]
+    slow = [["get many", keys], *gate(tmp_path), ["put", prefix, {1}]]
     future, _ = overtaken(cloudburst, tmp_path, slow, [["get", prefix], ["put", prefix, {2}]])
     cloudburst.result(future)
     assert runs(tmp_path / "arrived") == 2
