@@ -27,6 +27,7 @@ CLIENTS, ACCOUNTS = 6, 1000
 SAMPLE_S = 5
 GROWTH_MAX = 1.2
 PER_CALL, OF_CLIENTS = "ms of processor time per call", "ms of the clients' processor time per call"
+LIVE_DATA, PER_SECOND = "bytes of live data", "calls per second"
 #: The outcome and the result of an id stay for 100 s, and all other garbage for less.
 LIFETIMES = (
     "--txn-lifetime=5s",
@@ -90,7 +91,7 @@ def processes_of(cloudburst):
 
 
 def levels_of(cloudburst, pids):
-    levels = {"bytes of live data": cloudburst.other_store.live_bytes()}
+    levels = {LIVE_DATA: cloudburst.other_store.live_bytes()}
     for name, pid in pids.items():
         pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
         levels[f"MiB of {name}"] = pages * os.sysconf("SC_PAGE_SIZE") / 2**20
@@ -102,12 +103,14 @@ def watch(cloudburst, clients, runs):
     """Give a series of samples for each figure."""
     pids, series = processes_of(cloudburst), defaultdict(list)
     calls, seconds = 0, {PER_CALL: 0.0, OF_CLIENTS: 0.0}
+    now = time.monotonic()
     while not any(run.done() for run in runs):
         time.sleep(SAMPLE_S)
         for name, level in levels_of(cloudburst, pids).items():
             series[name].append(level)
-        calls_before, before = calls, seconds
-        calls = sum(client.calls for client in clients)
+        calls_before, before, then = calls, seconds, now
+        calls, now = sum(client.calls for client in clients), time.monotonic()
+        series[PER_SECOND].append((calls - calls_before) / (now - then))
         seconds = {
             PER_CALL: sum(map(cpu_seconds, pids.values())) + cloudburst.other_store.cpu_seconds(),
             OF_CLIENTS: time.process_time(),
@@ -149,4 +152,7 @@ def test_data_memory_files_and_processor_time_stay_level(kind, request):
     # The clients do the same for each call. If they need more time, the machine has become slower.
     (early, late), (clients_early, clients_late) = figures[PER_CALL], figures.pop(OF_CLIENTS)
     figures[PER_CALL] = early, late / max(1, clients_late / clients_early)
+    # A slow machine does not reach RATE. If it speeds up, the store has more unexpired calls.
+    (early, late), (rate_early, rate_late) = figures[LIVE_DATA], figures.pop(PER_SECOND)
+    figures[LIVE_DATA] = early, late / max(1, rate_late / rate_early)
     assert {name: pair for name, pair in figures.items() if pair[1] > GROWTH_MAX * pair[0]} == {}
