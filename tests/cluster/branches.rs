@@ -143,9 +143,9 @@ fn of_two_branches_that_write_one_key_the_deeper_wins() {
 }
 
 /// A plain value that another program wrote has no version. The transaction reads the same value on the next
-/// node, or gets an error.
+/// node, also if that program has overwritten it.
 #[test]
-fn a_plain_value_is_read_again_unchanged_or_refused() {
+fn a_plain_value_is_read_again_unchanged() {
     for changes in [false, true] {
         let config = NodeConfig { plain_keys: true, ..NodeConfig::default() };
         let mut cluster = Cluster::with(2, config);
@@ -156,11 +156,7 @@ fn a_plain_value_is_read_again_unchanged_or_refused() {
             cluster.write_past("k", 6, "changed");
         }
         assert!(cluster.go_on(1, &txn, 0).is_ok());
-        let seen = cluster.get(1, &txn, &["k"]);
-        match changes {
-            false => assert_eq!(seen, Ok(vec![some("foreign")])),
-            true => assert!(matches!(seen, Err(Refusal::ForeignChanged(_))), "{seen:?}"),
-        }
+        assert_eq!(cluster.get(1, &txn, &["k"]), Ok(vec![some("foreign")]));
     }
 }
 

@@ -53,6 +53,7 @@ mod guarded;
 mod hand_overs;
 mod horizon;
 mod ids;
+mod initial_values;
 mod lifetimes;
 mod limits;
 mod listing;

@@ -45,6 +45,9 @@ pub struct Commit {
     pub keys: Vec<WrittenKey>,
     /// Address of the node that made the commit.
     pub replica: Arc<str>,
+    /// Whether that node copies a foreign value before a publication overwrites it. Only then does the lack of a copy prove that
+    /// a key had no value.
+    pub copies_foreign: bool,
     /// Whether any value expires. Most reads then need not look for the key in the write set.
     has_expiry: bool,
     /// `None` if `keys` is the whole write set.
@@ -72,7 +75,7 @@ impl Commit {
         keys.dedup_by(|a, b| a.key == b.key);
         keys.shrink_to_fit();
         let has_expiry = keys.iter().any(|written| written.expires != Timestamp::NEVER);
-        Self { version, keys, replica, has_expiry, omitted: None }
+        Self { version, keys, replica, copies_foreign: false, has_expiry, omitted: None }
     }
 
     /// Creates an excerpt of a commit whose record has about `record_bytes`. `keys` must not be empty. `survey` is that of the

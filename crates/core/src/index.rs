@@ -358,6 +358,12 @@ impl VersionIndex {
         self.keys.get(key).map_or_else(|| self.has_gaps_at(key), |known| known.is_partial)
     }
 
+    /// Whether the entry of `key` has lost none of its versions, and no look-up has found a version from before the entry.
+    pub fn has_dropped_none(&self, key: &Key) -> bool {
+        let is_whole = |known: &Versions| known.floor.max(known.dropped_below) == Timestamp(0);
+        self.keys.get(key).is_some_and(is_whole)
+    }
+
     /// Whether `key` may have versions even if it has no entry.
     pub fn has_gaps_at(&self, key: &Key) -> bool {
         self.has_gaps || (self.has_result_gaps && key.is_result())

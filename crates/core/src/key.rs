@@ -16,6 +16,8 @@ const SHOWN_CHARACTERS_MAX: usize = 100;
 pub(crate) const RESULTS: &str = "_aft.results/";
 /// The beginning of the keys of futures with a lifetime.
 const EXPIRING_FUTURES: &str = "aft-future-";
+/// The beginning of the keys under which Cloudburst's branch `aft-support` commits its functions and their list.
+const FUNCTIONS: &str = "funcs:";
 /// The beginnings of the keys of stages and of notes about aborted chains, below [`TOKENS`].
 const OF_CHAINS: [&str; 2] = ["staged/", "aborted/"];
 
@@ -68,6 +70,11 @@ impl Key {
     /// Whether Cloudburst's scheduler has made this key for a future: a UUID of version 8, whose third group is `8af7`.
     pub fn is_future(&self) -> bool {
         self.0.len() == 36 && self.0.get(13..19) == Some("-8af7-")
+    }
+
+    /// Whether Cloudburst's scheduler commits a registered function under this key.
+    pub fn is_function(&self) -> bool {
+        self.0.starts_with(FUNCTIONS)
     }
 
     /// Whether this is the key of a future with a lifetime.

@@ -141,6 +141,7 @@ pub fn record_of(commit: &Commit) -> TransactionRecord {
             .map(|(position, _)| position)
             .collect(),
         expiries: expiries(commit),
+        copies_foreign: commit.copies_foreign,
         ..TransactionRecord::default()
     }
 }
@@ -297,7 +298,9 @@ fn committed(id: &AttemptId, record: &TransactionRecord) -> Result<Commit, Strin
             .expires = Timestamp(*at_ns);
     }
     let version = Version { timestamp: Timestamp(timestamp), writer: id.clone() };
-    Ok(Commit::new(version, keys, record.replica_id.as_str().into()))
+    let mut commit = Commit::new(version, keys, record.replica_id.as_str().into());
+    commit.copies_foreign = record.copies_foreign;
+    Ok(commit)
 }
 
 /// Decodes the bytes as a commit, as an outcome and as a version. For the fuzzers.

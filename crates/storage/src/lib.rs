@@ -27,6 +27,7 @@ pub use identity::StoreIdentity;
 pub use listing::{Direction, KeyPage, LatestPage, PageRequest};
 pub use lookups::{LatestVersion, LogEnd, OlderVersion, end_of_long_log};
 pub use metric::StoreMetric;
+pub use plain::{InitialValue, Overwritten, PlainValue};
 pub use profile::Profile;
 pub use together::{Together, together};
 
@@ -53,6 +54,7 @@ pub mod memory;
 mod metric;
 pub mod original;
 pub mod outcome_object;
+mod plain;
 pub mod position;
 mod profile;
 pub mod progress;
@@ -214,30 +216,6 @@ pub enum LogScope {
     All,
     /// Commits of other processes. The store may leave out the commits of this process.
     Others,
-}
-
-/// A plain value: a value that the store holds under the user's own key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlainValue {
-    /// Last-writer-wins timestamp of the stored value.
-    pub timestamp: u64,
-    /// The value. For lattice types other than last-writer-wins, this is the serialized lattice.
-    pub value: Bytes,
-    /// Lattice type: the rule by which the store merges concurrent writes of this key.
-    pub lattice: LatticeType,
-    /// Whether a sidecar published this value after a commit. If `false`, another program wrote the value.
-    pub published: bool,
-    /// Whether the publication may have overwritten a value of another program. The key then must not read as missing.
-    pub may_hide_foreign: bool,
-    /// With `may_hide_foreign`: the commit of the published value or a later commit of the key, if the store has found one.
-    pub commit: Option<Arc<Commit>>,
-}
-
-impl PlainValue {
-    /// A value that another program has written.
-    pub fn foreign(timestamp: u64, lattice: LatticeType, value: Bytes) -> Self {
-        Self { timestamp, value, lattice, published: false, may_hide_foreign: false, commit: None }
-    }
 }
 
 /// A durable store of versions and commits.
@@ -611,6 +589,12 @@ pub trait Storage: Send + Sync + 'static {
     /// Returns the plain value of each key, in the order of the keys. The entry is `None` if a key has no plain value.
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
         Ok(vec![None; keys.len()])
+    }
+
+    /// Returns what each key held before its first commit, in the order of the keys. The answer covers each publication that
+    /// [`plain_values`](Self::plain_values) has shown before.
+    async fn initial_values(&self, keys: &[Key]) -> Result<Vec<InitialValue>, StorageError> {
+        Ok(vec![InitialValue::default(); keys.len()])
     }
 
     /// Merges a value into a plain key. The value's lattice type is not last-writer-wins.

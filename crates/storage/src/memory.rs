@@ -4,8 +4,8 @@
 //! [`Storage`] methods only wrap them. A simulator with a virtual clock calls the `…_now` methods directly: it needs no
 //! async runtime and can repeat a run exactly.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::horizon::Horizon;
 use crate::ready::{LocalLists, Pick, Picked};
+use crate::{InitialValue, Overwritten};
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use late::LateCommitFence;
 
@@ -33,6 +34,7 @@ pub struct Backup {
     log: BTreeMap<u64, Arc<Commit>>,
     entry_of: BTreeMap<Version, u64>,
     plain: BTreeMap<Key, PlainValue>,
+    overwritten: BTreeMap<Key, PlainValue>,
     horizon: Option<Horizon>,
 }
 
@@ -59,6 +61,10 @@ struct State {
     horizon: Option<Horizon>,
     floors: Floors,
     plain: BTreeMap<Key, PlainValue>,
+    /// The foreign values that publications have overwritten.
+    overwritten: BTreeMap<Key, PlainValue>,
+    /// The plain keys of which a version was deleted. `None` if the store has no plain keys.
+    with_deleted_versions: Option<BTreeSet<Key>>,
 }
 
 impl MemoryStore {
@@ -69,7 +75,8 @@ impl MemoryStore {
 
     /// Creates an empty store with plain keys, as if other programs wrote to it. For tests.
     pub fn with_plain_keys() -> Self {
-        Self { has_plain_keys: true, ..Self::default() }
+        let state = State { with_deleted_versions: Some(BTreeSet::new()), ..State::default() };
+        Self { has_plain_keys: true, state: Mutex::new(state), ..Self::default() }
     }
 
     /// Makes this a store that several nodes of one process share. For tests.
@@ -139,6 +146,7 @@ impl MemoryStore {
             log: state.log.clone(),
             entry_of: state.entry_of.clone(),
             plain: state.plain.clone(),
+            overwritten: state.overwritten.clone(),
             horizon: state.horizon,
         }
     }
@@ -149,10 +157,11 @@ impl MemoryStore {
     /// The store does not use the numbers of lost log entries again, because the writers of the log assign these
     /// numbers.
     pub fn restore(&self, backup: Backup) {
-        let Backup { versions, outcomes, log, entry_of, plain, horizon } = backup;
+        let Backup { versions, outcomes, log, entry_of, plain, overwritten, horizon } = backup;
         let state = &mut *self.state.lock();
         (state.versions, state.outcomes, state.plain) = (versions, outcomes, plain);
         (state.log, state.entry_of) = (log, entry_of);
+        state.overwritten = overwritten;
         state.horizon = horizon;
     }
 
@@ -342,12 +351,29 @@ impl MemoryStore {
         keys.iter().map(|key| state.plain.get(key).cloned()).collect()
     }
 
+    /// [`Storage::initial_values`], synchronously.
+    pub fn initial_values_now(&self, keys: &[Key]) -> Vec<InitialValue> {
+        let state = self.state.lock();
+        let deleted = state.with_deleted_versions.as_ref();
+        let initial = |key: &Key| {
+            let copy = state.overwritten.get(key).cloned();
+            InitialValue {
+                overwritten: copy.map_or(Overwritten::Nothing, Overwritten::Value),
+                is_all_logged: deleted.is_some_and(|deleted| !deleted.contains(key)),
+            }
+        };
+        keys.iter().map(initial).collect()
+    }
+
     fn put_plain(&self, key: &Key, new: PlainValue) {
-        let plain = &mut self.state.lock().plain;
-        let newer_is_there =
-            (plain.get(key)).is_some_and(|present| present.timestamp > new.timestamp);
-        if !newer_is_there {
-            plain.insert(key.clone(), new);
+        let state = &mut *self.state.lock();
+        if state.plain.get(key).is_some_and(|present| present.timestamp > new.timestamp) {
+            return;
+        }
+        let is_publication = new.published;
+        let old = state.plain.insert(key.clone(), new);
+        if let Some(foreign) = old.filter(|old| is_publication && !old.published) {
+            state.overwritten.insert(key.clone(), foreign);
         }
     }
 }
@@ -402,6 +428,9 @@ impl State {
     }
 
     fn delete(&mut self, key: &Key, version: &Version) {
+        if let Some(keys) = &mut self.with_deleted_versions {
+            keys.insert(key.clone());
+        }
         if let Entry::Occupied(mut of_key) = self.versions.entry(key.clone()) {
             of_key.get_mut().remove(version);
             if of_key.get().is_empty() {
@@ -572,6 +601,10 @@ impl Storage for MemoryStore {
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
         Ok(self.plain_values_now(keys))
+    }
+
+    async fn initial_values(&self, keys: &[Key]) -> Result<Vec<InitialValue>, StorageError> {
+        Ok(self.initial_values_now(keys))
     }
 }
 

@@ -67,20 +67,22 @@ class AftCommitResponse(_message.Message):
     def __init__(self, number: _Optional[int] = ..., error: _Optional[str] = ..., values: _Optional[_Iterable[bytes]] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., step: _Optional[_Union[CommitStep, str]] = ..., token: _Optional[_Union[CommitToken, _Mapping]] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ...) -> None: ...
 
 class AftQuery(_message.Message):
-    __slots__ = ["incarnation", "key", "number", "puts", "responseAddress", "tid"]
+    __slots__ = ["foreign", "incarnation", "key", "number", "puts", "responseAddress", "tid"]
+    FOREIGN_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
     RESPONSEADDRESS_FIELD_NUMBER: _ClassVar[int]
     TID_FIELD_NUMBER: _ClassVar[int]
+    foreign: bool
     incarnation: str
     key: str
     number: int
     puts: int
     responseAddress: str
     tid: str
-    def __init__(self, key: _Optional[str] = ..., tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., number: _Optional[int] = ..., incarnation: _Optional[str] = ..., puts: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., number: _Optional[int] = ..., incarnation: _Optional[str] = ..., puts: _Optional[int] = ..., foreign: bool = ...) -> None: ...
 
 class AftResponse(_message.Message):
     __slots__ = ["data", "expiry", "found", "key", "number", "pointer", "tid"]
@@ -173,16 +175,18 @@ class Expiry(_message.Message):
     def __init__(self, position: _Optional[int] = ..., atNs: _Optional[int] = ...) -> None: ...
 
 class Grave(_message.Message):
-    __slots__ = ["committedNs", "id", "replica", "timestamp"]
+    __slots__ = ["committedNs", "copy", "id", "replica", "timestamp"]
     COMMITTEDNS_FIELD_NUMBER: _ClassVar[int]
+    COPY_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     committedNs: int
+    copy: str
     id: str
     replica: str
     timestamp: int
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., committedNs: _Optional[int] = ..., replica: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., committedNs: _Optional[int] = ..., replica: _Optional[str] = ..., copy: _Optional[str] = ...) -> None: ...
 
 class GraveBucket(_message.Message):
     __slots__ = ["closed", "graves"]
@@ -556,7 +560,7 @@ class TransactionList(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ..., values: _Optional[_Iterable[_Union[AnnouncedValue, _Mapping]]] = ..., takesTokens: bool = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
-    __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
+    __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "copiesForeign", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
     class ReadSetEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -569,6 +573,7 @@ class TransactionRecord(_message.Message):
     ASKEDISOLATION_FIELD_NUMBER: _ClassVar[int]
     ASOFNS_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
+    COPIESFOREIGN_FIELD_NUMBER: _ClassVar[int]
     DEPTH_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     EXPIRIES_FIELD_NUMBER: _ClassVar[int]
@@ -601,6 +606,7 @@ class TransactionRecord(_message.Message):
     asOfNs: int
     askedIsolation: int
     commits: _containers.RepeatedCompositeFieldContainer[TransactionRecord]
+    copiesForeign: bool
     depth: int
     error: str
     expiries: _containers.RepeatedCompositeFieldContainer[Expiry]
@@ -628,7 +634,7 @@ class TransactionRecord(_message.Message):
     timestamp: int
     visited: _containers.RepeatedCompositeFieldContainer[Visit]
     writeSet: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ..., rememberMs: _Optional[int] = ..., guarded: _Optional[_Iterable[str]] = ..., askedIsolation: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ..., rememberMs: _Optional[int] = ..., guarded: _Optional[_Iterable[str]] = ..., askedIsolation: _Optional[int] = ..., copiesForeign: bool = ...) -> None: ...
 
 class TransactionTag(_message.Message):
     __slots__ = ["address", "detail", "error", "id", "status", "token"]

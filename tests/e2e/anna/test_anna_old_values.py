@@ -36,7 +36,7 @@ def change(client: aft.Client, store: Reader, values: dict[str, bytes | None]) -
 
 @pytest.mark.parametrize("new", [b"110", None], ids=["put", "deletion"])
 @pytest.mark.parametrize("reader", [0, 1], ids=["same node", "lagging node"])
-def test_an_overwritten_value_that_would_fit_aborts_the_read(
+def test_an_overwritten_value_is_read_if_the_commit_does_not_fit(
     server: Server, start: Callable[..., Daemon], prefix: str, new: bytes | None, reader: int
 ) -> None:
     checking, savings = prefix + "checking", prefix + "savings"
@@ -45,10 +45,10 @@ def test_an_overwritten_value_that_would_fit_aborts_the_read(
         store.put_object(checking, b"100")
         store.put_object(savings, b"100")
         with aft.Client(nodes[reader].ipc) as client:
-            with pytest.raises(aft.RetryableError), client.transaction() as txn:  # noqa: PT012
+            with client.transaction() as txn:
                 assert txn.get(checking) == b"100"
                 change(writer, store, {checking: b"90", savings: new})
-                txn.get(savings)
+                assert txn.get(savings) == b"100"
             with client.transaction() as txn:
                 assert [txn.get(checking), txn.get(savings)] == [b"90", new]
 

@@ -62,7 +62,9 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::Outcome(_) => 2,
         StoreRequest::Versions(..) => 3,
         StoreRequest::Keys(..) | StoreRequest::LastKeys(..) | StoreRequest::ReadPage(_) => 4,
-        StoreRequest::Plain(_) | StoreRequest::Errand(Errand::Plain(_)) => 5,
+        StoreRequest::Plain(_)
+        | StoreRequest::Initial(_)
+        | StoreRequest::Errand(Errand::Plain(_)) => 5,
         StoreRequest::Merge(_) => 6,
         StoreRequest::LatestVersions(_)
         | StoreRequest::ReadLatest(..)

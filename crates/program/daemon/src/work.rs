@@ -105,6 +105,7 @@ fn of_result(result: &StoreResult) -> usize {
     match result {
         StoreResult::Versions(Ok(values)) => values.len(),
         StoreResult::Plain(Ok(values)) => values.len(),
+        StoreResult::Initial(Ok(values)) => values.len(),
         StoreResult::Keys(Ok(page)) => page.keys.len(),
         StoreResult::Page(Ok(found)) => found.page.keys.len() + found.latest.len(),
         StoreResult::LatestVersions(Ok(heads)) => heads.len(),
@@ -129,6 +130,7 @@ fn of_store_request(request: &StoreRequest) -> usize {
         StoreRequest::Commit(batch, _) | StoreRequest::Publish(batch) => batch.values.len(),
         StoreRequest::Versions(wanted, _) => wanted.len(),
         StoreRequest::Plain(keys)
+        | StoreRequest::Initial(keys)
         | StoreRequest::ReadLatest(keys, _)
         | StoreRequest::LatestVersions(keys) => keys.len(),
         StoreRequest::Merge(values) => values.len(),

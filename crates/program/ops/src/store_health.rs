@@ -158,6 +158,7 @@ impl StoreHealth {
             StoreResult::Keys(result) => self.count_error(result),
             StoreResult::Page(result) => self.count_error(result),
             StoreResult::Plain(result) => self.count_error(result),
+            StoreResult::Initial(result) => self.count_error(result),
             StoreResult::Merged(results) => {
                 results.iter().for_each(|result| self.count_error(result));
             }

@@ -130,6 +130,7 @@ impl Parts {
             }
             Event::LogScanFinished => {
                 transactions.log_scan_finished(turn);
+                reads.log_scan_finished(turn, transactions);
                 garbage.grace_periods.log_scan_finished(&mut transactions.attempts.running.epochs);
                 self.release_held(turn);
                 if self.transactions.mode().checks_in() {
@@ -286,6 +287,7 @@ impl Parts {
             }
             Timer::Deadline(op) if self.errands.store_ops.has(op) => self.errands.give_up(turn, op),
             Timer::Deadline(op) => transactions.give_up(turn, op),
+            Timer::LogWait(request_id) => reads.log_wait_ended(turn, request_id),
             Timer::Attempt(id) => {
                 transactions.attempts.look_after(turn, &id);
                 if transactions.attempts.has_departed(turn, &id) {

@@ -66,6 +66,8 @@ pub enum StoreRequest {
     ReadPage(PageRequest),
     /// Look up the values of plain keys.
     Plain(Vec<Key>),
+    /// Look up what keys held before their first commit.
+    Initial(Vec<Key>),
     /// Merge values of other lattices than last-writer-wins into plain keys.
     Merge(Vec<(Key, LatticeType, Bytes)>),
     /// Look up the latest versions of keys.

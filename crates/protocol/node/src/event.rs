@@ -289,6 +289,8 @@ pub enum StoreResult {
     /// Result of [`StoreRequest::Plain`](super::StoreRequest::Plain): one value for each key, in order. `None` if the
     /// key has no plain value.
     Plain(Result<Vec<Option<PlainValue>>, StorageError>),
+    /// Result of [`StoreRequest::Initial`](super::StoreRequest::Initial): one answer for each key, in order.
+    Initial(Result<Vec<aft_storage::InitialValue>, StorageError>),
     /// Result of [`StoreRequest::Merge`](super::StoreRequest::Merge): one result for each value, in order.
     Merged(Vec<Result<(), StorageError>>),
     /// Result of [`StoreRequest::LatestVersions`](super::StoreRequest::LatestVersions): one commit for each key, in
@@ -321,6 +323,7 @@ impl StoreResult {
             Self::Keys(result) => result.as_ref().err(),
             Self::Page(result) => result.as_ref().err(),
             Self::Plain(result) => result.as_ref().err(),
+            Self::Initial(result) => result.as_ref().err(),
             Self::LatestVersions(result) => result.as_ref().err(),
             Self::Latest(result) => result.as_ref().err(),
             Self::OlderVersions(result) => result.as_ref().err(),

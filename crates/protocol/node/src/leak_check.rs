@@ -12,6 +12,7 @@ impl Node {
         let mut tables = transactions.retained_entries();
         tables.extend([
             ("gets waiting for other nodes", reads.waiting_for_nodes()),
+            ("gets waiting for the log", reads.waiting_for_log()),
             ("fetches of values", reads.fetches()),
             ("lookups of latest versions", replication.latest_versions.open()),
             ("unconfirmed commits", replication.unconfirmed()),

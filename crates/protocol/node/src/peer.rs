@@ -277,6 +277,8 @@ pub struct BufferedReadRequest {
     /// Number of write requests of the transaction on the receiver's node that the sender knows of. Later writes belong
     /// to a branch that the sender has not merged.
     pub puts: u64,
+    /// Whether the request is for the foreign value that the transaction has read there, and not for its own write.
+    pub is_foreign: bool,
     /// The transaction that wrote the value.
     pub attempt: AttemptId,
     /// The requested key.

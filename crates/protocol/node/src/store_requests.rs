@@ -30,6 +30,7 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         }
         StoreRequest::ReadPage(request) => StoreResult::Page(store.read_page(&request).await),
         StoreRequest::Plain(keys) => StoreResult::Plain(store.plain_values(&keys).await),
+        StoreRequest::Initial(keys) => StoreResult::Initial(store.initial_values(&keys).await),
         StoreRequest::Merge(values) => {
             let each = values.iter().map(|(key, lattice, value)| store.merge(key, *lattice, value));
             StoreResult::Merged(join_all(each).await)
@@ -73,6 +74,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::LastKeys(..)
             | StoreRequest::ReadPage(_)
             | StoreRequest::Plain(_)
+            | StoreRequest::Initial(_)
             | StoreRequest::LatestVersions(_)
             | StoreRequest::ReadLatest(..)
             | StoreRequest::OlderVersions(_)
@@ -101,6 +103,7 @@ pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
         StoreRequest::Keys(..) | StoreRequest::LastKeys(..) => StoreResult::Keys(Err(error())),
         StoreRequest::ReadPage(_) => StoreResult::Page(Err(error())),
         StoreRequest::Plain(_) => StoreResult::Plain(Err(error())),
+        StoreRequest::Initial(_) => StoreResult::Initial(Err(error())),
         StoreRequest::Merge(values) => {
             StoreResult::Merged(values.iter().map(|_| Err(error())).collect())
         }

@@ -12,6 +12,8 @@ pub(super) enum Timer {
     Waiter(AttemptId, RequestId),
     /// Give up a store request, because the client request behind it has reached its deadline.
     Deadline(OpId),
+    /// Fail a get that has waited too long for a log scan.
+    LogWait(RequestId),
     /// Repeat a store request.
     Again(OpId),
     /// Repeat a request to another node.

@@ -18,7 +18,7 @@
 //! - **Garbage collection** (`garbage/compact.rs`) writes a tombstone before it reduces an outcome (`garbage/tombstones.rs`), because
 //!   Anna cannot list old objects. A sweep of this incarnation's log finds garbage that was not collected (`garbage/sweep.rs`).
 //! - **Plain keys** (`plain/mod.rs`) contain the newest committed value of each key, for other programs (`plain/publish.rs`), or
-//!   values of these programs (`plain/foreign.rs`), which a publication overwrites (`plain/overwritten.rs`).
+//!   values of these programs (`plain/foreign.rs`), which a publication copies (`plain/initial.rs`) and overwrites (`plain/overwritten.rs`).
 //!
 //! A later incarnation takes over the logs of the earlier ones (`log/recover.rs`), and looks after their tombstones
 //! (`garbage/inherited.rs`). Other nodes find the nodes that do not come back (`log/adopt.rs`), and retire their logs (`log/retire.rs`), so that
@@ -37,6 +37,7 @@
 //! | `aft~v~<attempt>~<position>` | an out-of-line value (`KeyValuePair`) |
 //! | `aft~h~k~<key>`, `aft~h~x~<hash of a long key>` | the latest version of a key (`StoredHead`) |
 //! | `aft~c~…`, `aft~q~…`, with the key as above | the claims on a key (`KeyClaims`), and the highest ballot promised for them |
+//! | `aft~i~…`, with the key as above | the foreign value that the key's first publication has overwritten |
 //! | `aft~proposers` | the numbers in the ballots for claims, each with its incarnation (a set) |
 //! | `aft~u~<node>~<incarnation>~<page>` | names that calls have used, and that no log leads to (a set) |
 //! | `aft~l~<node>~<incarnation>~<index>` | a bucket of a log (`LogBucket`) |
@@ -98,7 +99,10 @@ pub use inspect::{
 };
 pub use kv::KeyValue;
 pub use losses::fill::read_all_names;
-pub use names::{RESERVED, is_claims, is_head, is_promise, is_witness, lease_holder, outcome_id};
+pub use names::{
+    RESERVED, is_claims, is_head, is_initial_value, is_promise, is_witness, lease_holder,
+    outcome_id,
+};
 pub use plain::foreign::known_foreign;
 pub use plain::{Publication, PublishedForm};
 
@@ -107,9 +111,9 @@ use aft_storage::direct::{DirectKeys, DirectWrite, Role};
 use aft_storage::horizon::Horizon;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
-    CommitBatch, Garbage, GuardSupport, LatticeType, LogPage, LogPosition, LogScope, LogSignal,
-    PlainValue, Profile, Storage, StorageError, StoreIdentity, StoreMetric, Sweep, Swept, Together,
-    Usage,
+    CommitBatch, Garbage, GuardSupport, InitialValue, LatticeType, LogPage, LogPosition, LogScope,
+    LogSignal, PlainValue, Profile, Storage, StorageError, StoreIdentity, StoreMetric, Sweep,
+    Swept, Together, Usage,
 };
 use aft_wire::lattice::Lattice;
 use garbage::inherited::Inherited;
@@ -210,6 +214,7 @@ pub struct AnnaStore {
     foreign: Mutex<Foreign>,
     /// The plain keys that other programs have emptied, with the timestamps of these writes.
     emptied_by_others: Mutex<BTreeSet<(Key, u64)>>,
+    published_keys: Mutex<plain::initial::PublishedKeys>,
     look_ahead: LookAhead,
     /// Held while names are looked up ahead.
     looking_ahead: tokio::sync::Mutex<()>,
@@ -316,6 +321,7 @@ impl AnnaStore {
             original: Original::default(),
             foreign: Mutex::default(),
             emptied_by_others: Mutex::default(),
+            published_keys: Mutex::default(),
             look_ahead: LookAhead::default(),
             looking_ahead: tokio::sync::Mutex::default(),
             duties: None,
@@ -569,6 +575,10 @@ impl Storage for AnnaStore {
         let commits = found.iter().flatten().filter_map(|plain| plain.commit.clone());
         self.admit_looked_up(commits.collect()).await?;
         Ok(found)
+    }
+
+    async fn initial_values(&self, keys: &[Key]) -> Result<Vec<InitialValue>, StorageError> {
+        together(keys.iter().map(|key| self.initial_value(key))).await
     }
 
     async fn report_cached_keys(&self, cached: Vec<Key>, wall_ns: u64) -> Result<(), StorageError> {

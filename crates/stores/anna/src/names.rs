@@ -6,7 +6,7 @@
 //! - contain no slash, and
 //! - stay far below 255 bytes.
 //!
-//! Only the names of a key's latest version and of its claims contain a user key. There the key is escaped, so
+//! Only the names of a key's latest version, initial value and claims contain a user key. There the key is escaped, so
 //! that no two keys share a name. Versions are found through the attempt that wrote them, so user keys may have any
 //! length and contain any characters.
 
@@ -48,6 +48,7 @@ const CLAIMS_PROMISE: &str = "aft~q~";
 const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";
+const INITIAL_VALUE: &str = "aft~i~";
 const WITNESS: &str = "aft~x~";
 const LEASE: &str = "aft~a~";
 const SEAL: &str = "aft~s~";
@@ -130,6 +131,16 @@ pub(super) fn out_of_line_value(writer: &AttemptId, position: u32) -> String {
 /// The latest-version object of a key. The object also contains the key.
 pub(super) fn head(key: &Key) -> String {
     of_key(HEAD, key)
+}
+
+/// The copy of the foreign value that the first publication of a key has overwritten.
+pub(super) fn initial_value(key: &Key) -> String {
+    of_key(INITIAL_VALUE, key)
+}
+
+/// Whether this is the name of such a copy.
+pub fn is_initial_value(name: &str) -> bool {
+    name.starts_with(INITIAL_VALUE)
 }
 
 /// The claims on a key.

@@ -12,6 +12,7 @@ mod damage;
 mod futures;
 mod garbage;
 mod held;
+mod initial_values;
 mod isolation;
 mod large_commits;
 mod look_ahead;

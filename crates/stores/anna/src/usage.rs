@@ -41,7 +41,8 @@ impl AnnaStore {
             let chain = Chain::load(&*self.kv, log.tombstones()).await?;
             let mut number = read_max(&*self.kv, &log.first_tombstones()).await?;
             while let Some(bucket) = tombstones::bucket(&*self.kv, &chain, number).await? {
-                count.usage.remains += bucket.graves.len() as u64;
+                let of_ids = bucket.graves.iter().filter(|grave| grave.copy.is_empty());
+                count.usage.remains += of_ids.count() as u64;
                 number += 1;
             }
         }

@@ -133,6 +133,7 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Keys(Ok(_)) | StoreResult::Page(Ok(_)) => "result: keys",
         StoreResult::Keys(Err(_)) | StoreResult::Page(Err(_)) => "result: keys not told",
         StoreResult::Plain(Ok(_)) => "result: plain",
+        StoreResult::Initial(Ok(_)) => "result: initial values",
         StoreResult::LatestVersions(Ok(_)) | StoreResult::Latest(Ok(_)) => "result: heads",
         StoreResult::OlderVersions(Ok(found)) => match found.first() {
             Some(aft_storage::OlderVersion::Committed(_)) => "result: older version",
@@ -151,7 +152,7 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Published(Ok(())) => "result: published",
         StoreResult::Outcome(Err(_)) => "result: outcome not told",
         StoreResult::Versions(Err(_)) => "result: versions not told",
-        StoreResult::Plain(Err(_)) => "result: plain not told",
+        StoreResult::Plain(Err(_)) | StoreResult::Initial(Err(_)) => "result: plain not told",
         StoreResult::LatestVersions(Err(_)) | StoreResult::Latest(Err(_)) => {
             "result: heads not told"
         }
@@ -186,6 +187,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::LastKeys(..) => "ask: last keys",
         StoreRequest::ReadPage(_) => "ask: page with versions",
         StoreRequest::Plain(_) => "ask: plain",
+        StoreRequest::Initial(_) => "ask: initial values",
         StoreRequest::Merge(_) => "ask: merge",
         StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => "ask: heads",
         StoreRequest::OlderVersions(_) => "ask: older versions",

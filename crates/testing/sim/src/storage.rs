@@ -197,6 +197,9 @@ impl World<'_> {
                 StoreResult::Keys(Ok(page))
             }
             StoreRequest::Plain(keys) => StoreResult::Plain(Ok(self.store.plain_values_now(&keys))),
+            StoreRequest::Initial(keys) => {
+                StoreResult::Initial(Ok(self.store.initial_values_now(&keys)))
+            }
             StoreRequest::Merge(values) => {
                 values.iter().for_each(|(key, _, value)| self.merge_in_store(key, value));
                 StoreResult::Merged(vec![Ok(()); values.len()])

@@ -363,6 +363,9 @@ pub struct TransactionRecord {
     pub guarded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int32, tag = "46")]
     pub asked_isolation: i32,
+    /// Whether the node that made the commit copies a directly written value before a publication overwrites it.
+    #[prost(bool, tag = "47")]
+    pub copies_foreign: bool,
 }
 /// A range of keys that a transaction listed: the keys that begin with `prefix`, after `startAfter`, up to and including `upTo`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -605,6 +608,10 @@ pub struct Grave {
     pub committed_ns: i64,
     #[prost(string, tag = "4")]
     pub replica: ::prost::alloc::string::String,
+    /// Set in place of `id` if the tombstone is for the copy of a directly written value: the name of that copy. `timestamp` is
+    /// then that of the commit which has overwritten the value.
+    #[prost(string, tag = "5")]
+    pub copy: ::prost::alloc::string::String,
 }
 /// A part of one incarnation's list of tombstones.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -852,6 +859,9 @@ pub struct AftQuery {
     /// The number of writing requests of the transaction on that node that the sender knows of.
     #[prost(uint64, tag = "18")]
     pub puts: u64,
+    /// Asks for the directly written value that the transaction has read on that node, and not for its own write.
+    #[prost(bool, tag = "19")]
+    pub foreign: bool,
 }
 /// The reply to an AftQuery.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

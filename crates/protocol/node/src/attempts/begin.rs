@@ -28,6 +28,7 @@ impl Attempts {
         let attempt = Attempt {
             read_bytes: 0,
             reads,
+            foreign_values: Default::default(),
             writes: WriteBuffer::default(),
             begun,
             touched: turn.now.elapsed,

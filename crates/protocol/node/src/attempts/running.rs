@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use super::branch_clock::{BranchClock, NODES_MAX};
 use super::epochs::Epochs;
+use super::foreign_values::ForeignValues;
 use super::inherited::Inherited;
 use super::prepare::Prepare;
 use super::put::TXN_KEYS_MAX;
@@ -42,6 +43,7 @@ pub(crate) struct Attempt {
     pub(crate) reads: ReadSet,
     /// Memory of the read set and of the required commits, in bytes, as of the last call of [`RunningAttempts::note_reads`].
     pub(crate) read_bytes: usize,
+    pub(crate) foreign_values: ForeignValues,
     pub(crate) writes: WriteBuffer,
     /// Start time of the attempt on its first node, as [`Now::elapsed`](super::Now::elapsed). For an attempt that came
     /// from another node, this is the earliest possible start time.

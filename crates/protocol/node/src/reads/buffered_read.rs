@@ -2,17 +2,22 @@
 //! no other node knows the value. If the holder cannot tell the value, the transaction is aborted: any other value
 //! would be wrong.
 //!
+//! A foreign value that the transaction has read on another node comes the same way, if the store has it no more. No view says which
+//! node holds it, so all visited nodes are asked.
+//!
 //! One get may read many such keys. The number of calls that one get has open at a time is bounded.
 
 use std::collections::BTreeSet;
 
 use super::Reads;
+use super::foreign_hashes;
 use super::get::Get;
+use crate::attempts::Attempt;
 use crate::effect::ClientReply;
 use crate::peer::{BufferedReadReply, BufferedReadRequest, Origin, PeerMessage};
 use crate::transactions::{PeerContinuation, Transactions};
 use crate::{Refusal, Turn};
-use aft_core::{Key, Write};
+use aft_core::{Key, Pinned, Timestamp, Write};
 
 /// Most calls that one get has open at a time. When one of them is answered, the next one is sent.
 const OPEN_MAX: usize = 64;
@@ -25,6 +30,8 @@ pub(super) struct PendingGet {
     open: BTreeSet<u64>,
     /// Keys for which no call was sent yet, each with the holder of its value.
     wanted: Vec<(Key, Origin)>,
+    /// Whether the calls are for foreign values, and not for writes.
+    is_foreign: bool,
 }
 
 impl Reads {
@@ -34,14 +41,41 @@ impl Reads {
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
         get: Get,
+        wanted: Vec<(Key, Origin)>,
+    ) {
+        self.ask_nodes(turn, txns, get, wanted, false);
+    }
+
+    /// Asks the other nodes of the attempt for foreign values that it has read there.
+    pub(super) fn ask_for_foreign(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txns: &mut Transactions,
+        mut get: Get,
+        keys: Vec<Key>,
+    ) {
+        let attempt = get.txn.as_ref().and_then(|txn| txns.attempts.get(txn));
+        let visited = attempt.into_iter().flat_map(|attempt| attempt.branch_clock.visited.keys());
+        let wanted = visited.flat_map(|node| keys.iter().map(|key| (key.clone(), node.clone())));
+        let wanted = wanted.collect();
+        get.overwrites.asked.extend(keys);
+        self.ask_nodes(turn, txns, get, wanted, true);
+    }
+
+    fn ask_nodes(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txns: &mut Transactions,
+        get: Get,
         mut wanted: Vec<(Key, Origin)>,
+        is_foreign: bool,
     ) {
         let first = wanted.split_off(wanted.len().saturating_sub(OPEN_MAX));
         if let Err(why) = txns.peer_calls.may_ask(first.len()) {
             return turn.reply(get.request_id, ClientReply::Refused(why));
         }
         let id = txns.peer_calls.next();
-        self.pending_gets.insert(id, PendingGet { get, open: BTreeSet::new(), wanted });
+        self.pending_gets.insert(id, PendingGet { get, open: BTreeSet::new(), wanted, is_foreign });
         for (key, holder) in first {
             self.ask_holder(turn, txns, id, key, holder);
         }
@@ -68,6 +102,7 @@ impl Reads {
             number,
             incarnation: holder.incarnation,
             puts: visited.map_or(0, |visited| visited.puts),
+            is_foreign: pending_get.is_foreign,
             attempt: txn,
             key: key.clone(),
         });
@@ -87,7 +122,9 @@ impl Reads {
         let is_meant = asked.incarnation.is_empty() || asked.incarnation == self.config.incarnation;
         let attempt = txns.attempts.get_mut(&asked.attempt).filter(|_| is_meant);
         let (mut value, mut pointer) = (None, None);
-        if let Some(attempt) = attempt {
+        if asked.is_foreign {
+            value = attempt.and_then(|attempt| foreign_value(attempt, &asked.key));
+        } else if let Some(attempt) = attempt {
             attempt.touched = turn.now.elapsed;
             pointer = attempt.branch_clock.holder(&asked.key).map(|holder| holder.node.clone());
             // If the asking node does not know of this write, the write belongs to a branch that was not merged there.
@@ -120,23 +157,29 @@ impl Reads {
         }
         let Some(call) = txns.peer_calls.close(turn, answer.number) else { return };
         let PeerContinuation::BufferedRead { get, key } = call.continuation else { return };
-        match answer.value {
-            Some(value) => self.value_told(turn, txns, get, answer.number, key, value),
-            None => self.query_failed(turn, txns, get, Refusal::LostWrite(key, call.to)),
+        let Some(pending_get) = self.pending_gets.get_mut(&get) else { return };
+        match (answer.value, pending_get.is_foreign) {
+            // The reader compares the hash with that of its first read.
+            (Some(Write { value, .. }), true) => {
+                pending_get.get.overwrites.told.insert((key, foreign_hashes::hash(&value)), value);
+            }
+            (None, true) => {}
+            (Some(write), false) => drop(pending_get.get.elsewhere.insert(key, write)),
+            (None, false) => {
+                return self.query_failed(turn, txns, get, Refusal::LostWrite(key, call.to));
+            }
         }
+        self.call_answered(turn, txns, get, answer.number);
     }
 
-    fn value_told(
+    fn call_answered(
         &mut self,
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
         id: u64,
         number: u64,
-        key: Key,
-        value: Write,
     ) {
         let Some(pending_get) = self.pending_gets.get_mut(&id) else { return };
-        pending_get.get.elsewhere.insert(key, value);
         pending_get.open.remove(&number);
         match pending_get.wanted.pop() {
             Some((key, holder)) => self.ask_holder(turn, txns, id, key, holder),
@@ -193,4 +236,10 @@ impl Reads {
         }
         Some(get)
     }
+}
+
+/// The foreign value that an attempt has read on this node, in the form of a reply.
+fn foreign_value(attempt: &Attempt, key: &Key) -> Option<Write> {
+    let Pinned::Foreign(pin) = attempt.reads.pinned(key)? else { return None };
+    Some(Write { value: attempt.foreign_values.get(key, pin)?, expires: Timestamp::NEVER })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 
 use super::excerpts::Doubts;
-use super::foreign_hashes;
+use super::foreign::Wanted;
 use super::forgotten_keys::ForgottenSearch;
 use super::get::Get;
 use super::older_versions::OlderChoice;
@@ -16,10 +16,9 @@ use crate::peer::Origin;
 use crate::replication::{Absent, Replication, Unproven};
 use crate::{NodeConfig, Now, Refusal};
 use aft_core::{
-    AttemptId, Choice, Commit, Consistency, ForeignPin, Key, KnownVersions, Pinned, ReadSet, Set,
-    Timestamp, Version, Write, WrittenKey,
+    Choice, Commit, Consistency, Key, KnownVersions, ReadSet, Set, Timestamp, Version, Write,
+    WrittenKey,
 };
-use aft_storage::{LatticeType, PlainValue};
 
 /// What a get has chosen for one key.
 pub(super) enum Chosen {
@@ -49,12 +48,18 @@ pub(super) enum ChooseError {
     LookUpOlder(Vec<(Key, Timestamp)>),
     /// The plain values of these keys must be looked up first.
     LookUp(Vec<Key>),
+    /// The store must tell first what these keys held before their first commit.
+    LookUpInitial(Vec<Key>),
+    /// The node must read the commit log to its end first.
+    ScanLog,
     /// The store must tell first whether these keys have left it.
     ProveForgotten(Unproven),
     /// The store must tell first which other keys some large commits wrote.
     Clarify(Box<Doubts>),
     /// The transaction wrote these keys on other nodes, which must be asked first.
     AskHolders(Vec<(Key, Origin)>),
+    /// The transaction has read foreign values of these keys on other nodes, and the store has them no more.
+    AskForForeign(Vec<Key>),
     /// The values of these versions must be fetched first.
     Fetch(Vec<(Key, Arc<Commit>)>),
     /// The transaction must be aborted.
@@ -74,8 +79,7 @@ struct Findings {
     forgotten: ForgottenSearch,
     /// Keys whose older versions must be looked up, each with its bound.
     older: Vec<(Key, Timestamp)>,
-    /// Keys whose plain value must be looked up.
-    look_up: Vec<Key>,
+    foreign: Wanted,
     /// Keys whose newer version was passed over because of the attempt's moment.
     passed_over: Vec<Key>,
     doubts: Doubts,
@@ -88,7 +92,7 @@ impl Findings {
             looked_at: Set::with_hasher(hasher.clone()),
             forgotten: ForgottenSearch::new(hasher),
             older: Vec::new(),
-            look_up: Vec::new(),
+            foreign: Wanted::default(),
             passed_over: Vec::new(),
             doubts: Doubts::default(),
         }
@@ -171,6 +175,9 @@ impl Chooser<'_> {
         if !remote_keys.is_empty() {
             return Err(ChooseError::AskHolders(remote_keys));
         }
+        if self.may_lack_functions(get) {
+            return Err(ChooseError::ScanLog);
+        }
         let latest_versions = self.latest_versions_wanted(get, reads);
         if !latest_versions.is_empty() {
             return Err(ChooseError::LookUpLatestVersions(latest_versions));
@@ -188,9 +195,7 @@ impl Chooser<'_> {
         if !findings.older.is_empty() {
             return Err(ChooseError::LookUpOlder(findings.older));
         }
-        if !findings.look_up.is_empty() {
-            return Err(ChooseError::LookUp(findings.look_up));
-        }
+        findings.foreign.ask()?;
         let mut doubts = findings.doubts;
         if doubts.is_empty() {
             doubts.check_page(get, reads);
@@ -296,20 +301,12 @@ impl Chooser<'_> {
                 let has_value = commit.has_value(key, get.as_of);
                 Ok(Some(if has_value { Chosen::Version(commit) } else { Chosen::Ended(commit) }))
             }
-            Choice::NoCommitted if self.must_look_up(key, get, reads) => {
-                findings.look_up.push(key.clone());
-                Ok(None)
-            }
             Choice::NoCommitted => {
-                let found = get.plain.get(key).cloned().flatten();
-                let value = match other_lattice(key, &get.txn, &found)? {
-                    Some(value) => value,
-                    None => self.read_foreign(get, key, found, reads)?,
-                };
-                Ok(Some(Chosen::Here(value)))
+                Ok(self.read_plain(get, key, reads, &mut findings.foreign)?.map(Chosen::Here))
             }
             Choice::NoConsistentVersion => {
-                Err(ChooseError::Abort(Refusal::NoConsistentVersion(key.clone())))
+                let initial = self.read_before_commits(get, key, reads, &mut findings.foreign)?;
+                Ok(initial.map(Chosen::Here))
             }
         }
     }
@@ -407,47 +404,6 @@ impl Chooser<'_> {
         self.config.plain_keys && follows_listing && has_commit
     }
 
-    fn must_look_up(&self, key: &Key, get: &Get, reads: &ReadSet) -> bool {
-        self.config.plain_keys
-            && !get.plain.contains_key(key)
-            && (reads.pinned(key).is_some() || !self.absent.contains(key, self.now.elapsed))
-    }
-
-    /// Reads the plain value of a key that has no committed version to read.
-    fn read_foreign(
-        &self,
-        get: &Get,
-        key: &Key,
-        found: Option<PlainValue>,
-        reads: &mut ReadSet,
-    ) -> Result<ReadValue, ChooseError> {
-        let hides_foreign = found.as_ref().is_some_and(|plain| plain.may_hide_foreign);
-        // A value that a sidecar has published is a committed version, not a foreign value.
-        let foreign = found.filter(|plain| !plain.published);
-        let pin = foreign.as_ref().map(|plain| pin_of(plain, get.plain_hashes.get(key)));
-        if let Some(Pinned::Foreign(before)) = reads.pinned(key)
-            && pin.as_ref() != Some(before)
-        {
-            return Err(ChooseError::Abort(Refusal::ForeignChanged(key.clone())));
-        }
-        // The key's commit does not fit, and has overwritten the value that would. A listing promises no foreign values.
-        // For the same reason, only an earlier get proves that the key had no value.
-        let had_no_value = get.revisited.contains(key) && reads.listed().is_empty();
-        if hides_foreign && get.scan.is_none() && !had_no_value {
-            return Err(ChooseError::Abort(Refusal::NoConsistentVersion(key.clone())));
-        }
-        let Some(PlainValue { timestamp, value, .. }) = foreign else {
-            if self.consistency.binds_reads() {
-                reads.note_missing(key.clone());
-            }
-            return Ok(ReadValue::new(None, ValueSource::Nothing));
-        };
-        if let Some(pin) = pin.filter(|_| self.consistency.binds_reads()) {
-            reads.pin_foreign(key.clone(), pin);
-        }
-        Ok(ReadValue::new(Some(value), ValueSource::Foreign(timestamp)))
-    }
-
     fn not_in_memory(&self, get: &Get, chosen: &[Chosen]) -> Vec<(Key, Arc<Commit>)> {
         let versions = get.keys.iter().zip(chosen).filter_map(|(key, chosen)| match chosen {
             Chosen::Version(commit) => Some((key, commit)),
@@ -457,31 +413,6 @@ impl Chooser<'_> {
             versions.filter(|(key, c)| get.in_memory(self.replication, key, &c.version).is_none());
         wanted.map(|(key, commit)| (key.clone(), commit.clone())).collect()
     }
-}
-
-/// Reads a value of a lattice type other than last-writer-wins; none if the value has the type last-writer-wins. Such a
-/// value changes with every merge, so a transaction cannot read it repeatably and gets a refusal.
-fn other_lattice(
-    key: &Key,
-    txn: &Option<AttemptId>,
-    found: &Option<PlainValue>,
-) -> Result<Option<ReadValue>, ChooseError> {
-    match found {
-        Some(plain) if plain.lattice != LatticeType::Lww => match txn {
-            Some(_) => Err(ChooseError::Refuse(Refusal::OtherLattice(key.clone(), plain.lattice))),
-            None => {
-                let source = ValueSource::Lattice(plain.lattice);
-                Ok(Some(ReadValue::new(Some(plain.value.clone()), source)))
-            }
-        },
-        _ => Ok(None),
-    }
-}
-
-/// Identifies a foreign value by timestamp and hash, because it has no version of its own.
-fn pin_of(plain: &PlainValue, hash: Option<&u64>) -> ForeignPin {
-    let hash = hash.copied().unwrap_or_else(|| foreign_hashes::hash(&plain.value));
-    ForeignPin { timestamp: plain.timestamp, hash }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::Reads;
 use super::choice::{ChooseError, Chooser, Chosen};
 use super::excerpts::Evidence;
+use super::foreign::Overwrites;
 use super::older_versions::OlderSearch;
 use super::scan::Scan;
 use super::store_results::ReadContinuation;
@@ -48,6 +49,7 @@ pub(crate) struct Get {
     pub(super) plain: Map<Key, Option<PlainValue>>,
     /// The hashes of the large ones.
     pub(super) plain_hashes: BTreeMap<Key, u64>,
+    pub(super) overwrites: Overwrites,
     /// Keys whose latest version was looked up in the store, each with the newest version known at that time. The index
     /// may have evicted the key since.
     pub(super) latest_versions: Map<Key, Option<Arc<Commit>>>,
@@ -96,6 +98,7 @@ impl Get {
             elsewhere: Map::with_hasher(hasher.clone()),
             plain: Map::with_hasher(hasher.clone()),
             plain_hashes: BTreeMap::new(),
+            overwrites: Overwrites::default(),
             latest_versions: Map::with_hasher(hasher.clone()),
             announced: Vec::new(),
             suspects: Vec::new(),
@@ -302,21 +305,17 @@ impl Reads {
                     return self.choose(turn, txns, get);
                 }
                 Self::note_shown(txns, &get);
+                self.hold_foreign(turn, txns, &get, &chosen);
                 self.fetch(turn, txns, get, chosen)
             }
             Err(ChooseError::LookUpLatestVersions(keys)) => {
                 self.look_up_latest_versions(turn, txns, get, keys)
             }
             Err(ChooseError::LookUpOlder(wanted)) => self.look_up_older_versions(turn, get, wanted),
-            Err(ChooseError::LookUp(keys)) => {
-                let within = Some(self.config.time_left(turn.now, get.asked_at));
-                self.store_ops.send(
-                    turn,
-                    StoreRequest::Plain(keys),
-                    ReadContinuation::Plain { get },
-                    within,
-                );
-            }
+            Err(ChooseError::LookUp(keys)) => self.look_up_plain(turn, get, keys),
+            Err(ChooseError::LookUpInitial(keys)) => self.look_up_initial(turn, get, keys),
+            Err(ChooseError::ScanLog) => self.wait_for_log(turn, txns, get),
+            Err(ChooseError::AskForForeign(keys)) => self.ask_for_foreign(turn, txns, get, keys),
             Err(ChooseError::ProveForgotten(unproven)) => self.prove_forgotten(turn, get, unproven),
             Err(ChooseError::Clarify(doubts)) => self.clarify(turn, txns, get, doubts),
             Err(ChooseError::AskHolders(wanted)) => self.ask_holders(turn, txns, get, wanted),
@@ -414,33 +413,6 @@ impl Reads {
             true => self.choose(turn, txns, get),
             false => self.prove_forgotten(turn, get, unproven),
         }
-    }
-
-    /// Continues a get after its plain values have been looked up.
-    pub(super) fn plain_found(
-        &mut self,
-        turn: &mut Turn<'_>,
-        txns: &mut Transactions,
-        mut get: Get,
-        asked: Vec<Key>,
-        found: Vec<Option<PlainValue>>,
-    ) {
-        for (key, plain) in asked.into_iter().zip(found) {
-            // No session token tells of a future that is a plain value.
-            if plain.is_none() && !key.is_future() {
-                self.absent.note(key.clone(), turn.now.elapsed);
-            }
-            // This node may lag behind the commit that has overwritten a foreign value.
-            if let Some(commit) = plain.as_ref().and_then(|plain| plain.commit.as_ref()) {
-                txns.replication.learn_confirmed(turn, commit);
-            }
-            let hash = plain
-                .as_ref()
-                .and_then(|plain| self.foreign_hashes.of_large(&plain.value, turn.now.elapsed));
-            get.plain_hashes.extend(hash.map(|hash| (key.clone(), hash)));
-            get.plain.insert(key, plain);
-        }
-        self.choose(turn, txns, get);
     }
 
     /// Replies with the values of the chosen versions. Fetches those that are not in memory first.

@@ -60,7 +60,10 @@ impl Chooser<'_> {
     ) -> OlderChoice {
         let Some(OlderSearch { bound, found, steps }) = get.older.get(key) else {
             let oldest = known.versions.first();
-            let oldest = oldest.filter(|_| self.replication.index().has_gaps_at(key));
+            // Gossip leaves overwritten commits out, so even an index without gaps may lack the version that fits.
+            let may_ask_store = self.config.mode().store_answers_alone()
+                || self.replication.index().has_gaps_at(key);
+            let oldest = oldest.filter(|_| may_ask_store);
             return oldest.map_or(NONE_FITS, |oldest| self.search_below(oldest, Timestamp::NEVER));
         };
         let chosen = |commit: &Arc<Commit>| OlderChoice::Chosen(Choice::Committed(commit.clone()));

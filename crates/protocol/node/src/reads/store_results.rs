@@ -154,6 +154,11 @@ impl Reads {
                 StoreResult::Plain(Ok(found)),
             ) => self.plain_found(turn, txns, get, asked, found),
             (
+                ReadContinuation::Plain { get },
+                StoreRequest::Initial(asked),
+                StoreResult::Initial(Ok(found)),
+            ) => self.initial_found(turn, txns, get, asked, found),
+            (
                 ReadContinuation::Fetch(fetch),
                 StoreRequest::Versions(asked, _),
                 StoreResult::Versions(Ok(values)),

@@ -259,8 +259,9 @@ impl Transactions {
             keys.push(WrittenKey { key, fresh, expires });
             values.push(value);
         }
-        let commit = Arc::new(Commit::new(version, keys, self.config.address.clone()));
-        CommitBatch { commit, values, fast_ballot, guards: None }
+        let mut commit = Commit::new(version, keys, self.config.address.clone());
+        commit.copies_foreign = self.config.plain_keys;
+        CommitBatch { commit: Arc::new(commit), values, fast_ballot, guards: None }
     }
 
     /// Notes that a commit is no longer in flight.

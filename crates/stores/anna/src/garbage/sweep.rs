@@ -287,6 +287,10 @@ impl AnnaStore {
 
     /// Forgets the outcome of an id if the outcome has no write set. Returns whether there was such an outcome.
     async fn forget(&self, tombstone: &Grave) -> Result<bool, StorageError> {
+        if !tombstone.copy.is_empty() {
+            delete(&*self.kv, [tombstone.copy.clone()]).await?;
+            return Ok(false);
+        }
         let Ok(id) = TransactionId::parse(&tombstone.id) else { return Ok(false) };
         if tombstones::holds_outcome(tombstone) {
             self.ids.forget(&id);

@@ -8,6 +8,8 @@
 //! Otherwise an id enters the list before its outcome is reduced to its remains. If the collecting node dies between the two
 //! steps, the outcome of a listed id is still complete. Such an outcome stays, and the id enters the list again when
 //! the commit is collected.
+//!
+//! The list also names the copies of overwritten foreign values (`plain/initial.rs`), which the sweep deletes at the same age.
 
 use std::collections::BTreeMap;
 
@@ -69,6 +71,11 @@ struct Closed {
 pub(crate) fn tombstone(id: &TransactionId, at: Timestamp) -> Grave {
     let timestamp = remains::dated(id, at).0.cast_signed();
     Grave { id: id.as_str().to_owned(), timestamp, ..Grave::default() }
+}
+
+/// Creates the tombstone of the copy of a foreign value. `at` is the time when that value was overwritten.
+pub(crate) fn of_copy(name: String, at: Timestamp) -> Grave {
+    Grave { copy: name, timestamp: at.0.cast_signed(), ..Grave::default() }
 }
 
 /// Creates the tombstone that holds the remains of the commit in a log entry.

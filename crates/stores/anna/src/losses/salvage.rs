@@ -304,7 +304,7 @@ impl AnnaStore {
         Ok(is_lost)
     }
 
-    /// The latest version of a key: `head`, or the commit of a newer published value, or a stand-in for that commit.
+    /// The latest version of a key: `head`, or after a loss the commit of a newer published value, or a stand-in for that commit.
     pub(crate) async fn latest_beyond(
         &self,
         key: &Key,
@@ -319,8 +319,17 @@ impl AnnaStore {
         match self.fate(key, newer).await? {
             Fate::Superseded => self.head(key).await,
             Fate::Lost => self.stand_in(key, newer).map(Some),
-            Fate::Logged(found) => self.commit_or_head(key, *found).await,
+            Fate::Logged(found) if self.may_lack_objects() => {
+                self.commit_or_head(key, *found).await
+            }
+            // A log scan brings this commit. As the latest version, it would hide the older ones from running transactions.
+            Fate::Logged(_) => Ok(head),
         }
+    }
+
+    /// Whether Anna may have lost objects, so that a log scan may miss commits.
+    pub(crate) fn may_lack_objects(&self) -> bool {
+        self.losses.is_suspected() || self.lacks_commits.load(Ordering::Relaxed)
     }
 
     /// The commit of a log entry. If that commit has been collected, the latest version of the key.

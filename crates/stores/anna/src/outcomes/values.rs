@@ -229,7 +229,7 @@ impl AnnaStore {
             return Ok(());
         }
         let object = plain::published(self.options.publication.form, key, version, value);
-        self.kv.put(key.as_str(), object).await
+        self.overwrite_plain(key, version.timestamp, object, plain::initial::Reach::Durable).await
     }
 
     pub(crate) async fn read_plain(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {
@@ -257,7 +257,7 @@ impl AnnaStore {
         Ok(Some(plain))
     }
 
-    async fn decode_plain(
+    pub(crate) async fn decode_plain(
         &self,
         key: &Key,
         lattice: Lattice,

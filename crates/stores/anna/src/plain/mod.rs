@@ -10,6 +10,7 @@
 pub(crate) mod cache_report;
 pub(crate) mod direct;
 pub(crate) mod foreign;
+pub(crate) mod initial;
 pub(crate) mod original;
 pub(crate) mod overwritten;
 pub(crate) mod publish;

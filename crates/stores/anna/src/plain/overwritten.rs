@@ -2,6 +2,7 @@
 //!
 //! A publication overwrites the value that another program has left under the key. So a node that lags behind the commit must
 //! not take the key for missing. It gets the commit with the plain value, and reads that commit if the transaction allows it.
+//! Otherwise it reads the copy of the overwritten value (`plain/initial.rs`).
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use aft_storage::{LatticeType, PlainValue, StorageError};
 const EMPTIED_BY_OTHERS_MAX: usize = 4_096;
 
 /// Whether another program may have written a key before its first commit. The key of a future is new.
-fn may_have_been_foreign(key: &Key) -> bool {
+pub(super) fn may_have_been_foreign(key: &Key) -> bool {
     !key.is_future() && !single_use::covers(key)
 }
 

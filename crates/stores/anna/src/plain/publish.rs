@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use crate::log::buckets::Chain;
 use crate::names::LogName;
+use crate::plain::initial::Reach;
 use crate::{AnnaStore, log::read, plain, together};
 use aft_core::{Commit, Key, Timestamp, WrittenKey};
 use aft_storage::sets::{self, SetRecord};
@@ -136,11 +137,13 @@ impl AnnaStore {
             |written: &WrittenKey| answer.is_some_and(|key| key == written.key.as_str());
         let (last, first): (Vec<_>, Vec<_>) =
             values.into_iter().partition(|(written, _)| is_future(written));
+        // The caller may read any replica.
+        let reach = if answer.is_some() { Reach::Everywhere } else { Reach::Durable };
         for wave in [first, last] {
-            // The caller may read any replica.
-            together(wave.into_iter().map(|(written, value)| {
-                self.publish_value(commit, written, value, answer.is_some())
-            }))
+            let wave = wave.into_iter();
+            together(
+                wave.map(|(written, value)| self.publish_value(commit, written, value, reach)),
+            )
             .await?;
         }
         Ok(())
@@ -151,7 +154,7 @@ impl AnnaStore {
         commit: &Commit,
         written: &WrittenKey,
         value: &Bytes,
-        is_everywhere: bool,
+        reach: Reach,
     ) -> Result<(), StorageError> {
         let (key, publication) = (&written.key, &self.options.publication);
         if let Some(set) = sets::set_of_record(key) {
@@ -164,10 +167,7 @@ impl AnnaStore {
             Timestamp(0) => plain::emptied(commit.version.timestamp),
             _ => plain::published(publication.form, key, &commit.version, value),
         };
-        let put = match is_everywhere {
-            true => self.kv.put_everywhere(key.as_str(), object).await,
-            false => self.kv.put(key.as_str(), object).await,
-        };
+        let put = self.overwrite_plain(key, commit.version.timestamp, object, reach).await;
         unless_unsuitable(key, put)
     }
 
@@ -263,7 +263,9 @@ impl AnnaStore {
         };
         let emptied = due.into_iter().map(|(key, (at, expires))| async move {
             // A late publication of the value has the timestamp `at`, and must lose.
-            let put = self.kv.put(key.as_str(), plain::emptied(Timestamp(at.0 + 1))).await;
+            let after = Timestamp(at.0 + 1);
+            let put =
+                self.overwrite_plain(&key, after, plain::emptied(after), Reach::Durable).await;
             unless_unsuitable(&key, put)?;
             let duties = &mut *duties.lock();
             if duties.expiring.get(&key) == Some(&(at, expires)) {

@@ -20,6 +20,7 @@ pub(in crate::peer) fn encode_buffered_read_request(
         number: asked.number,
         incarnation: asked.incarnation.to_string(),
         puts: asked.puts,
+        foreign: asked.is_foreign,
     }
     .encode_to_vec()
 }
@@ -33,6 +34,7 @@ pub(in crate::peer) fn decode_buffered_read_request(
         number: query.number,
         incarnation: query.incarnation.into(),
         puts: query.puts,
+        is_foreign: query.foreign,
         attempt: attempt(&query.tid)?,
         key: key(&query.key)?,
     }))

@@ -114,6 +114,7 @@ fn queries_come_back() {
         number: 5,
         incarnation: "x".into(),
         puts: 3,
+        is_foreign: true,
         attempt: attempt.clone(),
         key: key.clone(),
     };
