@@ -40,6 +40,11 @@ fn on_anna() -> Options {
     on(StoreKind::Anna)
 }
 
+/// Fair runs on Anna, in which many clients create keys at once. Half of the keys begin with a value of another program.
+fn around_first_commits() -> Options {
+    Options { nodes: 2, dag: true, fair: true, keys: 24, clients: 30, requests: 500, ..on_anna() }
+}
+
 /// Each size from 2 to 9 nodes is used in turn.
 fn cluster(seed: u64, dag: bool) -> Options {
     let nodes = 2 + usize::try_from(seed % 8).unwrap_or_default();

@@ -2,7 +2,10 @@
 
 use aft_sim::{Flaw, Options, StoreKind};
 
-use super::{CANARY_SEEDS, RARE_CANARY_SEEDS, assert_caught, assert_caught_within, on, on_anna};
+use super::{
+    CANARY_SEEDS, RARE_CANARY_SEEDS, around_first_commits, assert_caught, assert_caught_within, on,
+    on_anna,
+};
 
 #[test]
 fn reading_without_the_lower_bound_is_caught() {
@@ -47,6 +50,18 @@ fn overwritten_values_that_read_as_missing_are_caught() {
     let flaw = Some(Flaw::MissesOverwritten);
     let options = Options { nodes: 3, keys: 12, requests: 80, flaw, ..on_anna() };
     assert_caught_within(RARE_CANARY_SEEDS, "no value is only for a key that had none", &options);
+}
+
+#[test]
+fn an_overwritten_value_without_a_copy_is_caught() {
+    let options = Options { flaw: Some(Flaw::LosesCopies), ..around_first_commits() };
+    assert_caught_within(RARE_CANARY_SEEDS, "no value is only for a key that had none", &options);
+}
+
+#[test]
+fn a_get_that_is_aborted_without_a_fault_is_caught() {
+    let options = Options { flaw: Some(Flaw::DeletesCopies), ..around_first_commits() };
+    assert_caught_within(RARE_CANARY_SEEDS, "a get needs no retry", &options);
 }
 
 #[test]

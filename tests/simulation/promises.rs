@@ -2,7 +2,9 @@
 
 use aft_sim::{Options, Report, StoreKind};
 
-use super::{cluster, on, on_anna, seeds, unbroken, unbroken_and, unbroken_until};
+use super::{
+    around_first_commits, cluster, on, on_anna, seeds, unbroken, unbroken_and, unbroken_until,
+};
 
 fn has_spread_commits(total: &Report, seeds: u64) -> bool {
     total.spread_commits as u64 > seeds
@@ -49,6 +51,12 @@ fn nothing_that_is_needed_is_deleted_in_fair_runs() {
     let rarely_refuses = |total: &Report, _| total.refused * 1_000 < total.reads;
     let total = unbroken_until(seeds() / 10, options, rarely_refuses);
     assert_eq!((total.crashes, total.gone), (0, 0));
+}
+
+#[test]
+fn no_get_is_aborted_around_the_first_commits_of_keys() {
+    let reads_initial_values = |total: &Report, _| total.counts.of("result: initial values") > 0;
+    unbroken_until(seeds() / 10, |_| around_first_commits(), reads_initial_values);
 }
 
 #[test]

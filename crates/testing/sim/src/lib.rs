@@ -190,6 +190,10 @@ pub enum Flaw {
     TrustsWitnesses,
     /// On Anna, a key reads as missing if a publication has overwritten the value of another program.
     MissesOverwritten,
+    /// On Anna, the copy of such a value is not stored.
+    LosesCopies,
+    /// On Anna, the copy of such a value is deleted at once.
+    DeletesCopies,
     /// On Anna, a commit sees no claims of other commits.
     MissesClaims,
     /// A transaction that migrates to another node loses its read set.

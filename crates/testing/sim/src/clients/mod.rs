@@ -394,7 +394,11 @@ fn write_down(
         (
             PendingRequest::Get { attempt_index, operation }
             | PendingRequest::Scan { attempt_index, operation, .. },
-            ClientReply::Refused(Refusal::NoConsistentVersion(key) | Refusal::Collected(key)),
+            ClientReply::Refused(
+                Refusal::NoConsistentVersion(key)
+                | Refusal::Collected(key)
+                | Refusal::ForeignChanged(key),
+            ),
         ) => {
             note_refused(world, attempt_index, operation, key);
             RequestResult::Over

@@ -58,6 +58,9 @@ pub fn judge(history: &History) -> Vec<Violation> {
     if history.is_fair {
         judge.deletions();
     }
+    if history.is_fair && !history.always_there.is_empty() {
+        judge.aborted_gets();
+    }
     judge.violations
 }
 

@@ -199,6 +199,9 @@ impl Flawed {
         {
             return Lattice::Lww { timestamp, value };
         }
+        if self.flaw == Some(Flaw::DeletesCopies) && aft_store_anna::is_initial_value(key) {
+            return Lattice::Lww { timestamp: u64::MAX >> 1, value: Bytes::new() };
+        }
         object
     }
 
@@ -206,6 +209,7 @@ impl Flawed {
         match self.flaw {
             Some(Flaw::Forgetful) => self.rng.lock().u32(0..20) == 0,
             Some(Flaw::Headless) => aft_store_anna::is_head(key),
+            Some(Flaw::LosesCopies) => aft_store_anna::is_initial_value(key),
             _ => false,
         }
     }
@@ -252,6 +256,7 @@ impl KeyValue for Flawed {
     }
 
     async fn put_everywhere(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
+        let value = self.written(key, value);
         if self.loses(key) { Ok(()) } else { self.connection.put_everywhere(key, value).await }
     }
 
