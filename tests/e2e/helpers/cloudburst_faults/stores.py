@@ -15,7 +15,6 @@ from postgres_server import Postgres
 
 #: Cloudburst's clients choose among this many routing threads.
 _ROUTING_THREADS = 4
-_REPLICAS = 3
 
 
 @dataclass(frozen=True)
@@ -44,17 +43,17 @@ def anna_server(site: Site, has_isolation: bool) -> Store:
     return _anna([machine], has_isolation)
 
 
-def real_anna(site: Site, has_isolation: bool) -> Store:
-    """Anna's own programs: a routing node, and three storage nodes that each keep all keys."""
+def real_anna(site: Site, has_isolation: bool, replicas: int = 3) -> Store:
+    """Anna's own programs: a routing node, and storage nodes that each keep all keys."""
     route, kvs = (os.environ.get(f"AFT_BENCH_ANNA_{name}") for name in ("ROUTE", "KVS"))
     if not (route and kvs):
         pytest.skip("AFT_BENCH_ANNA_ROUTE and AFT_BENCH_ANNA_KVS name no programs of Anna")
-    machines = [site.machine("routing"), *(site.machine(f"anna{n}") for n in range(_REPLICAS))]
+    machines = [site.machine("routing"), *(site.machine(f"anna{n}") for n in range(replicas))]
     variables = {**os.environ, "SERVER_TYPE": "memory"}
     logs = [site.place / f"routing/log_{thread}.txt" for thread in range(_ROUTING_THREADS)]
-    for machine, program in zip(machines, [route, *[kvs] * _REPLICAS], strict=True):
+    for machine, program in zip(machines, [route, *[kvs] * replicas], strict=True):
         process = site.process(machine, machine.name, program, variables=variables)
-        process.configure("conf/anna-config.yml", _anna_settings(machine.ip, machines[0].ip))
+        process.configure("conf/anna-config.yml", _anna_settings(machine.ip, machines[0].ip, replicas))
         process.start()
         # A storage node learns of the others only from the routing node, so they join one at a time.
         if program == kvs:
@@ -97,13 +96,13 @@ def _anna(machines: Sequence[Machine], has_isolation: bool) -> Store:
     return Store(machines, routing, ["--storage", "anna", "--anna-routing", routing, *levels])
 
 
-def _anna_settings(ip: str, routing: str) -> dict[str, object]:
+def _anna_settings(ip: str, routing: str, replicas: int) -> dict[str, object]:
     addresses = {"public_ip": ip, "private_ip": ip, "seed_ip": routing, "mgmt_ip": "NULL"}
     return {
         "server": {**addresses, "routing": [routing], "monitoring": []},
         "routing": {"ip": routing, "monitoring": []},
         "threads": {"routing": _ROUTING_THREADS, "memory": 1, "ebs": 1},
-        "replication": {"memory": _REPLICAS, "minimum": _REPLICAS, "local": 1, "ebs": 0},
+        "replication": {"memory": replicas, "minimum": replicas, "local": 1, "ebs": 0},
         "capacities": {"memory-cap": 4, "ebs-cap": 0},
         "ebs": "./",
     }
