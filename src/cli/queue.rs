@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use aft_client::{Client, Consumer, Error, ErrorCode, GroupDetails, Message, PastDelivery};
+use aft_client::{Client, Consumer, Error, GroupDetails, Message, PastDelivery};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -36,7 +36,6 @@ enum Action {
     ///
     /// The backlog has the due messages that the group has not handled, and OLDEST says for how long the first of them has been
     /// due. A number with a + is a lower bound. A topic that has messages and no group comes last, with the mode "no group".
-    #[command(alias = "groups")]
     List {
         /// List only the groups of this topic [default: all topics]
         topic: Option<String>,
@@ -45,7 +44,6 @@ enum Action {
     ///
     /// The command changes nothing. Delayed messages come last. The table cuts long payloads, and --json has them whole. A second
     /// table has the last deliveries that have failed.
-    #[command(alias = "peek")]
     Show(ShowArgs),
     /// Show one message or dead letter, with the hosts, times and errors of its last deliveries
     ///
@@ -176,11 +174,7 @@ pub fn run(args: &QueueArgs) -> ExitCode {
 
 async fn list(client: &Client, topic: Option<&str>, common: &Common) -> Result<ExitCode, Error> {
     let mut groups = client.group_details(topic).await?;
-    match client.topics_without_group(topic).await {
-        // A sidecar before 0.5.0 cannot list them.
-        Err(error) if error.code == ErrorCode::Unsupported => {}
-        topics => groups.extend(topics?.into_iter().map(GroupDetails::from)),
-    }
+    groups.extend(client.topics_without_group(topic).await?.into_iter().map(GroupDetails::from));
     let head = ["topic", "group", "backlog", "oldest", "held", "delayed", "dead letters", "mode"];
     match common.json {
         true => groups.iter().map(group_as_json).for_each(output::print_line),
@@ -377,7 +371,7 @@ fn message_as_row(message: &Message) -> [String; 6] {
 
 fn delivery_as_row(delivery: &PastDelivery) -> [String; 4] {
     let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
-    // A sidecar before 0.6.0 notes no beginning.
+    // A delivery that was stored before 0.6.0 has no beginning.
     let began = if delivery.began_ms == 0 { "-".to_owned() } else { time(delivery.began_ms) };
     [or_dash(&delivery.host), began, time(delivery.ended_ms), or_dash(&delivery.error)]
 }

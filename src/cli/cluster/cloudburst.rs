@@ -32,9 +32,6 @@ pub(super) struct Cloudburst {
     /// The user's options for the adapter.
     #[serde(default)]
     pub(super) options: Vec<String>,
-    /// False in a cluster of an older release, whose adapter may lack the option `--admin`.
-    #[serde(default)]
-    pub(super) has_page: bool,
 }
 
 /// Refuses the options of the adapter that the cluster has to choose itself.
@@ -60,8 +57,8 @@ impl Cloudburst {
     }
 
     /// The address of the scheduler's page and metrics.
-    pub(super) fn admin(&self, cluster: &Cluster) -> Option<String> {
-        self.has_page.then(|| format!("{}:{ADMIN_PORT}", cluster.ip(Member::Scheduler)))
+    pub(super) fn admin(cluster: &Cluster) -> String {
+        format!("{}:{ADMIN_PORT}", cluster.ip(Member::Scheduler))
     }
 
     /// Writes the configuration of the scheduler or an executor, and returns the command that starts it.
@@ -83,7 +80,7 @@ impl Cloudburst {
                 json!({ "routing_address": routing, "policy": "locality" });
             command.args(["scheduler", CONFIGURATION_FILE, "--pin-everywhere"]);
             command.args(cluster.serves_anna().then_some("--serve-anna"));
-            command.args(self.admin(cluster).map(|address| format!("--admin={address}")));
+            command.arg(format!("--admin={}", Self::admin(cluster)));
             Member::SchedulerSidecar
         };
         if !self.options.is_empty() {

@@ -50,7 +50,7 @@ pub(super) fn kill(cluster: &Cluster, members: impl IntoIterator<Item = Member>)
 /// Makes the nodes from 1 to `count` members of the cluster, without starting them.
 pub(super) fn admit_up_to(cluster: &mut Cluster, count: u8) -> Result<()> {
     if count > cluster.state.nodes {
-        require_room(cluster, count)?;
+        require_room(count)?;
     }
     while cluster.state.nodes < count {
         cluster.state.nodes += 1;
@@ -60,16 +60,11 @@ pub(super) fn admit_up_to(cluster: &mut Cluster, count: u8) -> Result<()> {
     Ok(())
 }
 
-fn require_room(cluster: &Cluster, count: u8) -> Result<()> {
+fn require_room(count: u8) -> Result<()> {
     if i64::from(count) > NODES_MAX {
         return Err(Failure(format!(
             "a cluster has at most {NODES_MAX} nodes; aft cluster restart brings a drained one back"
         )));
-    }
-    if !cluster.has_peers_file() {
-        let why = "an older release has started this cluster, so its nodes cannot learn of a new one; \
-                   run aft cluster down, which removes the data, and then aft cluster up";
-        return Err(Failure(why.to_owned()));
     }
     Ok(())
 }
@@ -77,7 +72,7 @@ fn require_room(cluster: &Cluster, count: u8) -> Result<()> {
 /// Records which nodes are drained, and tells the running sidecars who their peers are now.
 pub(super) fn publish_members(cluster: &Cluster) -> Result<()> {
     cluster.save()?;
-    if cluster.has_peers_file() && cluster.write_peers()? {
+    if cluster.write_peers()? {
         cluster.sidecars().filter_map(|sidecar| cluster.running(sidecar)).for_each(Process::reload);
     }
     Ok(())

@@ -248,10 +248,6 @@ impl Cluster {
         self.directory.path.join(PEERS_FILE)
     }
 
-    pub(super) fn has_peers_file(&self) -> bool {
-        self.peers_file().exists()
-    }
-
     fn peers(&self) -> Vec<String> {
         self.sidecars().map(|sidecar| self.address(sidecar)).collect()
     }
@@ -404,11 +400,7 @@ impl Cluster {
             ])
             .args(["--admin", "127.0.0.1:0", "--ipc-dir"])
             .arg(self.ipc_dir(member));
-        if self.has_peers_file() {
-            command.arg("--config").arg(self.peers_file());
-        } else {
-            command.args(["--peer", &self.peers().join(",")]);
-        }
+        command.arg("--config").arg(self.peers_file());
         if self.key_file().exists() {
             command.arg("--cluster-key").arg(self.key_file());
         }

@@ -35,7 +35,7 @@ struct CloudburstStatus {
     /// Address of the scheduler.
     scheduler: String,
     /// The URL of the scheduler's page. Its metrics are at `/metrics`.
-    page: Option<String>,
+    page: String,
     /// The Python expression with which a client connects.
     connection: String,
     python: PathBuf,
@@ -132,7 +132,7 @@ fn of_cloudburst(cluster: &Cluster, cloudburst: &Cloudburst) -> CloudburstStatus
     CloudburstStatus {
         connection: format!("CloudburstConnection(\"{scheduler}\", \"127.0.0.1\")"),
         scheduler,
-        page: cloudburst.admin(cluster).map(|address| format!("http://{address}/")),
+        page: format!("http://{}/", Cloudburst::admin(cluster)),
         python: cloudburst.installation.python.clone(),
         python_path: python_path.to_string_lossy().into_owned(),
         processes: members.into_iter().map(|member| of_process(cluster, member)).collect(),
@@ -195,8 +195,8 @@ impl Status {
         if let Some(cloudburst) = &self.cloudburst {
             text.push('\n');
             text += &table(PROCESS_HEADINGS, cloudburst.processes.iter().map(ProcessStatus::cells));
-            if let Some(page) = cloudburst.page.as_ref().filter(|_| !self.is_stopped) {
-                text += &format!("The scheduler shows its calls at {page}\n");
+            if !self.is_stopped {
+                text += &format!("The scheduler shows its calls at {}\n", cloudburst.page);
             }
         }
         if self.nodes.iter().any(|node| node.state == "draining") {

@@ -127,7 +127,7 @@ impl UpArgs {
         let installation = Installation::check(checkout.as_deref(), self.python.as_deref())?;
         let executors = self.executors.unwrap_or(cloudburst::EXECUTORS);
         let options = self.adapter_options.clone();
-        Ok(Some(Cloudburst { installation, executors, options, has_page: true }))
+        Ok(Some(Cloudburst { installation, executors, options }))
     }
 
     /// How a running cluster differs from these options, in a way that only a new cluster can change.

@@ -30,12 +30,11 @@ def test_it_measures_and_leaves_nothing_behind(place: Path) -> None:
     assert many["bytes_per_commit"] == pytest.approx(15 * few["bytes_per_commit"], rel=0.1)
     assert report["model"]["index_bytes_per_commit"] > 0
     for target in report["targets"]:
-        assert target["is_met"] == (target["figure"] <= target["at_most"] == target["bound"]["at_most"])
+        assert target["is_met"] == (target["figure"] <= target["bound"]["at_most"])
     one, other, _ = report["chains"]["chains"]
     assert (one["added_trips"], one["go_on_p50_us"]) == (0, 0)
     assert other["whole"]["p50_us"] > other["functions_p50_us"] > other["go_on_p50_us"] > 0
     assert report["visibility"]["look_each"]["p50_us"] > report["visibility"]["look_takes"]["p50_us"] > 0
-    assert (many["tell_us"], many["hear_us"]) == (many["send_us"], many["receive_us"])
     assert not list(place.iterdir())
 
 

@@ -71,5 +71,5 @@ def test_the_earlier_names_reach_their_commands() -> None:
     assert "instructions of each kind of call" in run(ROOT / "python/tools/measure.py").stderr
     settings = {"COMPARE_STORES": "embedded", "COMPARE_ROUNDS": "1", "COMPARE_SECONDS": "0.2"}
     options = ("--keys=10", "--clients=1", "--warm-up=0")
-    done = run(ROOT / "scripts/bench/compare.py", BINARY, *options, **settings)
+    done = run("-m", "benchmark", "rivals", *options, **settings)
     assert "| aft, embedded store |" in done.stdout, done.stderr

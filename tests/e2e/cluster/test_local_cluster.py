@@ -133,21 +133,6 @@ def test_nodes_come_and_go_while_a_counter_stays_exact(local):
     assert sorted(counts) == list(range(1, len(counts) + 1))
 
 
-def test_the_cluster_of_the_last_release_is_shown_and_ended(local):
-    local.nodes("up", "2", "--store", "anna")
-    state = json.loads((local.directory / "cluster.json").read_text())
-    released = "nodes network partitioned port_offset redis anna_isolation store_offset processes"
-    (local.directory / "cluster.json").write_text(
-        json.dumps({one: state[one] for one in released.split()})
-    )
-    (local.directory / "peers.toml").unlink()
-    assert column(local.nodes("restart", "2"), "state") == ["up", "up"]
-    assert "an older release" in local.refusal("add")
-    assert column(local.nodes("status"), "node") == [1, 2]
-    local.nodes("down")
-    assert (local.processes(), local.directory.exists()) == ([], False)
-
-
 def test_a_cluster_without_redis_warns_and_keeps_its_anna(local: LocalCluster) -> None:
     path, local.environment["PATH"] = local.environment["PATH"], "/nonexistent"
     assert "install Redis" in local.refusal("up", "1", "--store", "redis")

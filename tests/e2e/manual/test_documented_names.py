@@ -36,17 +36,14 @@ NAMING_PAGES = {
     "scripts": ("scripts/**/*", "cluster/scripts/*"),
     "manifests": ("cluster/**/*.yaml",),
 }
-#: What the errors, help texts, alerts and docstrings of a release point to. Users still run those
-#: releases, so this list only grows. A page or a section that moves leaves its heading, with a link.
+#: What the errors, help texts, alerts and docstrings of the last release point to. Users still run
+#: that release, so a page or a section that moves leaves its heading, with a link.
 RELEASED_ADDRESSES = [
     "docs/api.md",
-    "docs/calls.md",
     "docs/cloudburst.md",
     "docs/configuration.md",
     "docs/errors.md",
     "docs/formats.md",
-    "docs/garbage.md",
-    "docs/grpc.md",
     "docs/http.md",
     "docs/install.md#other-systems",
     "docs/operations.md#garbage",

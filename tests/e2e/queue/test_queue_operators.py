@@ -188,20 +188,20 @@ def test_aft_queue_says_why_a_message_has_failed(daemon: Daemon, door: Door) -> 
     error = "no \x1b[2Jstock\nfor lamps"
     give_up(door, b"lamp", error=error)
     emit(door, b"chair")
-    (dead,) = as_json(daemon, "peek", "orders", "mail", "--dead-letters")
-    (waiting,) = as_json(daemon, "peek", "orders", "mail")
+    (dead,) = as_json(daemon, "show", "orders", "mail", "--dead-letters")
+    (waiting,) = as_json(daemon, "show", "orders", "mail")
     (past,) = dead["history"]
     assert (past["host"], past["error"], waiting["history"]) == ("web-1:77", error, [])
     assert 0 < past["began_ms"] <= past["ended_ms"]
     assert as_json(daemon, "explain", "orders", "mail", dead["id"]) == [dead]
     explained = queue(daemon, "explain", "orders", "mail", dead["id"])
     assert re.search("state +dead letter", explained)
-    for shown in (explained, queue(daemon, "peek", "orders", "mail", "--dead-letters")):
+    for shown in (explained, queue(daemon, "show", "orders", "mail", "--dead-letters")):
         assert re.search(r"web-1:77 .*Z  no \\u\{1b\}\[2Jstock\\nfor lamps\n", shown)
     assert re.search("state +waiting", queue(daemon, "explain", "orders", "mail", waiting["id"]))
     assert as_json(daemon, "purge", "orders", "mail", "--dead-letters") == [{"dropped": 1}]
     assert queue(daemon, "explain", "orders", "mail", dead["id"], status=3) == ""
-    assert as_json(daemon, "peek", "orders", "mail") == [waiting]
+    assert as_json(daemon, "show", "orders", "mail") == [waiting]
 
 
 def test_aft_queue_pauses_a_group_and_drops_messages(daemon: Daemon, door: Door) -> None:

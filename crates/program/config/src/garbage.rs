@@ -31,11 +31,10 @@ pub struct GarbageCollection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SweepInterval(pub Option<Duration>);
 
-/// Parses `auto` or a duration. 0 is an older name of `auto`.
+/// Parses `auto` or a duration.
 fn interval_or_auto(text: &str) -> Result<SweepInterval, String> {
     if text.eq_ignore_ascii_case("auto") {
         return Ok(SweepInterval(None));
     }
-    let interval = seconds(0.0..=1e6)(text)?;
-    Ok(SweepInterval(Some(interval).filter(|interval| !interval.is_zero())))
+    seconds(0.001..=1e6)(text).map(|interval| SweepInterval(Some(interval)))
 }

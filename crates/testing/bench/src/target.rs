@@ -10,9 +10,6 @@ pub(crate) struct Target {
     what: String,
     figure: f64,
     bound: Bound,
-    /// The bound again, where release 0.2.0 has it.
-    #[serde(flatten)]
-    flat_bound: Bound,
     is_met: bool,
 }
 
@@ -33,7 +30,7 @@ impl Target {
     }
 
     fn new(what: String, figure: f64, bound: Bound, is_met: bool) -> Self {
-        Self { what, figure, bound, flat_bound: bound, is_met }
+        Self { what, figure, bound, is_met }
     }
 }
 

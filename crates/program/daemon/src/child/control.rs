@@ -69,9 +69,7 @@ impl Control {
             io::Result::Ok(Self(io::BufReader::new(child)))
         };
         let directory = directory.display();
-        connect().map_err(|why| {
-            format!("the sidecar in {directory} takes no commands ({why}); its program may be older than 0.5.0")
-        })
+        connect().map_err(|why| format!("the sidecar in {directory} takes no commands ({why})"))
     }
 
     /// Connects to the child that has an embedded store open, if there is one.

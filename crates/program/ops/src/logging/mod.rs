@@ -24,15 +24,6 @@ use writer::LogWriter;
 /// The level for all modules that the filter does not name.
 const UNLESS_NAMED: &str = "warn";
 
-/// The modules that a release had under another name: that name, and the present one. Filters keep working with the old names.
-const RENAMED: [(&str, &str); 5] = [
-    ("aft_compat", "aft_unix_zeromq"),
-    ("aft_gateway", "aft_grpc_http"),
-    ("aft_service", "aft_door"),
-    ("aft_store_cloud", "aft_store_dynamodb_s3"),
-    ("aft_stores", "aft_store_open"),
-];
-
 /// The text of the filter, and the means to replace the filter.
 static FILTER: Mutex<Option<(String, reload::Handle<Targets, Registry>)>> = Mutex::new(None);
 
@@ -96,8 +87,7 @@ fn parse(filter: &str) -> Result<Targets, ConfigError> {
         ),
     };
     // The library takes an unknown level for the name of a module, and logs that module only.
-    let words: Vec<_> =
-        filter.split(',').map(|word| with_usual_level(&with_present_name(word.trim()))).collect();
+    let words: Vec<_> = filter.split(',').map(|word| with_usual_level(word.trim())).collect();
     let words = words.iter().map(String::as_str);
     if let Some(word) = words.clone().find(|word| is_mistaken(word)) {
         return Err(refused(format!("{word:?} is not a level")));
@@ -105,15 +95,6 @@ fn parse(filter: &str) -> Result<Targets, ConfigError> {
     let given = words.filter(|word| !word.is_empty());
     let all: Vec<&str> = std::iter::once(UNLESS_NAMED).chain(given).collect();
     all.join(",").parse::<Targets>().map_err(|error| refused(error.to_string()))
-}
-
-/// Replaces the former name of a module.
-fn with_present_name(directive: &str) -> String {
-    let renamed = |(former, present): &(&str, &str)| {
-        let rest = directive.strip_prefix(former).filter(|rest| rest.starts_with(['=', ':']))?;
-        Some(format!("{present}{rest}"))
-    };
-    RENAMED.iter().find_map(renamed).unwrap_or_else(|| directive.to_owned())
 }
 
 /// Replaces the name that other programs have for the level `warn`.
@@ -131,16 +112,6 @@ fn is_mistaken(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_filter_may_have_the_former_name_of_a_module() {
-        let filter =
-            parse("aft_service=debug,aft_gateway::tls=info,aft_store_redis=trace").unwrap();
-        assert!(filter.would_enable("aft_door::once", &tracing::Level::DEBUG));
-        assert!(filter.would_enable("aft_grpc_http::tls", &tracing::Level::INFO));
-        assert!(!filter.would_enable("aft_grpc_http::server", &tracing::Level::INFO));
-        assert!(filter.would_enable("aft_store_redis", &tracing::Level::TRACE));
-    }
 
     #[test]
     fn no_filter_silences_warnings_unless_it_says_so() {

@@ -271,7 +271,7 @@ impl<'a> Opening<'a> {
             let variables = options.address.redirected_by.join(" and ");
             tracing::warn!(
                 event = "store.address_completed",
-                "the environment chooses the database with {variables}, which versions before 0.3.0 ignore. Name the port and the database in --postgres-url"
+                "the environment chooses the database with {variables}. Name the port and the database in --postgres-url"
             );
         }
         if !found.has_tables && options.create {

@@ -54,9 +54,6 @@ pub(super) struct Row {
     send_us: f64,
     /// Time for the messages of all other nodes, in each interval.
     receive_us: f64,
-    /// The names of `send_us` and `receive_us` in release 0.1.0.
-    tell_us: f64,
-    hear_us: f64,
     /// Both times, as a share of one CPU.
     pub(super) cpu_share: f64,
     pub(super) bytes_per_s: f64,
@@ -115,8 +112,6 @@ impl Row {
             messages_per_s: sum(|interval| interval.messages) / seconds,
             send_us,
             receive_us,
-            tell_us: send_us,
-            hear_us: receive_us,
             cpu_share: (send_us + receive_us) / (each.as_secs_f64() * 1e6),
             bytes_per_s: sum(|interval| interval.bytes) / seconds,
         })
