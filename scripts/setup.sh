@@ -218,6 +218,21 @@ want_python36() {
     say "No usable Python 3.6: the tests of Cloudburst run under the newer Python only"
 }
 
+# The Python whose bytecode is in the stored Cloudburst application of 0.9.0, unless the tests run under it anyway.
+want_python311() {
+    local python made=$target/venv311
+    if "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info[:2] != (3, 11))'; then return; fi
+    for python in python3.11 "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.11*/bin/python; do
+        "$python" -c '' 2>/dev/null || continue
+        say "Installing the adapter's libraries for Python 3.11 into $made (pip)"
+        "$python" -m venv --clear "$made" || continue
+        "$made/bin/pip" install -q --disable-pip-version-check --only-binary :all: cloudpickle protobuf pyzmq || continue
+        export AFT_TEST_PYTHON311=$made/bin/python
+        return
+    done
+    say "No usable Python 3.11: the stored Cloudburst application of 0.9.0 is not tested"
+}
+
 # The client with all that tests import or start: ministack serves DynamoDB and S3, and schemathesis tests the HTTP interface.
 need_python_for_tests() {
     need_python '[dev,checks,release]' 'awslambdaric>=3' 'gunicorn>=22' 'ministack==1.5.*' 'schemathesis==4.32.*' \

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import json
-import os
-import signal
-import subprocess
 
 import pytest
 
 import cloudburst_stores
 from anna import Server, ours
-from cloudburst_cluster import PATIENCE_S, Installation, checkout
+from cloudburst_cluster import Installation, checkout
+from cloudburst_machine import Deployment
 from daemon import BINARY
 from pages import blocks_of
 
@@ -59,55 +56,6 @@ connection.register(report, "report")
 assert connection.register_dag("reporting", ["report"], [])[0]
 assert connection.call_dag("reporting", {}).get() == ["ann", "bob", "blue", "red"]
 """
-
-
-class Deployment:
-    """A sidecar, a scheduler and an executor on one machine."""
-
-    def __init__(self, installation, place, ip, other_store=()):
-        place.mkdir()
-        self.installation, self.place, self.ip = installation, place, ip
-        self.store = [*(other_store or ["--storage", "anna", "--anna-routing", ip]), "--ip", ip]
-        self.levels = [] if other_store else ["--anna-isolation"]
-        self.options = {"scheduler": ["--serve-anna"] if other_store else [], "executor": []}
-        own = {"AFT_IPC_DIR": str(place / "ipc"), "CLOUDBURST_SCHEDULER": ip}
-        own |= {"STANDIN_SCHEDULER": ip, "STANDIN_ANNA_APART": "1"}
-        self.environment = installation.environment(place) | own
-
-    @contextlib.contextmanager
-    def running(self):
-        roles = {
-            "scheduler": {"routing_address": self.ip, "policy": "locality"},
-            "executor": {"scheduler_ips": [self.ip], "thread_id": 0},
-        }
-        with contextlib.ExitStack() as cleanup:
-            sidecar = [BINARY, "sidecar", *self.store, *self.levels]
-            started = self._start(cleanup, sidecar, stdout=subprocess.PIPE)
-            assert started.stdout.readline().startswith(b"ready")
-            for role, settings in roles.items():
-                file = self.place / f"{role}.yml"
-                file.write_text(json.dumps({"ip": self.ip, "mgmt_ip": None, role: settings}))
-                self._start(cleanup, self.installation.command(role, str(file), *self.options[role]))
-            self.run(self.installation.command("wait", self.ip, f"{self.ip}:0"))
-            yield
-
-    def run(self, command, given=b""):
-        return subprocess.check_output(
-            command, input=given, cwd=self.place, env=self.environment, timeout=PATIENCE_S
-        )
-
-    def client(self, program):
-        (self.place / "client.py").write_text(program.replace("127.0.0.1", self.ip))
-        return self.run([self.installation.python, "client.py"])
-
-    def _start(self, cleanup, command, **options):
-        process = subprocess.Popen(
-            command, cwd=self.place, env=self.environment, start_new_session=True, **options
-        )
-        cleanup.enter_context(process)
-        # The executor's committer is in the same process group.
-        cleanup.callback(os.killpg, process.pid, signal.SIGKILL)
-        return process
 
 
 def back_up(old, backup):

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import aft
 import pytest
+from aft._wire import anna_pb2
 
 import cloud
-from door import Door, put
+from door import Door, delete, get, put
 from ministack import Ministack
 from wire import ABORTED, COMMITTED, Raw
 
@@ -33,6 +34,8 @@ KEEP_ALL = ("--collect-garbage", "false", *KEEP_OUTCOMES)
 #: One request that is the whole work of its id. Release 0.3.0 stores a digest of it, lifetime included.
 WHOLE_STEP = put("whole", ttl_ms=3 * 10**12)
 WHOLE_ONCE = {"id": "fixture-whole"}
+#: The machine of the stored Cloudburst applications.
+CLOUDBURST_IP = "127.0.0.2"
 
 
 def write(raw: Raw) -> None:
@@ -148,6 +151,28 @@ def check_aborted_attempts(client: aft.Client) -> None:
     assert dict(client.items("stragglers/")) == {}
     client.run(lambda txn: txn.put("stragglers again", b"1"), id="fixture-stragglers")
     assert client.get("stragglers again") == b"1"
+
+
+def write_sets(door: Door) -> None:
+    """Write the sets that release 0.9.0 has added to the stores with isolation levels."""
+    door.do({"merge": {"key": "sets/plain", "members": [b"a"]}})
+    door.do({"merge": {"key": "sets/plain", "claims": [b"b"]}})
+    door.do({"merge": {"key": "sets/ordered", "members": [b"2", b"1"], "is_ordered": True}})
+    door.do({"merge": {"key": "sets/renewed", "claims": [b"old"]}})
+    door.do(delete("sets/renewed"))
+    door.do({"merge": {"key": "sets/renewed", "members": [b"new"]}})
+
+
+def check_sets(door: Door) -> None:
+    """Check the contents that `write_sets` writes."""
+    found = door.do(get("sets/plain", "sets/ordered", "sets/renewed", sets=True)).results[0].entries
+    assert [(one.lattice, sorted(anna_pb2.SetValue.FromString(one.value).values)) for one in found] == [
+        (anna_pb2.SET, [b"a", b"b"]),
+        (anna_pb2.ORDERED_SET, [b"1", b"2"]),
+        (anna_pb2.SET, [b"new"]),
+    ]
+    claim = {"merge": {"key": "sets/plain", "claims": [b"b"]}}
+    assert door.refusal(claim) == ("PRECONDITION_FAILED", "member_exists")
 
 
 def pack(directory: Path, target: Path) -> None:

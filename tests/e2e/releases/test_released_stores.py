@@ -21,7 +21,9 @@ from redis_server import Redis
 from releases import RELEASES, up_to
 from wire import Raw
 
-FILES = sorted(path for version in RELEASES for path in (stored.FIXTURES / version).glob("*"))
+FILES = sorted(path for version in RELEASES for path in (stored.FIXTURES / version).glob("*-*"))
+#: The stores that were written with isolation levels, which sets need.
+WITH_SETS = ("embedded", "redis", "postgres", "anna-3", "dynamodb-3")
 #: Release 0.1.0 ends if an item of the partition `logs` is no description of a log.
 FENCE = {"pk": {"S": "logs"}, "sk": {"S": "a newer aft has written this table; upgrade this aft"}}
 
@@ -137,6 +139,9 @@ def test_the_store_opens_whole_and_takes_writes(file, stores, launch):
         if "0.8.0" in up_to(file.parent.name):
             with aft.Client(daemon.ipc) as client:
                 stored.check_aborted_attempts(client)
+        if "0.9.0" in up_to(file.parent.name) and file.name.startswith(WITH_SETS):
+            with Door(daemon.ipc) as door:
+                stored.check_sets(door)
         assert daemon.terminate() == 0
 
 

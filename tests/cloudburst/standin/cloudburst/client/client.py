@@ -1,14 +1,13 @@
 """The part of Cloudburst's client that the tests and the tutorial use."""
 
 import importlib
-import pickle
 
 import zmq
 from anna.client import AnnaTcpClient
 
 from cloudburst import IS_ANNA_APART
 from cloudburst.shared.proto import cloudburst_pb2 as messages
-from cloudburst.shared.serializer import Serializer
+from cloudburst.shared.serializer import STRING, Serializer, pickled
 from cloudburst.shared.utils import (
     CONNECT_PORT,
     DAG_CALL_PORT,
@@ -20,6 +19,12 @@ from cloudburst.shared.utils import (
 
 FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
 serializer = Serializer()
+
+
+def _value_of(argument):
+    if type(argument) is str:
+        return {"body": argument.encode(), "type": STRING}
+    return {"body": pickled(argument)}
 
 
 class CloudburstFuture(str):
@@ -86,7 +91,7 @@ class CloudburstConnection:
         )
         for name, arguments in arg_map.items():
             for argument in arguments:
-                call.function_args[name].values.add(body=pickle.dumps(argument))
+                call.function_args[name].values.add(**_value_of(argument))
         self.dag_call_sock.send(call.SerializeToString())
         response = GenericResponse.FromString(self.dag_call_sock.recv())
         if not response.success:

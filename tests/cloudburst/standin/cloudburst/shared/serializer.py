@@ -1,3 +1,4 @@
+import contextlib
 import importlib
 import pickle
 import time
@@ -12,7 +13,17 @@ if HAS_TAGS:
 
 #: Stands for a pyarrow without `serialize`.
 pa = object()
-_STRING = 2
+STRING = 2
+
+
+def pickled(data):
+    """Cloudburst always uses cloudpickle, which the tests under Python 3.6 lack."""
+    is_code = callable(data[0] if isinstance(data, tuple) and data else data)
+    if not (is_code or type(data).__module__ == "__main__"):
+        # The class of an object may have come by value, and then has no module.
+        with contextlib.suppress(pickle.PicklingError):
+            return pickle.dumps(data)
+    return importlib.import_module("cloudpickle").dumps(data)
 
 
 class Serializer:
@@ -21,7 +32,7 @@ class Serializer:
             # That branch ignores the error of this step, and protobuf logs it.
             data = KeyValuePair.FromString(data).value or data
         value = Value.FromString(data) if isinstance(data, bytes) else data
-        return value.body.decode() if value.type == _STRING else self._load_default(value.body)
+        return value.body.decode() if value.type == STRING else self._load_default(value.body)
 
     def _load_default(self, body):
         return pickle.loads(body) if body else body
@@ -33,9 +44,7 @@ class Serializer:
         raise NotImplementedError("aft replaces this method")
 
     def dump(self, data):
-        is_code = callable(data[0] if isinstance(data, tuple) and data else data)
-        pickler = importlib.import_module("cloudpickle") if is_code else pickle
-        return Value(body=pickler.dumps(data)).SerializeToString()
+        return Value(body=pickled(data)).SerializeToString()
 
     def load_lattice(self, lattice):
         if isinstance(lattice, SetLattice):
