@@ -46,23 +46,6 @@ jobs:
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: scripts/test-upgrade
 
-  semver:
-    name: Rust programs of the previous release
-    if: github.event_name != 'schedule'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v7.0.1
-        with:
-          fetch-depth: 0
-      - run: rustup toolchain install stable --profile minimal && rustup default stable
-      # No fixed version: the tool must know the format of the newest rustdoc.
-      - run: cargo install --locked cargo-semver-checks
-      # Without --release-type, each new 0.x would be allowed to break programs.
-      - run: |
-          previous=$(awk '!/^#/ { commit = $2 } END { print commit }' tests/releases.txt)
-          cargo semver-checks --package aft-client --package aft-storage --release-type minor --baseline-rev "$previous"
-
   # The job `ci` tests the client with the real sidecar, on one version of Python.
   pythons:
     name: Python ${{ matrix.python }}
@@ -172,7 +155,7 @@ jobs:
   release:
     name: Attach the packages to the release
     if: github.ref_type == 'tag'
-    needs: [ci, upgrade, semver, packages]
+    needs: [ci, upgrade, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -12,6 +12,7 @@ PROGRAMS = ROOT / "tests/e2e/releases/release_programs"
 _TABLE = (ROOT / "tests/releases.txt").read_text().splitlines()
 #: The commit of each version, oldest first.
 RELEASES = dict(line.split() for line in _TABLE if not line.startswith("#"))
+LAST = list(RELEASES)[-1]
 
 
 def up_to(version):

@@ -1,4 +1,4 @@
-"""Tests docs/compatibility.md against an older program, which `scripts/test-upgrade` builds."""
+"""The rolling upgrade from the last release, whose program `scripts/test-upgrade` builds."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 import itertools
 import os
 import shutil
-import subprocess
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +21,7 @@ from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, Served, until
 from ports import free_port
 from redis_server import Redis
-from releases import RELEASES, ROOT, extract, start_program
+from releases import LAST, ROOT, extract, start_program
 from restarts import PATIENCE_S, Load, Site, sites_on
 from retirement import EMPTIED, Sidecars
 
@@ -31,12 +30,6 @@ OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
 pytestmark = pytest.mark.skipif(
     not OLD, reason="AFT_PREVIOUS_BIN names no older aft: run scripts/test-upgrade"
 )
-
-
-def old_has_names():
-    """Whether the old program knows named steps and additions, which came with 0.7.0."""
-    version = subprocess.check_output([OLD, "--version"], text=True).split()[1]
-    return tuple(map(int, version.split(".")[:2])) >= (0, 7)
 
 
 class Mixed:
@@ -113,7 +106,7 @@ def test_old_and_new_nodes_work_together(mixed: Mixed, manager: str) -> None:
     mixed.wait_until_all_know_each_other()
     for first, second in itertools.permutations([old, new]):
         assert_gossip_arrives(first, second)
-        assert_a_transaction_migrates(first, second)
+        assert_a_chain_commits(first, second)
     mixed.assert_all_messages_were_understood()
 
 
@@ -132,17 +125,17 @@ def assert_gossip_arrives(sender: Site, receiver: Site) -> None:
         until(lambda: reader.run(lambda txn: txn.get(key)).value, PATIENCE_S)
 
 
-def assert_a_transaction_migrates(first: Site, second: Site) -> None:
+def assert_a_chain_commits(first: Site, second: Site) -> None:
     """Each node reads what the other has written, and the second one commits both writes."""
     keys = [f"dag/{first.name}/{number}" for number in (1, 2)]
     with first.client() as here, second.client() as there:
 
         def dag(name: str) -> aft.Uncommitted[None]:
-            with here.step(id=name) as source:
+            with here.step(id=name, name="source") as source:
                 source.put(keys[0], b"first")
-            with there.step(source.token) as middle:
+            with there.step(source.token, name="middle") as middle:
                 middle.put(keys[1], middle[keys[0]] + b" second")
-            with here.step(middle.token) as sink:
+            with here.step(middle.token, name="sink") as sink:
                 assert sink[keys[1]] == b"first second"
             return aft.Uncommitted(None, sink.token)
 
@@ -155,27 +148,26 @@ def assert_a_transaction_migrates(first: Site, second: Site) -> None:
 
 def test_a_chain_commits_at_its_first_try_while_its_nodes_are_upgraded(mixed: Mixed) -> None:
     mixed.wait_until_all_know_each_other()
-    token = None
+    count = methodcaller("increment", "functions")
+    with mixed.sites[0].client() as client:
+        token = begin_on(client, count)
     for site, program in itertools.product(mixed.sites, [None, NEW]):
         if program:
             site.restart(program)
-        with site.client() as client, client.step(token) as txn:
-            txn.increment("functions")
-        token = txn.token
+        with site.client() as client:
+            token = step_on(client, token, "count", count)
     with mixed.sites[0].client() as client:
-        with client.join(token):
-            pass
-        assert client.get("functions") == b"6"
+        client.finish(token, lambda _: None)
+        assert client.get("functions") == b"7"
 
 
-@pytest.mark.parametrize("name", [None, "first"])
-def test_a_chain_passes_a_client_of_the_last_release(launch, place, name):
-    site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
+@pytest.mark.parametrize("program", [OLD, NEW], ids=["old sidecar", "new sidecar"])
+def test_a_chain_passes_a_client_of_the_last_release(launch, place, program):
+    site, tree = Site(launch, "node", program=program), extract(LAST, place / "release", "python")
+    count = methodcaller("add", "functions", 1)
     with site.client() as client, start_program(tree, "one_step.py", site.daemon.ipc) as old:
-        with client.step(id="order", name=name) as txn:
-            txn.add("functions", 1)
-        token, _ = old.communicate(f"{txn.token}\n")
-        client.finish(token.strip(), lambda last: last.add("functions", 1))
+        token, _ = old.communicate(f"{begin_on(client, count)}\n")
+        client.finish(token.strip(), lambda last: count(last))
         assert client.get("functions") == b"3"
 
 
@@ -187,11 +179,15 @@ def old_and_new(request, stores):
     return dict(zip(["old", "new"], map(stores.stack.enter_context, clients), strict=True))
 
 
-def step_on(client, tokens, *works, **options):
-    with client.step(tokens, **options) as txn:
+def step_on(client, tokens, name, *works, **options):
+    with client.step(tokens, name=name, **options) as txn:
         for work in works:
             work(txn)
     return txn.token
+
+
+def begin_on(client, *works, **options):
+    return step_on(client, None, "first", *works, id=aft.new_id(), **options)
 
 
 @pytest.mark.parametrize("size", [10, 10_000], ids=["in the token", "staged"])
@@ -202,47 +198,35 @@ def test_each_function_of_a_fork_may_run_on_either_release(old_and_new, size):
         small = {f"{prefix}/small/{number}": os.urandom(100) for number in range(size // 100)}
         values = {f"{prefix}/{name}": os.urandom(size) for name in ("first", "left", "right")}
         puts = [methodcaller("put", *pair) for pair in values.items()]
-        count = methodcaller("increment", f"{prefix}/count")
-        root = step_on(first, None, puts[0], count, methodcaller("put_many", small))
-        branches = [step_on(left, root, puts[1], count), step_on(right, root, puts[2], count)]
-        with last.join(step_on(merging, branches, count)):
-            pass
+        count = methodcaller("add", f"{prefix}/count", 1)
+        root = begin_on(first, puts[0], count, methodcaller("put_many", small))
+        branches = [
+            step_on(left, root, "left", puts[1], count),
+            step_on(right, root, "right", puts[2], count),
+        ]
+        last.finish(step_on(merging, branches, "merge", count), lambda _: None)
         assert dict(last.items(prefix)) == small | values | {f"{prefix}/count": b"4"}, prefix
 
 
 def test_both_releases_keep_the_guards_in_each_others_tokens(old_and_new):
     read, write = methodcaller("get", "stock"), methodcaller("put", "stock", b"0")
     for first, second, last in itertools.product(old_and_new.values(), repeat=3):
-        root = step_on(first, None, read, isolation="update-atomic")
-        branches = [step_on(client, root, write) for client in (first, second)]
-        with pytest.raises(aft.Conflict) as refused, last.join(branches):
-            pass
-        assert refused.value.reason == "parallel_writes"
-        outdated = step_on(second, step_on(first, None, read, isolation="update-atomic"), write)
+        root = begin_on(first, read, isolation="update-atomic")
+        branches = [step_on(first, root, "left", write), step_on(second, root, "right", write)]
+        with pytest.raises(aft.ParallelWrites):
+            last.finish(branches, lambda _: None)
+        outdated = step_on(second, begin_on(first, read, isolation="update-atomic"), "write", write)
         last.put("stock", b"5")
-        with pytest.raises(aft.Conflict), last.join(outdated):
-            pass
+        with pytest.raises(aft.Conflict):
+            last.finish(outdated, lambda _: None)
 
 
-def test_the_old_sidecar_obeys_or_refuses_names_and_additions(old_and_new):
-    old, new = old_and_new.values()
-    for name, method in (("reserve", "increment"), (None, "add")):
-        work = methodcaller(method, method, 1)
-        if old_has_names():
-            old.finish(step_on(new, None, work, id=method, name=name), work)
-            new.finish(step_on(old, None, work, id=f"old-{method}", name=name), work)
-            assert new.get(method) == b"4"
-            continue
-        with pytest.raises(aft.Unsupported):
-            step_on(old, None, work, id=f"old-{method}", name=name)
-        token = step_on(new, None, work, id=method, name=name)
-        with pytest.raises(aft.Unsupported):
-            old.finish(token, work)
-        with pytest.raises(aft.InvalidRequest) as refused, old.join(token):
-            pass
-        assert refused.value.reason == "foreign_token"
-        new.finish(token, work)
-        assert old.get(method) == b"2"
+@pytest.mark.parametrize("method", ["increment", "add"])
+def test_each_release_finishes_the_counting_chain_of_the_other(old_and_new, method):
+    for first, last in itertools.permutations(old_and_new.values()):
+        token = begin_on(first, methodcaller(method, "count", 1))
+        last.finish(token, lambda txn: getattr(txn, method)("count", 1))
+    assert last.get("count") == b"4"
 
 
 @pytest.mark.parametrize("program", [OLD, NEW], ids=["old", "new"])
@@ -343,7 +327,7 @@ def test_old_and_new_workers_share_jobs_and_a_schedule(
     options = (*options_of(stores.url(kind)), "--ephemeral")
     old = launch(*options, name="old", program=OLD).wait_until_ready()
     new = launch(*options, name="new", program=NEW).wait_until_ready()
-    trees = [extract(list(RELEASES)[-1], place / "release", "python"), ROOT]
+    trees = [extract(LAST, place / "release", "python"), ROOT]
     with contextlib.ExitStack() as stack, aft.Client(new.ipc, deadline=PATIENCE_S) as client:
         pairs = itertools.product(trees, (old.ipc, new.ipc))
         workers = [stack.enter_context(start_program(tree, "worker.py", ipc)) for tree, ipc in pairs]
@@ -363,7 +347,7 @@ def test_old_and_new_workers_share_jobs_and_a_schedule(
 def test_an_old_worker_on_a_new_sidecar_runs_two_copies_of_a_hung_message(
     launch: Callable[..., Daemon], place: Path
 ) -> None:
-    site, tree = Site(launch, "new"), extract(list(RELEASES)[-1], place / "release", "python")
+    site, tree = Site(launch, "new"), extract(LAST, place / "release", "python")
     with site.client() as client, start_program(tree, "worker.py", site.daemon.ipc):
         client.run(lambda txn: txn.emit("call", b""))
         until(lambda: any(group.dead_letters for group in client.groups("call")), 120)
@@ -371,7 +355,7 @@ def test_an_old_worker_on_a_new_sidecar_runs_two_copies_of_a_hung_message(
 
 
 @pytest.mark.parametrize("way", ["call", "grpc"])
-def test_after_a_rollback_a_named_step_commits_or_is_refused(start, launch, way):
+def test_after_a_rollback_a_chain_commits(start, launch, way):
     options = ("--grpc", f"127.0.0.1:{free_port()}")
     daemon = start(*options)
     with aft.Client(daemon.ipc if way == "call" else daemon.url(way)) as client:
@@ -384,9 +368,8 @@ def test_after_a_rollback_a_named_step_commits_or_is_refused(start, launch, way)
                 txn.put("balance", b"90")
             client.finish(txn.token, lambda txn: None)
 
-        with contextlib.nullcontext() if old_has_names() else pytest.raises(aft.Unsupported):
-            client.run_dag(order)
-        assert client.get("balance") == (b"90" if old_has_names() else b"100")
+        client.run_dag(order)
+        assert client.get("balance") == b"90"
 
 
 def test_on_anna_an_old_sidecar_outlasts_a_pause_and_reads_what_retired_logs_had(launch):

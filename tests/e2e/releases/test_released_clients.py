@@ -1,29 +1,22 @@
-"""The Python client of each release works with the current sidecar, also over a restart."""
+"""Programs that follow the last release's manual work, with that release's client and with today's."""
 
 from __future__ import annotations
 
 import pytest
 
 import releases
-from releases import RELEASES
+from cloudburst_cluster import Installation, running
+from releases import LAST, PROGRAMS, ROOT
 from restarts import Site
 
-VERSIONS = list(RELEASES)
-#: Release 0.1.0 has only the sockets.
-CLIENTS = [("0.1.0", "call")] + [(one, way) for one in VERSIONS[1:] for way in ("call", "grpc", "http")]
+CLIENTS = [(LAST, "call"), (LAST, "grpc"), (LAST, "http"), ("today", "call")]
 
 
 @pytest.fixture(params=CLIENTS, ids="-".join)
-def client(request):
-    """The version of a client, and its way to the sidecar."""
-    return request.param
-
-
-@pytest.fixture
-def run(client, launch, place):
-    """Run a program with the client, and restart the sidecar on request. Returns the restarts."""
-    version, way = client
-    tree = releases.extract(version, place / "release", "python/aft")
+def run(request, launch, place):
+    """Run a program with a client, and restart the sidecar on request. Returns the restarts."""
+    version, way = request.param
+    tree = releases.extract(LAST, place / "release", "python/aft") if version == LAST else ROOT
     site = Site(launch, "node")
     address = str(site.daemon.ipc) if way == "call" else site.daemon.url(way)
 
@@ -43,10 +36,23 @@ def run(client, launch, place):
     return run
 
 
-def test_the_programs_of_a_release_and_of_earlier_ones_work(client, run):
-    for version in releases.up_to(client[0]):
-        assert run(f"calls_{version.replace('.', '_')}.py") == []
+def test_the_programs_of_the_last_release_work(run):
+    names = sorted(path.name for path in PROGRAMS.glob("calls_*.py"))
+    assert names
+    for name in names:
+        assert run(name) == []
 
 
 def test_functions_take_effect_once_over_restarts(run):
     assert run("over_restarts.py") == ["kill"] * 4 + ["terminate", "kill"]
+
+
+def test_the_adapter_of_the_last_release_commits_a_dag_once(place):
+    """An upgrade of Cloudburst begins with its sidecars."""
+    tree = releases.extract(LAST, place / "release", "python")
+    installation = Installation(path=f"{tree}/python:{Installation.path}")
+    with running(installation, of_sidecars=["--anna-isolation"]) as cloudburst:
+        steps = {letter: [["count", letter]] for letter in "abcd"}
+        call = cloudburst.dag("ab ac bd cd").call(steps, client_id="order 1")
+        assert cloudburst.run(call) == cloudburst.run(call)
+        assert [cloudburst.result(letter) for letter in "abcd"] == [1] * 4

@@ -16,7 +16,7 @@ from aft import dag
 from aft._flows.attempts.key_uses import KeyUses
 from aft.testing import FakeAft
 
-from releases import RELEASES, extract, start_program
+from releases import LAST, RELEASES, extract, start_program
 
 
 @pytest.mark.parametrize("version", RELEASES)
@@ -61,6 +61,6 @@ def test_the_last_release_loads_what_todays_plans_and_workers_pickle(tmp_path):
     message = aft.Message("17", "orders", b"lamp")
     sent = pickle.dumps([aft.Client(tmp_path), dag.Reply(message, _uses=KeyUses({"stock"}))])
     program = "import pickle, sys; _, reply = pickle.load(sys.stdin.buffer); print(*reply._uses.read)"
-    tree = extract(list(RELEASES)[-1], tmp_path, "python/aft")
+    tree = extract(LAST, tmp_path, "python/aft")
     shown = subprocess.check_output([sys.executable, "-c", program], input=sent, cwd=tree / "python")
     assert shown == b"stock\n"

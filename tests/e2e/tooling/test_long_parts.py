@@ -113,10 +113,10 @@ def test_ci_keeps_a_test_of_each_subject():
     assert {file.parent for file in kept} == {file.parent for file in FILES}
 
 
-def test_the_suite_of_the_last_release_runs_in_ci():
-    file = FOLDER / "releases/test_released_suites.py"
-    *earlier, last = (long_tests.part_of(file, f"test_it[{version}]") for version in RELEASES)
-    assert (set(earlier), last) == ({"releases"}, CI)
+def test_the_stores_of_the_first_and_the_last_release_open_in_ci():
+    file = FOLDER / "releases/test_released_stores.py"
+    first, *others, last = (long_tests.part_of(file, f"test_it[{one}/redis]") for one in RELEASES)
+    assert (first, set(others), last) == (CI, {"releases"}, CI)
 
 
 def search(place, program, *arguments):

@@ -68,15 +68,3 @@ def variables(program):
 def _listed(title, option):
     found = re.search(rf"\[{title}:([^]]+)\]", option)
     return [word.strip() for word in found[1].split(",")] if found else []
-
-
-def accepts(program, line):
-    """Whether the program takes the words of a line. The help leaves out hidden flags and aliases."""
-    *path, last = line.split()[2:]
-    if "=" not in last:
-        asked = _ask(program, *path, last)
-        return asked.returncode == 0 or "a value is required" in asked.stderr
-    if _ask(program, *path, last.split("=")[0] + "=wrong").returncode != 0:
-        return _ask(program, *path, last).returncode == 0
-    # The commands with the options of a sidecar print their help before they check values.
-    return _run(program, "sidecar", "--print-config", last).returncode == 0

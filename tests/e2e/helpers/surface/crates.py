@@ -26,37 +26,6 @@ def lines(root):
             yield from (f"rust {name} {line}" for line in _of_crate(manifest.with_name("src")))
 
 
-def closed_types(root):
-    """The members that a program must name: in a literal, in a full `match`, or to implement a trait."""
-    shared = (root / "crates/messages/client-api/src").rglob("*.rs")
-    shared = [re.sub(r"^ *//.*\n", "", path.read_text(), flags=re.MULTILINE) for path in shared]
-    found = {}
-    for crate in CRATES:
-        source = root / "crates" / crate.removeprefix("aft-") / "src"
-        exported = {line.rpartition("::")[2] for line in _of_crate(source) if line.startswith("crate::")}
-        # A crate's own type comes last, and replaces a message of the same name.
-        for code in (*shared, *_files(source).values()):
-            for item in ITEM.finditer(code):
-                if item["name"] in exported:
-                    found[f"{crate} {item['name']}"] = _required_members(item)
-    return {name: members for name, members in found.items() if members is not None}
-
-
-def _required_members(item):
-    """`None` for an item that may grow."""
-    body = item["body"] or ""
-    if "#[non_exhaustive]" in item.string[: item.start()].rpartition("\n\n")[2]:
-        return None
-    if item["kind"] == "trait":
-        return {_signature(method) for _, method, end in METHOD.findall(body) if end == ";"}
-    if item["kind"] == "enum":
-        return set(re.findall(r"^    ([A-Z]\w*)", body, re.MULTILINE))
-    fields = re.findall(r"^    (pub\S* )?(\w+):", body, re.MULTILINE)
-    if item["kind"] == "struct" and {visibility for visibility, _ in fields} == {"pub "}:
-        return {name for _, name in fields}
-    return None
-
-
 def _files(source):
     paths = [path for path in source.rglob("*.rs") if "generated" not in path.parts]
     return {

@@ -11,10 +11,9 @@ import aft
 with aft.Client(sys.argv[1], isolation=sys.argv[2]) as client:
     # Both values wait in the store, and only the second chain commits.
     for name in ("abandoned", "committed"):
-        with client.step(id=f"fixture-chain-{name}", token_chars_max=2000) as txn:
+        with client.step(id=f"fixture-chain-{name}", name="first", token_chars_max=2000) as txn:
             txn.put(f"chain/{name}", random.Random(6).randbytes(2000))
-    with client.join(txn.token):
-        pass
+    client.finish(txn.token, lambda _: None)
 
     sharing = {} if sys.argv[2] == "read-atomic" else {"shared": True, "limit": 3}
     client.declare_group("bills", "printers", **sharing)

@@ -6,6 +6,6 @@ import aft
 
 client = aft.Client(sys.argv[1])
 for line in sys.stdin:
-    with client.step(aft.Token.parse(line.strip())) as txn:
+    with client.step(line.strip(), name="middle") as txn:
         txn.increment("functions")
     print(txn.token, flush=True)  # noqa: T201

@@ -1,4 +1,4 @@
-"""A worker of 0.6.0 or later. It works until a line or the end of its input comes."""
+"""A worker that works until a line or the end of its input comes."""
 
 import sys
 import threading

@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.4.0 has added. The argument is the address of a sidecar."""
+"""Uses ranges, typed results, queues, watches and locks. The argument is the sidecar's address."""
 
 import dataclasses
 import sys

@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.2.0 has added. The argument is the address of a sidecar."""
+"""Uses deletes, lifetimes, isolation levels and results. The argument is the sidecar's address."""
 
 import datetime
 import sys
@@ -43,7 +43,7 @@ def results_and_messages(client):
 
 def dags(client):
     def dag(name):
-        with client.step(id=name) as step:
+        with client.step(id=name, name="only") as step:
             step.put("dag", b"1")
         return aft.Uncommitted("done", step.token)
 

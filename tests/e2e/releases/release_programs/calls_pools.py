@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.5.0 has added. The argument is the address of a sidecar."""
+"""Uses a pool of consumers and the status of locks. The argument is the sidecar's address."""
 
 import sys
 

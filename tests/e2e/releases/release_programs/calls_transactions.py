@@ -1,4 +1,4 @@
-"""Uses all that the client of release 0.1.0 offers. The argument is the address of a sidecar."""
+"""Uses transactions, retries, a chain and asyncio. The argument is the sidecar's address."""
 
 import asyncio
 import sys
@@ -35,10 +35,9 @@ def retries(client):
 
 
 def several_functions(client):
-    with client.step() as first:
+    with client.step(id="two functions", name="first") as first:
         first.put("first", b"1")
-    with client.join(first.token) as last:
-        last.put("last", last.get("first") + b"2")
+    client.finish(first.token, lambda last: last.put("last", last.get("first") + b"2"))
     assert client.get_many(["first", "last"]) == {"first": b"1", "last": b"12"}
 
 

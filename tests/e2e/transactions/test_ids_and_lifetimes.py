@@ -1,4 +1,4 @@
-"""Uses of ids and lifetimes that work with release 0.2.0 keep working, on every way in."""
+"""Ids that look like those of attempts are new ids, and a retry may have another lifetime."""
 
 from __future__ import annotations
 

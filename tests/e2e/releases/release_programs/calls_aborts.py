@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.8.0 has added. The argument is the address of a sidecar."""
+"""Uses aborts and replays after a commit. The argument is the sidecar's address."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.7.0 has added. The argument is the address of a sidecar."""
+"""Uses branches, additions and a plan. The argument is the sidecar's address."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.6.0 has added. The argument is the address of a sidecar."""
+"""Uses large tokens, a worker, and the management of groups. The argument is the sidecar's address."""
 
 import contextlib
 import os
@@ -9,19 +9,18 @@ import aft
 
 def tokens(client):
     large = os.urandom(20_000)
-    with client.step(id="chain", token_chars_max=2000) as first:
+    with client.step(id="chain", name="first", token_chars_max=2000) as first:
         first.put("chain/large", large)
     assert len(str(first.token)) <= 2000
-    with contextlib.suppress(KeyError), client.step(first.token, abort_on_error=False) as failing:
-        failing.increment("chain/sum", 1000)
+    with contextlib.suppress(KeyError), client.step(first.token, name="failing") as failing:
+        failing.add("chain/sum", 1000)
         raise KeyError
     branches = []
     for amount in (1, 10, 100):
-        with client.step(aft.Token.parse(str(first.token))) as branch:
-            branch.increment("chain/sum", amount)
+        with client.step(str(first.token), name=f"add {amount}") as branch:
+            branch.add("chain/sum", amount)
         branches.append(branch.token)
-    with client.join(branches[:2]):
-        pass
+    client.finish(branches[:2], lambda _: None)
     assert dict(client.items("chain/")) == {"chain/large": large, "chain/sum": b"11"}
 
 

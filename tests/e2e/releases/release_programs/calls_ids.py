@@ -1,4 +1,4 @@
-"""Uses what the client of release 0.3.0 has added. The argument is the address of a sidecar."""
+"""Uses scopes, names and attempts of ids. The argument is the sidecar's address."""
 
 import sys
 
