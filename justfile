@@ -29,10 +29,6 @@ sim seeds="10000":
 quickstart:
     scripts/quickstart
 
-# Measure transactions with and without aft, and draw the results
-figures:
-    scripts/figures
-
 # Measures aft beside its peers, and writes docs/performance.md.
 benchmark:
     scripts/benchmark
@@ -40,7 +36,3 @@ benchmark:
 # Show the documentation as a site
 site:
     scripts/checks/site serve
-
-# Measure the sidecar next to an echo
-bench:
-    scripts/bench/run.sh

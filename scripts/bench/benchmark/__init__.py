@@ -6,5 +6,4 @@
 - `rig` and `servers` start processes, and `timing` lets aft and its peer take turns.
 - `figure` is a result. `pages` and `picture` write results into the manual, between its `marks`.
 - `cloudburst` is the command that measures Cloudburst with and without aft.
-- `rivals` and `client_costs` are further commands, which only print.
 """

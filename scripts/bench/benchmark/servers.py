@@ -12,7 +12,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -28,18 +27,6 @@ def bench(aft: str, *arguments: str) -> Any:
     if done.returncode != 0:
         raise RuntimeError(f"{shlex.join(done.args)} has failed: {done.stderr.decode(errors='replace')}")
     return json.loads(done.stdout)
-
-
-def workload(aft: str, *options: str) -> dict[str, dict[str, Any]]:
-    """Run `aft bench workload`, and return the results by way."""
-    print(shlex.join([aft, "bench", "workload", *options]), file=sys.stderr)
-    return {way["way"]: way for way in bench(aft, "workload", *options)["ways"]}
-
-
-def through(rival: str, where: str) -> list[str]:
-    """The options that run the transactions in `scripts/bench/rivals.py`."""
-    program = [sys.executable, str(Path(__file__).parents[1] / "rivals.py"), rival, where]
-    return ["--over", "program", "--program", shlex.join(program)]
 
 
 @contextlib.contextmanager
@@ -109,17 +96,6 @@ def etcd(directory: Path) -> Iterator[str]:
     with _running(["etcd", *options], subprocess.DEVNULL):
         _wait_until(lambda: _is_open(port), "etcd")
         yield f"127.0.0.1:{port}"
-
-
-@contextlib.contextmanager
-def s3() -> Iterator[str]:
-    """Run a server of S3 for tests, and yield its URL. Later programs have its credentials."""
-    port = free_port()
-    os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
-    settings = ["BIND_HOST=127.0.0.1", f"GATEWAY_PORT={port}", "SERVICES=s3", "LOG_LEVEL=WARNING"]
-    with _running(["env", *settings, "ministack"], subprocess.DEVNULL):
-        _wait_until(lambda: _is_open(port), "ministack")
-        yield f"http://127.0.0.1:{port}"
 
 
 def free_port() -> int:

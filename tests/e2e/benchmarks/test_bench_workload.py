@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from daemon import BINARY, Daemon
+from daemon import BINARY
 
 #: Few keys, so that transactions meet, and functions that write keys that they have read.
 CONTENDED = "--store redis --keys 8 --functions 3 --updates --clients 8 --value-bytes 100"
 LIMITS = "--warm-up 0 --seconds 60 --transactions 100 --failures 0.05"
 
 
-def run(place: Path, options: str, *more: str) -> dict[str, Any]:
+def run(place: Path, options: str) -> dict[str, Any]:
     """The results of each way."""
-    command = [BINARY, "bench", "workload", "--json", "--work-dir", str(place), *options.split(), *more]
+    command = [BINARY, "bench", "workload", "--json", "--work-dir", str(place), *options.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=500, check=False)
     assert done.returncode == 0, done.stderr
     assert not list(place.glob("aft-bench-*")), "the benchmark deletes its files"
@@ -42,18 +41,6 @@ def test_plain_redis_has_all_anomalies_and_aft_only_those_that_it_allows(
         assert not any(way["anomalies"].values()), way
 
 
-def test_the_same_counter_judges_other_programs(place: Path, daemon: Daemon) -> None:
-    def anomalies(rival: str, where: Path) -> Any:
-        program = f"{sys.executable} {Path(__file__).parents[3]}/scripts/bench/rivals.py {rival} {where}"
-        shape = "--keys 3 --updates --clients 3 --value-bytes 100 --over program"
-        return run(place, f"{shape} {LIMITS}", "--program", program)["program"]["anomalies"]
-
-    assert not any(anomalies("sqlite", place).values())
-    read_atomic = anomalies("ipc", daemon.ipc)
-    assert read_atomic.pop("lost_updates") > 0
-    assert not any(read_atomic.values())
-
-
 def test_an_open_loop_tells_how_many_transactions_no_client_could_begin(place: Path) -> None:
     shape = "--store redis --clients 1 --keys 100 --warm-up 0 --over plain --seconds 1"
     way = run(place, f"{shape} --rate 100000")["plain"]
@@ -65,8 +52,6 @@ def test_senseless_options_are_refused(place: Path) -> None:
     for options, name in (
         ("--keys 0", "--keys"),
         ("--failures 1", "--failures"),
-        ("--over program", "--program"),
-        ("--over program --program false", "without a reply"),
         ("--value-bytes 5", "at least"),
     ):
         command = [BINARY, "bench", "workload", "--work-dir", str(place), *options.split()]

@@ -65,11 +65,3 @@ def test_a_row_that_fails_is_named_and_stops_no_other() -> None:
     done = run("-m", "benchmark", "--short", "--cores=all", "get", "large", AFT_BIN="false")
     assert done.returncode == 1
     assert "Failed: get on all cores, large on all cores" in done.stdout
-
-
-def test_the_earlier_names_reach_their_commands() -> None:
-    assert "instructions of each kind of call" in run(ROOT / "python/tools/measure.py").stderr
-    settings = {"COMPARE_STORES": "embedded", "COMPARE_ROUNDS": "1", "COMPARE_SECONDS": "0.2"}
-    options = ("--keys=10", "--clients=1", "--warm-up=0")
-    done = run("-m", "benchmark", "rivals", *options, **settings)
-    assert "| aft, embedded store |" in done.stdout, done.stderr

@@ -187,7 +187,4 @@ def test_the_files_that_the_image_copies_are_a_whole_workspace(tmp_path: Path) -
     (package,) = (one for one in json.loads(described)["packages"] if one["name"] == "aft-sidecar")
     sources = {one["name"]: Path(one["src_path"]) for one in package["targets"]}
     assert sources["aft"].exists()
-    # cargo refuses to build while a declared benchmark has no file.
-    for bench in re.findall(r'\[\[bench]]\nname = "(.+)"', (ROOT / "Cargo.toml").read_text()):
-        assert (tmp_path / f"benches/{bench}.rs").exists()
     assert sorted(features.split(",")) == STORES

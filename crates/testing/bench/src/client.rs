@@ -18,8 +18,6 @@ use crate::{BenchError, cannot};
 /// Longer than all time limits of the sidecar.
 const REPLY_MAX: Duration = Duration::from_secs(15);
 const KEYS_PER_FILLING_COMMIT: usize = 16;
-/// Number of requests in a [`SidecarClient::transaction`].
-pub(crate) const REQUESTS: f64 = 5.0;
 
 /// A client that is connected.
 pub(crate) struct SidecarClient {

@@ -14,7 +14,6 @@ mod batches;
 mod client;
 mod clients;
 mod cluster;
-mod commit;
 mod echo;
 mod figures;
 mod grpc;
@@ -29,7 +28,6 @@ mod run;
 mod sidecar;
 mod soak;
 mod storage;
-mod target;
 mod workload;
 
 use std::fmt::Display;
@@ -42,8 +40,6 @@ use clap::Subcommand;
 pub enum Benchmark {
     Ipc(ipc::IpcOptions),
     Grpc(grpc::GrpcOptions),
-    Commit(commit::CommitOptions),
-    Anna(anna::AnnaOptions),
     Cluster(cluster::ClusterOptions),
     Link(cluster::link::LinkOptions),
     Storage(storage::StorageOptions),
@@ -64,8 +60,6 @@ impl Benchmark {
         match self {
             Self::Ipc(options) => ipc::run(options),
             Self::Grpc(options) => grpc::run(options),
-            Self::Commit(options) => commit::run(options),
-            Self::Anna(options) => anna::run(options),
             Self::Cluster(options) => cluster::run(options),
             Self::Link(options) => cluster::link::run(options),
             Self::Storage(options) => storage::run(options),

@@ -42,11 +42,6 @@ impl Stopwatch {
         self.last = now;
     }
 
-    /// Records the time since the start. The running step goes on.
-    pub(crate) fn mark(&mut self, steps: &'static str) {
-        self.timings.push((steps, self.began.elapsed()));
-    }
-
     /// The whole has ended.
     pub(crate) fn stop(mut self, whole: &'static str) -> Timings {
         self.timings.push((whole, self.began.elapsed()));

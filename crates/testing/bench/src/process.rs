@@ -21,23 +21,12 @@ pub(crate) fn resident_bytes(pid: u32) -> u64 {
     kib.unwrap_or(0) * 1_024
 }
 
-/// The number of files and sockets that a process has open.
-pub(crate) fn open_files(pid: u32) -> usize {
-    fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count)
-}
-
-/// The load average of the machine in the last minute.
-pub(crate) fn load_average() -> Option<f64> {
-    fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     #[test]
-    fn this_process_uses_cpu_memory_and_files() {
+    fn this_process_uses_cpu_and_memory() {
         let pid = std::process::id();
         assert!(super::cpu(pid).as_nanos() > 0);
         assert!(super::resident_bytes(pid) > 100_000);
-        assert!(super::open_files(pid) > 2);
     }
 }

@@ -1,7 +1,7 @@
 //! One run of a benchmark: its directory and its processes, which do not outlive the run.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use tempfile::TempDir;
 use crate::{BenchError, cannot};
 
 const READY_MAX: Duration = Duration::from_secs(30);
-const END_MAX: Duration = Duration::from_secs(10);
 /// What a shell reports for a program that SIGINT has ended.
 const EXIT_INTERRUPTED: i32 = 130;
 
@@ -75,19 +74,6 @@ impl Run {
 
     /// Starts a process. Its standard error goes to a log in the directory.
     pub(crate) fn spawn(&self, name: &str, command: &mut Command) -> Result<Process, BenchError> {
-        self.start(name, command.stdin(Stdio::null()))
-    }
-
-    /// Starts a process that reads the lines of [`Process::tell`].
-    pub(crate) fn spawn_with_input(
-        &self,
-        name: &str,
-        command: &mut Command,
-    ) -> Result<Process, BenchError> {
-        self.start(name, command.stdin(Stdio::piped()))
-    }
-
-    fn start(&self, name: &str, command: &mut Command) -> Result<Process, BenchError> {
         for (variable, _) in std::env::vars_os() {
             // The configuration of another sidecar must not configure this one.
             if variable.to_string_lossy().starts_with("AFT_") {
@@ -96,7 +82,7 @@ impl Run {
         }
         let log = self.path(&format!("{name}.log"));
         let errors = std::fs::File::create(&log).map_err(cannot("create a log"))?;
-        command.stdout(Stdio::piped()).stderr(errors);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(errors);
         // Locked until the process is listed, so that a signal ends this process, too.
         let mut pids = self.pids.lock();
         let mut child = command.spawn().map_err(cannot(format!("start {name}")))?;
@@ -132,7 +118,7 @@ impl Run {
             }
             // Locked until the exit, so that no other process starts.
             let pids = pids.lock();
-            pids.iter().for_each(|pid| send(*pid, Signal::KILL));
+            pids.iter().for_each(|pid| kill(*pid));
             if !keeps {
                 let _ = std::fs::remove_dir_all(path);
             }
@@ -161,14 +147,6 @@ impl Process {
         self.child.id()
     }
 
-    /// Writes a line to the standard input of the process.
-    pub(crate) fn tell(&mut self, line: &str) -> Result<(), BenchError> {
-        match self.child.stdin.as_mut().map(|input| writeln!(input, "{line}")) {
-            Some(Ok(())) => Ok(()),
-            _ => Err(self.failed(format!("reads no input: {}", self.log.last_line()))),
-        }
-    }
-
     /// Waits for a line on standard output that contains `text`.
     pub(crate) fn wait_for(&self, text: &str) -> Result<String, BenchError> {
         let until = Instant::now() + READY_MAX;
@@ -190,15 +168,6 @@ impl Process {
         let log = self.log.is_kept.then(|| format!(" (log: {})", self.log.path.display()));
         BenchError::Failed(format!("{} {what}{}", self.name, log.unwrap_or_default()))
     }
-
-    /// Asks the process to end, and waits until it has.
-    pub(crate) fn end(mut self) {
-        send(self.pid(), Signal::TERM);
-        let until = Instant::now() + END_MAX;
-        while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < until {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
 }
 
 impl Drop for Process {
@@ -218,9 +187,9 @@ impl LogFile {
     }
 }
 
-fn send(pid: u32, signal: Signal) {
+fn kill(pid: u32) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        let _ = kill_process(pid, signal);
+        let _ = kill_process(pid, Signal::KILL);
     }
 }
 

@@ -11,18 +11,20 @@ use serde::Serialize;
 use aft_link::{ClusterKey, KeyFile};
 
 use super::fan_out::FanOut;
-use super::nodes::Cluster;
-use super::{ClusterOptions, chain, model, traffic};
+use super::nodes::{Cluster, Setup};
+use super::{chain, model, traffic};
 use crate::figures::{Figures, compare, quotient};
 use crate::measure::{Way, measure};
 use crate::report::{Results, Table, micros, per_second, report};
 use crate::run::{Run, RunOptions};
-use crate::target::{self, Target};
 use crate::{BenchError, cannot};
 
 const CHANNELS: [&str; 2] = ["plain ports", "link"];
 /// A cluster is at its limit when the other nodes cost each node this share of a core.
 const CPU_SHARE_MAX: f64 = 0.25;
+const GOSSIP_INTERVAL_MS: u64 = 100;
+const VALUE_BYTES: usize = 4_096;
+const ROUNDS: usize = 4;
 const KEY_VALID_FOR: Duration = Duration::from_secs(86_400);
 
 /// Measure the link with TLS beside the plain ports, and simulate large clusters.
@@ -57,7 +59,6 @@ struct LinkResults {
     simulated: Vec<Simulated>,
     /// With this number of nodes, the other nodes cost each node [`CPU_SHARE_MAX`] of a core.
     nodes_max: f64,
-    targets: Vec<Target>,
 }
 
 /// What one node does in a second, among real processes.
@@ -91,78 +92,56 @@ pub(crate) fn run(options: &LinkOptions) -> Result<String, BenchError> {
     let path = run.path("cluster.pem");
     std::fs::write(&path, file.to_pem()).map_err(cannot("write the key"))?;
     let key = Arc::new(ClusterKey::new(file).map_err(cannot("use the key"))?);
-    let plain = options.of_clusters();
-    let keyed = ClusterOptions { cluster_key: Some(path), ..plain.clone() };
+    let plain = Setup {
+        anna_routing: None,
+        ip: Ipv4Addr::LOCALHOST.into(),
+        cluster_key: None,
+        gossip_interval: GOSSIP_INTERVAL_MS,
+    };
+    let keyed = Setup { cluster_key: Some(&path), ..plain };
 
     run.step("transactions on two nodes");
-    let hand_over = hand_over(&run, [&plain, &keyed])?;
+    let hand_over = hand_over(&run, [plain, keyed], options.seconds)?;
     run.step("gossip");
-    let gossip = [Gossip::measure(&run, &plain, "plain")?, Gossip::measure(&run, &keyed, "link")?];
+    let gossip_of = |setup, name| Gossip::measure(&run, options, setup, name);
+    let gossip = [gossip_of(plain, "plain")?, gossip_of(keyed, "link")?];
     run.step("simulated nodes");
-    let simulated = plain.simulated.iter().map(|nodes| Simulated::measure(&key, *nodes, &plain));
+    let simulated = options.simulated.iter().map(|&nodes| Simulated::measure(&key, nodes.into()));
     let simulated = simulated.collect::<Result<_, _>>()?;
 
-    let [plain_us, link_us] = hand_over.each_ref().map(|way| way.time(chain::WHOLE).p50_us);
-    let targets = vec![
-        Target::at_most("hand-over, link to plain ports, p50", quotient(link_us, plain_us), 1.0),
-        Target::at_most(
-            "CPU time with gossip, link to plain ports",
-            quotient(gossip[1].cpu_ms, gossip[0].cpu_ms),
-            1.0,
-        ),
-    ];
     let nodes_max = quotient(CPU_SHARE_MAX * 1e3, gossip[1].cpu_ms_per_peer).floor();
-    let results = LinkResults { hand_over, gossip, simulated, nodes_max, targets };
+    let results = LinkResults { hand_over, gossip, simulated, nodes_max };
     report(options.run.json, options, &results)
 }
 
-impl LinkOptions {
-    fn of_clusters(&self) -> ClusterOptions {
-        ClusterOptions {
-            anna_routing: None,
-            ip: Ipv4Addr::LOCALHOST.into(),
-            cluster_key: None,
-            gossip_interval: 100,
-            value_bytes: 4_096,
-            rounds: 4,
-            seconds_per_round: self.seconds / 4.0,
-            visible_nodes: 0,
-            visible_rate: 0.0,
-            look_each: 0.0,
-            nodes: vec![self.nodes.into()],
-            rate: 10.0,
-            watch_seconds: self.seconds,
-            simulated: self.simulated.iter().map(|nodes| usize::from(*nodes)).collect(),
-            heard: 0,
-            quick: false,
-            run: self.run.clone(),
-        }
-    }
-}
-
 /// Measures both channels in turns.
-fn hand_over(run: &Run, options: [&ClusterOptions; 2]) -> Result<[Figures; 2], BenchError> {
-    let value: Bytes = vec![7; options[0].value_bytes].into();
+fn hand_over(run: &Run, setups: [Setup<'_>; 2], seconds: f64) -> Result<[Figures; 2], BenchError> {
+    let value: Bytes = vec![7; VALUE_BYTES].into();
     let (mut clusters, mut ways) = (Vec::new(), Vec::new());
-    for (number, (options, name)) in options.into_iter().zip(CHANNELS).enumerate() {
-        let cluster = Cluster::start(run, options, &format!("chain{number}"), 2)?;
+    for (number, (setup, name)) in setups.into_iter().zip(CHANNELS).enumerate() {
+        let cluster = Cluster::start(run, setup, &format!("chain{number}"), 2)?;
         chain::fill(&cluster, &value)?;
-        let work = chain::work(chain::Kind::TwoNodes, &cluster, value.clone())?;
+        let work = chain::work(&cluster, value.clone())?;
         ways.push(Way::new(name, None, vec![work]));
         clusters.push(cluster);
     }
-    let figures = measure(ways, options[0].rounds, options[0].seconds_per_round)?;
+    let figures = measure(ways, ROUNDS, seconds / ROUNDS as f64)?;
     figures.try_into().map_err(|_| BenchError::Failed("a channel was not measured".to_owned()))
 }
 
 impl Gossip {
     /// Compares the larger cluster with one of two nodes.
-    fn measure(run: &Run, options: &ClusterOptions, name: &str) -> Result<Self, BenchError> {
+    fn measure(
+        run: &Run,
+        options: &LinkOptions,
+        setup: Setup<'_>,
+        name: &str,
+    ) -> Result<Self, BenchError> {
         let among = |nodes: usize| {
-            let cluster = Cluster::start(run, options, &format!("{name}{nodes}"), nodes)?;
-            traffic::busy(&cluster, options).map(|(figures, _)| figures)
+            let cluster = Cluster::start(run, setup, &format!("{name}{nodes}"), nodes)?;
+            traffic::busy(&cluster, options.seconds)
         };
-        let nodes = options.nodes.iter().copied().max().unwrap_or(2);
+        let nodes = usize::from(options.nodes);
         let (two, many) = (among(2)?, among(nodes)?);
         let per_peer = |many: f64, two: f64| quotient(many - two, nodes as f64 - 2.0);
         Ok(Self {
@@ -175,13 +154,9 @@ impl Gossip {
 }
 
 impl Simulated {
-    fn measure(
-        key: &Arc<ClusterKey>,
-        nodes: usize,
-        options: &ClusterOptions,
-    ) -> Result<Self, BenchError> {
-        let model::Row { messages_per_s, bytes_per_s, cpu_share, .. } =
-            model::Row::measure(nodes, options)?;
+    fn measure(key: &Arc<ClusterKey>, nodes: usize) -> Result<Self, BenchError> {
+        let model::Row { messages_per_s, bytes_per_s, cpu_share } =
+            model::Row::measure(nodes, Duration::from_millis(GOSSIP_INTERVAL_MS))?;
         let link = FanOut::measure(key, nodes, quotient(bytes_per_s, messages_per_s) as usize)?;
         Ok(Self {
             nodes,
@@ -189,7 +164,7 @@ impl Simulated {
             handshakes_us: link.handshakes_us,
             messages_per_s,
             bytes_per_s,
-            link_cpu_share: link.interval_us / (options.gossip_interval as f64 * 1e3),
+            link_cpu_share: link.interval_us / (GOSSIP_INTERVAL_MS as f64 * 1e3),
             node_cpu_share: cpu_share,
         })
     }
@@ -241,7 +216,6 @@ impl LinkResults {
 impl Results for LinkResults {
     fn render(&self) -> String {
         let hand_over = compare("functions A and B on two nodes", &self.hand_over);
-        let targets = target::render(&self.targets);
-        [hand_over, self.gossip_table(), self.simulated_table(), targets].join("\n")
+        [hand_over, self.gossip_table(), self.simulated_table()].join("\n")
     }
 }

@@ -8,94 +8,39 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use serde::Serialize;
 
 use aft_cluster::peer::{decode_list, encode_commits};
-use aft_core::{AttemptId, Commit, Key, ReadAtomic, Timestamp, Version, WrittenKey};
+use aft_core::{Key, ReadAtomic};
 use aft_node::{
-    Effect, Event, GossipBatch, Node, NodeConfig, Now, Origin, PeerMessage, RequestId,
-    StoreRequest, StoreResult,
+    Effect, Event, Node, NodeConfig, Now, PeerMessage, RequestId, StoreRequest, StoreResult,
 };
 use aft_storage::memory::MemoryStore;
 
-use super::ClusterOptions;
-use super::traffic::WRITES;
+use super::traffic::{RATE, WRITES};
 use crate::figures::median;
 use crate::messages::key;
-use crate::report::{Table, micros};
-use crate::{BenchError, cannot, process};
+use crate::{BenchError, cannot};
 
 /// Gossip intervals that are simulated for each number of nodes.
 const INTERVALS: usize = 20;
-/// Keys of the commits whose memory is measured.
-const KEYS: usize = 10_000;
-const COMMITS_PER_BATCH: usize = 100;
 const WALL_NS: u64 = 1_790_000_000_000_000_000;
 
-#[derive(Serialize)]
-pub(super) struct Model {
-    /// Commits per second on each node.
-    rate: f64,
-    rows: Vec<Row>,
-    /// Number of commits whose memory was measured.
-    commits: usize,
-    /// Memory of a node for each commit of another node.
-    index_bytes_per_commit: f64,
-}
-
 /// The figures of one node.
-#[derive(Serialize)]
 pub(super) struct Row {
-    nodes: usize,
-    /// Bytes to all other nodes together.
-    bytes_per_commit: f64,
     pub(super) messages_per_s: f64,
-    /// Time for the messages to all other nodes, in each interval.
-    send_us: f64,
-    /// Time for the messages of all other nodes, in each interval.
-    receive_us: f64,
-    /// Both times, as a share of one CPU.
-    pub(super) cpu_share: f64,
     pub(super) bytes_per_s: f64,
-}
-
-impl Model {
-    pub(super) fn measure(options: &ClusterOptions) -> Result<Self, BenchError> {
-        // First, because the process would use freed memory again.
-        let index_bytes_per_commit = index_bytes(options.heard)?;
-        let rows = options.simulated.iter().map(|count| Row::measure(*count, options));
-        let rows = rows.collect::<Result<_, _>>()?;
-        Ok(Self { rate: options.rate, rows, commits: options.heard, index_bytes_per_commit })
-    }
-
-    pub(super) fn render(&self) -> String {
-        let head =
-            ["simulated nodes", "per commit", "messages", "to send, each interval", "to receive"];
-        let mut table = Table::new(&head);
-        for row in &self.rows {
-            let cells = [
-                format!("{:.0} B", row.bytes_per_commit),
-                format!("{:.0}/s", row.messages_per_s),
-                micros(row.send_us),
-                micros(row.receive_us),
-            ];
-            table.row(row.nodes.to_string(), cells);
-        }
-        let bytes = self.index_bytes_per_commit;
-        table.render() + &format!("memory for each commit of another node: {bytes:.0} B\n")
-    }
+    /// The time for sending and receiving, as a share of one CPU.
+    pub(super) cpu_share: f64,
 }
 
 impl Row {
-    pub(super) fn measure(nodes: usize, options: &ClusterOptions) -> Result<Self, BenchError> {
-        let each = Duration::from_millis(options.gossip_interval);
+    pub(super) fn measure(nodes: usize, each: Duration) -> Result<Self, BenchError> {
         let mut world = World::new(nodes, each);
-        let (mut intervals, mut commits, mut due) = (Vec::new(), 0, 0.0);
+        let (mut intervals, mut due) = (Vec::new(), 0.0);
         for _ in 0..INTERVALS {
-            due += options.rate * each.as_secs_f64();
+            due += RATE * each.as_secs_f64();
             while due >= 1.0 {
                 world.commit_everywhere()?;
-                commits += 1;
                 due -= 1.0;
             }
             intervals.push(world.interval()?);
@@ -107,11 +52,7 @@ impl Row {
         };
         let (send_us, receive_us) = (micros(|one| one.send), micros(|one| one.receive));
         Ok(Self {
-            nodes,
-            bytes_per_commit: sum(|interval| interval.bytes) / f64::from(commits.max(1)),
             messages_per_s: sum(|interval| interval.messages) / seconds,
-            send_us,
-            receive_us,
             cpu_share: (send_us + receive_us) / (each.as_secs_f64() * 1e6),
             bytes_per_s: sum(|interval| interval.bytes) / seconds,
         })
@@ -244,43 +185,6 @@ impl World {
 
 fn named(number: usize) -> Result<Key, BenchError> {
     Key::parse(&key(number)).map_err(cannot("name a key"))
-}
-
-/// The memory that a node needs for each commit of another node.
-fn index_bytes(commits: usize) -> Result<f64, BenchError> {
-    let mut world = World::new(1, Duration::from_millis(100));
-    let resident = || process::resident_bytes(std::process::id());
-    let before = resident();
-    let mut made = 0;
-    while made < commits {
-        let first = made as u64 + 1;
-        let some = (0..COMMITS_PER_BATCH).map(|more| foreign_commit(made + more));
-        let commits = some.collect::<Result<Vec<_>, _>>()?;
-        made += commits.len();
-        let origin = Origin { node: address(1), incarnation: "1".into() };
-        let last = made as u64;
-        let batch = GossipBatch {
-            origin,
-            first,
-            last,
-            wall_ns: 0,
-            commits,
-            values: Vec::new(),
-            takes_tokens: true,
-        };
-        world.receive(encode_commits(&batch).into())?;
-    }
-    Ok(resident().saturating_sub(before) as f64 / made as f64)
-}
-
-fn foreign_commit(number: usize) -> Result<Arc<Commit>, BenchError> {
-    let id = format!("01890a5d-ac96-774b-bcce-{number:012x}.1");
-    let writer = AttemptId::parse(&id).map_err(cannot("name an attempt"))?;
-    let version = Version { timestamp: Timestamp(WALL_NS + number as u64), writer };
-    let keys = (0..WRITES)
-        .map(|write| Ok(WrittenKey::new(named((number * WRITES + write) % KEYS)?, false)));
-    let keys = keys.collect::<Result<_, BenchError>>()?;
-    Ok(Arc::new(Commit::new(version, keys, address(1))))
 }
 
 #[cfg(test)]

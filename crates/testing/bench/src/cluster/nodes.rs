@@ -1,11 +1,11 @@
 //! Nodes on one Anna, as processes on this machine.
 
 use std::net::{IpAddr, TcpListener};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use aft_cluster::peer;
 
-use super::ClusterOptions;
 use crate::BenchError;
 use crate::anna::Anna;
 use crate::client::SidecarClient;
@@ -21,10 +21,23 @@ const OFFSETS: std::ops::Range<usize> = 3_000..20_000;
 const CONNECTED_MAX: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// How the nodes of a cluster reach their store and each other.
+#[derive(Clone, Copy)]
+pub(super) struct Setup<'a> {
+    /// `None`: a server of the benchmark.
+    pub(super) anna_routing: Option<&'a str>,
+    pub(super) ip: IpAddr,
+    /// Without a key, the nodes use the plain ports.
+    pub(super) cluster_key: Option<&'a Path>,
+    /// In milliseconds.
+    pub(super) gossip_interval: u64,
+}
+
 /// Nodes that know each other.
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
-    pub(super) anna: Anna,
+    /// Dropping it ends the benchmark's own server.
+    _anna: Anna,
 }
 
 pub(super) struct Node {
@@ -37,17 +50,17 @@ impl Cluster {
     /// Starts `count` nodes, and waits until they are connected. `name` differs from the names of the run's other clusters.
     pub(super) fn start(
         run: &Run,
-        options: &ClusterOptions,
+        setup: Setup<'_>,
         name: &str,
         count: usize,
     ) -> Result<Self, BenchError> {
-        let anna = Anna::find(run, options.anna_routing.as_deref(), options.ip)?;
-        let offsets = free_offsets(options.ip, count)?;
-        let address = |offset: &u16| peer::node_name(options.ip, *offset);
+        let anna = Anna::find(run, setup.anna_routing, setup.ip)?;
+        let offsets = free_offsets(setup.ip, count)?;
+        let address = |offset: &u16| peer::node_name(setup.ip, *offset);
         // A single node has no peers.
         let addresses: Vec<String> = offsets.iter().filter(|_| count > 1).map(address).collect();
-        let (peers, interval) = (addresses.join(","), options.gossip_interval.to_string());
-        let key = options.cluster_key.as_ref().map(|path| path.display().to_string());
+        let (peers, interval) = (addresses.join(","), setup.gossip_interval.to_string());
+        let key = setup.cluster_key.map(|path| path.display().to_string());
         let start = |(number, offset): (usize, &u16)| {
             let port_offset = offset.to_string();
             let mut more = vec![
@@ -63,7 +76,7 @@ impl Cluster {
         let nodes: Result<Vec<_>, BenchError> = offsets.iter().enumerate().map(start).collect();
         let ready = |node: Node| Ok(Node { sidecar: node.sidecar.when_ready()?, ..node });
         let nodes = nodes?.into_iter().map(ready).collect::<Result<_, BenchError>>()?;
-        let cluster = Self { nodes, anna };
+        let cluster = Self { nodes, _anna: anna };
         cluster.nodes.iter().try_for_each(|node| cluster.wait_until_connected(node))?;
         Ok(cluster)
     }

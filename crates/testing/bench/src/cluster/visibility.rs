@@ -11,18 +11,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::ClusterOptions;
 use super::nodes::Cluster;
-use super::{ClusterOptions, Target};
 use crate::BenchError;
 use crate::client::SidecarClient;
 use crate::clients::{Pace, beside};
 use crate::figures::{Quantiles, Times};
 use crate::messages::key;
-use crate::report::micros;
+use crate::report::{Results, micros};
 use crate::run::Run;
 
-/// The largest 99th percentile that is good, in gossip intervals.
-const P99_MAX: f64 = 1.5;
 /// Earlier commits do not count.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// The readers see the last commit within this time.
@@ -36,20 +34,6 @@ pub(super) struct Visibility {
     /// Commits that were measured, each on every other node.
     commits: usize,
     seen_after: Quantiles,
-    interval_us: f64,
-    p50_intervals: f64,
-    p99_intervals: f64,
-    /// The time from one read of a reader to its next read.
-    look_each: Quantiles,
-    /// The time of one read.
-    look_takes: Quantiles,
-}
-
-/// What one reader saw, and when each of its reads began and ended.
-#[derive(Default)]
-struct Reader {
-    seen: Vec<Seen>,
-    reads: Vec<(Instant, Instant)>,
 }
 
 /// When the client of one node received the reply to each commit, by the commit's number.
@@ -67,7 +51,7 @@ struct Seen {
 impl Visibility {
     pub(super) fn measure(run: &Run, options: &ClusterOptions) -> Result<Self, BenchError> {
         run.step("from a commit to a read on another node");
-        let cluster = Cluster::start(run, options, "visible", options.visible_nodes)?;
+        let cluster = Cluster::start(run, options.setup(), "visible", options.visible_nodes)?;
         let last: Vec<AtomicU64> = cluster.nodes.iter().map(|_| AtomicU64::new(0)).collect();
         let clients = || Ok::<_, BenchError>(cluster.clients()?.into_iter().enumerate().collect());
         let counts_from = Instant::now() + WARM_UP;
@@ -83,17 +67,16 @@ impl Visibility {
             |client, stop| read(client, options, &last, stop),
             commit_for_some_time,
         )?;
-        Self::evaluate(options, &committed, &seen, counts_from)
+        Self::evaluate(&committed, &seen, counts_from)
     }
 
     fn evaluate(
-        options: &ClusterOptions,
         committed: &[Committed],
-        readers: &[Reader],
+        readers: &[Vec<Seen>],
         counts_from: Instant,
     ) -> Result<Self, BenchError> {
         let mut times = Times::new()?;
-        for Seen { node, before, number, at } in readers.iter().flat_map(|reader| &reader.seen) {
+        for Seen { node, before, number, at } in readers.iter().flatten() {
             let newly =
                 committed.get(*node).into_iter().flat_map(|of| of.range(before + 1..=*number));
             for (_, committed) in newly.filter(|(_, committed)| **committed >= counts_from) {
@@ -102,34 +85,17 @@ impl Visibility {
             }
         }
         let commits = committed.iter().flat_map(BTreeMap::values);
-        let seen_after = times.quantiles();
-        let interval_us = options.gossip_interval as f64 * 1e3;
-        let (mut look_each, mut look_takes) = (Times::new()?, Times::new()?);
-        for Reader { reads, .. } in readers {
-            for ((began, ended), (next, _)) in reads.iter().zip(reads.iter().skip(1)) {
-                look_each.record(*next - *began)?;
-                look_takes.record(*ended - *began)?;
-            }
-        }
         Ok(Self {
             nodes: committed.len(),
             commits: commits.filter(|committed| **committed >= counts_from).count(),
-            seen_after,
-            interval_us,
-            p50_intervals: seen_after.p50_us / interval_us,
-            p99_intervals: seen_after.p99_us / interval_us,
-            look_each: look_each.quantiles(),
-            look_takes: look_takes.quantiles(),
+            seen_after: times.quantiles(),
         })
     }
+}
 
-    pub(super) fn target(&self) -> Target {
-        let what = "from a commit to a read on another node, p99, in gossip intervals";
-        Target::at_most(what, self.p99_intervals, P99_MAX)
-    }
-
-    pub(super) fn render(&self) -> String {
-        let Self { nodes, commits, seen_after: Quantiles { p50_us, p99_us }, .. } = self;
+impl Results for Visibility {
+    fn render(&self) -> String {
+        let Self { nodes, commits, seen_after: Quantiles { p50_us, p99_us } } = self;
         let (p50, p99) = (micros(*p50_us), micros(*p99_us));
         format!(
             "{commits} commits on {nodes} nodes: read on another node after p50 {p50}, p99 {p99}\n"
@@ -171,27 +137,25 @@ fn read(
     options: &ClusterOptions,
     last: &[AtomicU64],
     stop: &AtomicBool,
-) -> Result<Reader, BenchError> {
+) -> Result<Vec<Seen>, BenchError> {
     let others: Vec<usize> = (0..last.len()).filter(|other| *other != own).collect();
     let keys: Vec<String> = others.iter().map(|other| probe(*other)).collect();
-    let (mut numbers, mut reader, mut give_up) = (vec![0; others.len()], Reader::default(), None);
+    let (mut numbers, mut seen, mut give_up) = (vec![0; others.len()], Vec::new(), None);
     loop {
         // Before the read, so that the read sees all commits.
         let is_over = stop.load(Ordering::Relaxed);
-        let began = Instant::now();
         let values = client.get(None, &keys)?;
         let at = Instant::now();
-        reader.reads.push((began, at));
         for ((value, node), before) in values.iter().zip(&others).zip(&mut numbers) {
             let number = <[u8; 8]>::try_from(&value[..]).map_or(0, u64::from_be_bytes);
             if number > *before {
-                reader.seen.push(Seen { node: *node, before: *before, number, at });
+                seen.push(Seen { node: *node, before: *before, number, at });
                 *before = number;
             }
         }
         let last = others.iter().map(|other| last[*other].load(Ordering::Relaxed));
         if is_over && last.zip(&numbers).all(|(last, number)| *number >= last) {
-            return Ok(reader);
+            return Ok(seen);
         }
         if is_over && at > *give_up.get_or_insert(at + SEEN_MAX) {
             let why = format!("node {own} does not read the last commits of the others");

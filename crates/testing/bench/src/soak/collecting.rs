@@ -4,28 +4,20 @@ use serde::Serialize;
 
 use super::Soak;
 use crate::BenchError;
-use crate::client::{REQUESTS, SidecarClient};
-use crate::figures::{self, Figures, median};
+use crate::client::SidecarClient;
+use crate::figures::{Compared, Figures, median};
 use crate::measure::{Way, measure};
 use crate::report::{Table, micros, per_second, ratio};
 use crate::sidecar::Sidecar;
 
 type Unit = fn(f64) -> String;
 
+/// Medians over the rounds.
 #[derive(Serialize)]
 pub(super) struct Collecting {
     transactions_per_s: Compared,
     server_cpu_us: Compared,
-    cpu_us_per_request: Compared,
     commit_p99_us: Compared,
-}
-
-/// Medians over the rounds.
-#[derive(Serialize)]
-struct Compared {
-    collects_nothing: f64,
-    #[serde(flatten)]
-    both: figures::Compared,
 }
 
 impl Collecting {
@@ -49,12 +41,11 @@ impl Collecting {
         let compared = |figure: fn(&Figures) -> f64| {
             let [collects_nothing, sidecar] =
                 figures.each_ref().map(|rounds| median(rounds.iter().map(figure)));
-            Compared { collects_nothing, both: figures::Compared::new(collects_nothing, sidecar) }
+            Compared::new(collects_nothing, sidecar)
         };
         Ok(Self {
             transactions_per_s: compared(|figures| figures.per_s),
             server_cpu_us: compared(|figures| figures.server_cpu_us.unwrap_or_default()),
-            cpu_us_per_request: compared(|of| of.server_cpu_us.unwrap_or_default() / REQUESTS),
             commit_p99_us: compared(|figures| figures.time("commit").p99_us),
         })
     }
@@ -67,7 +58,7 @@ impl Collecting {
             ("commit, p99", &self.commit_p99_us, micros),
         ];
         for (name, compared, unit) in rows {
-            let figures::Compared { floor, sidecar, .. } = compared.both;
+            let Compared { floor, sidecar, .. } = *compared;
             let ratio = ratio(sidecar, floor);
             table.row(name, [unit(floor), unit(sidecar), ratio]);
         }

@@ -1,12 +1,10 @@
-//! `aft bench soak`: whether memory and disk stay bounded while clients write the same keys again and again, what garbage
-//! collection costs, and whether a restart takes longer after more transactions.
+//! `aft bench soak`: whether memory and disk stay bounded while clients write the same keys again and again, and what
+//! garbage collection costs.
 
 mod collecting;
 mod growth;
-mod restart;
 mod sample;
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -16,8 +14,7 @@ use serde::Serialize;
 
 use self::collecting::Collecting;
 use self::growth::Growth;
-use self::restart::Restarts;
-use self::sample::{Sample, Samples};
+use self::sample::Sample;
 use crate::BenchError;
 use crate::client::SidecarClient;
 use crate::clients::beside;
@@ -37,12 +34,10 @@ const SHORT_LIMITS: [(&str, &str); 4] = [
 /// Write the same keys for a long time, and watch memory and disk.
 ///
 /// Clients run transactions of two gets and a put without a pause. The sidecar has a retry window of 20 s, so that it forgets
-/// outcomes during the run. The benchmark samples memory, disk and all counts, and writes the samples to --csv. It fits a
-/// line to the second half of the samples, and says which figures still grow.
+/// outcomes during the run. The benchmark samples memory, disk and all counts. It fits a line to the second half of the
+/// samples, and says which figures still grow.
 ///
-/// Then the benchmark compares the throughput with that of a sidecar with --collect-garbage=false. Last, it measures how long
-/// a restart takes, after each key was written once and after --restart-after transactions, and both after SIGTERM and
-/// after SIGKILL.
+/// Then the benchmark compares the throughput with that of a sidecar with --collect-garbage=false.
 #[derive(Debug, Args, Serialize)]
 pub struct SoakOptions {
     /// Number of keys
@@ -69,13 +64,6 @@ pub struct SoakOptions {
     /// Seconds of a round for each of the two sidecars, without the warm-up
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     compare_seconds: f64,
-    /// Transactions before the second restart; 0 for no restarts
-    #[arg(long, default_value_t = 2_000_000, value_name = "N")]
-    restart_after: u64,
-    /// File for the samples, as comma-separated values
-    #[arg(long, value_name = "FILE")]
-    #[serde(skip)]
-    csv: Option<PathBuf>,
     #[command(flatten)]
     #[serde(skip)]
     run: RunOptions,
@@ -83,10 +71,9 @@ pub struct SoakOptions {
 
 #[derive(Serialize)]
 struct SoakResults {
-    samples: Samples,
+    samples: Vec<Sample>,
     growth: Growth,
     collecting: Option<Collecting>,
-    restarts: Option<Restarts>,
 }
 
 pub(crate) fn run(options: &SoakOptions) -> Result<String, BenchError> {
@@ -94,10 +81,9 @@ pub(crate) fn run(options: &SoakOptions) -> Result<String, BenchError> {
     let soak = Soak { run: Run::begin(&options.run)?, options, value };
     let samples = soak.samples()?;
     let results = SoakResults {
-        growth: Growth::of(&samples.taken),
+        growth: Growth::of(&samples),
         samples,
         collecting: (options.compare_rounds > 0).then(|| Collecting::measure(&soak)).transpose()?,
-        restarts: (options.restart_after > 0).then(|| Restarts::measure(&soak)).transpose()?,
     };
     report(options.run.json, options, &results)
 }
@@ -122,7 +108,7 @@ impl Soak<'_> {
         (0..self.options.clients).map(connect).collect()
     }
 
-    fn samples(&self) -> Result<Samples, BenchError> {
+    fn samples(&self) -> Result<Vec<Sample>, BenchError> {
         self.run.step("watching memory and disk");
         let sidecar = self.sidecar("soak", ("--sweep-each", "5"))?;
         let transactions = AtomicU64::new(0);
@@ -135,18 +121,18 @@ impl Soak<'_> {
             Ok(())
         };
         let take_samples = |stop: &AtomicBool| {
-            let mut samples = Samples::begin(self.options.csv.as_deref())?;
+            let mut samples = Vec::new();
             let began = Instant::now();
             while !stop.load(Ordering::Relaxed) {
                 std::thread::sleep(Duration::from_secs_f64(self.options.sample_each));
                 let (seconds, done) =
                     (began.elapsed().as_secs_f64(), transactions.load(Ordering::Relaxed));
-                samples.add(Sample::take(
+                samples.push(Sample::take(
                     &sidecar,
                     &self.run.path(&store("soak")),
                     seconds,
                     done,
-                )?)?;
+                )?);
                 let is_enough = self.options.transactions.is_some_and(|enough| done >= enough);
                 if is_enough || seconds >= self.options.seconds {
                     break;
@@ -174,8 +160,7 @@ fn accept_refusal<T>(result: Result<T, BenchError>) -> Result<Option<T>, BenchEr
 impl Results for SoakResults {
     fn render(&self) -> String {
         let collecting = self.collecting.as_ref().map(Collecting::render);
-        let restarts = self.restarts.as_ref().map(Restarts::render);
-        let parts = [Some(self.growth.render()), collecting, restarts];
+        let parts = [Some(self.growth.render()), collecting];
         parts.into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 }

@@ -5,14 +5,11 @@ use serde::Serialize;
 use crate::client::SidecarClient;
 use crate::messages::key;
 use crate::sidecar::Sidecar;
-use crate::target::Target;
 use crate::{BenchError, process};
 
 /// These clients connect first, so that memory that is needed only once does not count.
 const FIRST: usize = 20;
 const CLIENTS: usize = 200;
-/// The most memory that is good for a client of the socket `call`.
-const BYTES_MAX: f64 = 65_536.0;
 
 #[derive(Serialize)]
 pub(super) struct Idle {
@@ -33,9 +30,11 @@ impl Idle {
         })
     }
 
-    pub(super) fn target(&self, store: &str) -> Target {
-        let what = format!("{store}: bytes for an idle client");
-        Target::at_most(what, self.bytes_per_client, BYTES_MAX)
+    pub(super) fn render(&self) -> String {
+        let Self { bytes_per_client: call, bytes_per_addressed_client: zmq } = self;
+        format!(
+            "memory for an idle client: {call:.0} B on the socket call, {zmq:.0} B on the ZeroMQ sockets\n\n"
+        )
     }
 }
 

@@ -13,7 +13,6 @@ mod postgres;
 mod redis;
 #[cfg(feature = "s3")]
 mod s3;
-mod summary;
 mod work;
 
 use std::sync::Arc;
@@ -24,13 +23,11 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use self::idle::Idle;
-use self::summary::{Commits, Paced, Paper};
 use self::work::Subject;
 use crate::figures::{Figures, compare};
 use crate::report::{Results, report};
 use crate::run::{Process, Run, RunOptions};
 use crate::sidecar::StoreArgs;
-use crate::target::{self, Target};
 use crate::{BenchError, cannot};
 
 /// The stores that can be measured.
@@ -164,25 +161,13 @@ pub(crate) struct Store {
 #[derive(Serialize)]
 struct StorageResults {
     stores: Vec<StoreResults>,
-    targets: Vec<Target>,
 }
 
 #[derive(Serialize)]
 struct StoreResults {
     store: StoreName,
     comparisons: Vec<Comparison>,
-    commits: Vec<Commits>,
-    paced: Paced,
-    paper: Paper,
     idle: Idle,
-}
-
-impl StoreResults {
-    fn targets(&self) -> Vec<Target> {
-        let store = format!("{:?}", self.store).to_lowercase();
-        let commits = self.commits.iter().filter_map(|commits| commits.target(&store));
-        commits.chain(self.paced.targets(&store)).chain([self.idle.target(&store)]).collect()
-    }
 }
 
 /// The store's own client, and then the sidecar.
@@ -200,8 +185,7 @@ pub(crate) fn run(options: &StorageOptions) -> Result<String, BenchError> {
         Subject::start(&run, options, runtime.handle(), &store, *name)?.measure(&run, &store, *name)
     };
     let stores: Vec<_> = options.store.iter().map(measure).collect::<Result<_, BenchError>>()?;
-    let targets = stores.iter().flat_map(StoreResults::targets).collect();
-    report(options.run.json, options, &StorageResults { stores, targets })
+    report(options.run.json, options, &StorageResults { stores })
 }
 
 impl ServerOptions {
@@ -232,11 +216,15 @@ fn free_port() -> Result<u16, BenchError> {
 
 impl Results for StorageResults {
     fn render(&self) -> String {
-        let table = |store: StoreName, Comparison { what, ways }: &Comparison| {
-            compare(&format!("{store:?}, {what}"), ways) + "\n"
+        self.stores.iter().map(StoreResults::render).collect()
+    }
+}
+
+impl StoreResults {
+    fn render(&self) -> String {
+        let table = |Comparison { what, ways }: &Comparison| {
+            compare(&format!("{:?}, {what}", self.store), ways) + "\n"
         };
-        let stores = self.stores.iter();
-        let tables = stores.flat_map(|of| of.comparisons.iter().map(|one| table(of.store, one)));
-        tables.chain([target::render(&self.targets)]).collect()
+        self.comparisons.iter().map(table).chain([self.idle.render()]).collect()
     }
 }

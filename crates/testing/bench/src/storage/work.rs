@@ -6,7 +6,6 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use super::idle::Idle;
-use super::summary::{Commits, Paced, Paper};
 use super::{Comparison, Direct, StorageOptions, Store, StoreName, StoreResults};
 use crate::BenchError;
 use crate::batches::{Library, Shape};
@@ -27,13 +26,13 @@ const READS_PER_FUNCTION: usize = 2;
 const COMMITTERS: usize = 64;
 
 // The names of the ways.
-pub(super) const OWN_CLIENT: &str = "its own client";
-pub(super) const SIDECAR: &str = "sidecar";
-pub(super) const CACHED: &str = "sidecar, cached";
-pub(super) const STORE: &str = "without a sidecar";
+const OWN_CLIENT: &str = "its own client";
+const SIDECAR: &str = "sidecar";
+const CACHED: &str = "sidecar, cached";
+const STORE: &str = "without a sidecar";
 // The names of the steps.
-pub(super) const READ: &str = "read";
-pub(super) const TRANSACTION: &str = "transaction";
+const READ: &str = "read";
+const TRANSACTION: &str = "transaction";
 
 /// One store with its clients.
 pub(super) struct Subject<'a> {
@@ -94,21 +93,18 @@ impl<'a> Subject<'a> {
         let reads = self.compare(run, format!("reads at {rate}/s"), self.reads()?)?;
         let what = format!("the paper's transaction, {clients} clients");
         let transactions = self.compare(run, what, self.paper()?)?;
-        let (paced, paper) = (Paced::new(rate, &reads), Paper::new(clients, &transactions));
         let idle = Idle::measure(&self.sidecar)?;
         // Last, because the commits leave values of other sizes.
         let library = self.library(run, store)?;
         let (mut comparisons, mut rates) = (vec![reads, transactions], Vec::new());
-        let mut commits = Vec::new();
         for (writes, bytes) in COMMITS {
             let shape = Shape::new(writes, bytes, keys);
             let [single, concurrent] = self.commits(run, &shape, library.as_ref())?;
-            commits.push(Commits::new(&shape, &single, &concurrent));
             comparisons.push(single);
             rates.push(concurrent);
         }
         comparisons.extend(rates);
-        Ok(StoreResults { store: name, comparisons, commits, paced, paper, idle })
+        Ok(StoreResults { store: name, comparisons, idle })
     }
 
     fn compare(

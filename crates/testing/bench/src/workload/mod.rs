@@ -1,7 +1,7 @@
 //! `aft bench workload`: transactions of several functions, with and without `aft`, and the anomalies that they see.
 //!
 //! - [`plan`]: what a transaction does.
-//! - [`session`]: the ways to run it. [`network`] and [`program`] have further ways.
+//! - [`session`]: the ways to run it. [`network`] has further ways.
 //! - [`client`]: runs transactions, injects failures, and retries.
 //! - [`value`] and [`anomalies`]: find anomalies in the values that transactions have read.
 
@@ -9,7 +9,6 @@ mod anomalies;
 mod client;
 mod network;
 mod plan;
-mod program;
 mod session;
 mod value;
 
@@ -28,7 +27,6 @@ use self::anomalies::{Anomalies, History};
 use self::client::{Client, Schedule, Shared, Tally};
 use self::network::{GrpcSession, HttpSession};
 use self::plan::{PlanOptions, Planner};
-use self::program::ProgramSession;
 use self::session::{BatchSession, OwnSession, PlainSession, Session, SidecarSession, Way};
 use self::value::Mark;
 use crate::client::SidecarClient;
@@ -97,10 +95,6 @@ pub struct WorkloadOptions {
     /// The ways to run transactions
     #[arg(long, value_delimiter = ',', default_value = "plain,call", value_name = "WAY,…")]
     over: Vec<Way>,
-    /// Shell command for the way "program". Each client runs one such process, and sends it the steps of its transactions.
-    /// scripts/bench/rivals.py describes the protocol
-    #[arg(long, value_name = "COMMAND")]
-    program: Option<String>,
     /// Further option of the sidecar, such as --sidecar-option=--collect-garbage=false. May be repeated
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     sidecar_option: Vec<String>,
@@ -204,10 +198,6 @@ impl WorkloadOptions {
                 (0.0..1.0).contains(&self.failures),
                 "--failures must be at least 0 and less than 1".to_owned(),
             ),
-            (
-                self.over.contains(&Way::Program) == self.program.is_some(),
-                "--program and the way \"program\" need each other".to_owned(),
-            ),
             (self.rate.is_none_or(|rate| rate > 0.0), "--rate must be greater than 0".to_owned()),
             (
                 self.value_bytes >= smallest,
@@ -298,12 +288,6 @@ impl Subject<'_> {
             (_, Some(sidecar)) if way.needs_sidecar() => {
                 SidecarClient::connect(&sidecar.ipc_dir)?.fill(self.options.plan.keys, value)
             }
-            (Way::Program, _) => {
-                let mut session = self.connect(way, 0)?;
-                session.begin(&new_name())?;
-                (0..self.options.plan.keys).try_for_each(|key| session.write(key, value))?;
-                session.commit()
-            }
             _ => {
                 let mut session = self.connect(Way::Plain, 0)?;
                 (0..self.options.plan.keys).try_for_each(|key| session.write(key, value))
@@ -320,10 +304,6 @@ impl Subject<'_> {
             }
             (Way::Http, Some(sidecar)) => {
                 return Ok(Box::new(HttpSession::new(&sidecar.address("http"), isolation)));
-            }
-            (Way::Program, _) => {
-                let command = self.options.program.as_deref().unwrap_or_default();
-                return Ok(Box::new(ProgramSession::start(command)?));
             }
             (Way::Call, Some(sidecar)) => SidecarClient::connect(&sidecar.ipc_dir)?,
             (Way::Ipc, Some(sidecar)) => {

@@ -32,8 +32,6 @@ pub(super) enum Way {
     Grpc,
     /// Through a sidecar, over HTTP
     Http,
-    /// Through another program, which --program names
-    Program,
 }
 
 impl Way {
