@@ -54,7 +54,8 @@ pub fn version_name(key: &Key, version: &Version) -> String {
 
 /// The part of a version's name that follows the key.
 pub fn version_suffix(version: &Version) -> String {
-    ["/", itoa::Buffer::new().format(version.timestamp.0), "/", version.writer.as_str()].concat()
+    let mut digits = core::fmt::NumBuffer::new();
+    ["/", version.timestamp.0.format_into(&mut digits), "/", version.writer.as_str()].concat()
 }
 
 /// Encodes the versions of one commit. The encoder reuses the common fields and the buffer, because one thread encodes

@@ -63,7 +63,7 @@ impl Command {
     /// Adds an argument that is a number.
     #[must_use]
     pub fn number(self, number: u64) -> Self {
-        self.arg(itoa::Buffer::new().format(number))
+        self.arg(number.format_into(&mut core::fmt::NumBuffer::new()))
     }
 
     /// Adds several arguments.

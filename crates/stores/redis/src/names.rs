@@ -181,8 +181,8 @@ pub(super) fn latest_version(version: &Version) -> String {
 
 /// A timestamp as 20 digits. The order of these texts is the order of the timestamps.
 pub(super) fn time(timestamp: Timestamp) -> String {
-    let mut digits = itoa::Buffer::new();
-    let digits = digits.format(timestamp.0);
+    let mut digits = core::fmt::NumBuffer::new();
+    let digits = timestamp.0.format_into(&mut digits);
     [&"00000000000000000000"[digits.len()..], digits].concat()
 }
 

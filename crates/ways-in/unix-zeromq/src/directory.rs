@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::fs::OFlags;
 
 use super::UNIX_SOCKET_NAME;
 
@@ -155,7 +155,7 @@ impl SocketDirectory {
         }
         // Cleanup programs try to take an exclusive lock. If another process holds the exclusive lock, the sidecar
         // works without the shared one.
-        let _ = flock(&open, FlockOperation::NonBlockingLockShared);
+        let _ = open.try_lock_shared();
         let lock = take_lock(&absolute)?;
         Ok(Self { spellings, path: absolute, open, lock })
     }

@@ -302,8 +302,7 @@ impl Request {
 }
 
 fn shortened(text: &str, bytes_max: usize) -> String {
-    let end = (0..=bytes_max.min(text.len())).rfind(|end| text.is_char_boundary(*end));
-    text.get(..end.unwrap_or(0)).unwrap_or_default().to_owned()
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
 }
 
 /// Checks the numbers of messages in a step, and returns its limit.
