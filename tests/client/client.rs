@@ -201,8 +201,7 @@ async fn a_client_over_grpc_shows_its_token_inside_tls() {
 
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&cert).unwrap()).unwrap();
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let tls = tls.unwrap().with_root_certificates(roots).with_no_client_auth();
     for (tls, token, code) in [

@@ -12,8 +12,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 
 /// TLS with the authorities of the system, or with those in `SSL_CERT_FILE`.
 pub(crate) fn system_tls() -> Result<ClientConfig, Error> {
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(SystemAuthorities { trusted: Mutex::new(load()), algorithms });
     let tls =

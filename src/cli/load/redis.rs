@@ -31,8 +31,7 @@ pub(super) struct RedisSource {
 impl RedisSource {
     pub(super) fn open(url: &str, prefix: &str) -> Result<Self, Error> {
         // rustls needs a default if a process links two cryptography providers.
-        #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let client = redis::Client::open(url.trim()).map_err(|_| {
             invalid("the source is no file, and no URL such as redis://HOST:PORT/DATABASE".into())
         })?;

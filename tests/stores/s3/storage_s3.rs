@@ -528,8 +528,7 @@ async fn what_the_original_left_is_read() {
     let (_server, mut bucket) = Bucket::serve();
     bucket.open().await;
     let credentials = bucket.connection().credentials;
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(&bucket.name)
         .with_endpoint(&bucket.url)

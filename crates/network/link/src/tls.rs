@@ -80,8 +80,7 @@ fn roots<'a>(
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 /// Checks that the authority has signed the certificate. Returns the end of its validity, since the Unix epoch.

@@ -38,8 +38,7 @@ impl TlsFiles {
 /// Makes the configuration from the certificate, the key and the authorities of clients.
 fn parse(files: &[Vec<u8>]) -> Result<Arc<ServerConfig>, String> {
     let [certificate, key, client_ca @ ..] = files else { return Err("files are missing".into()) };
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|why| why.to_string())?;
@@ -106,8 +105,7 @@ fn tidy(pem: &[u8]) -> String {
 fn date_fault(certificate: &CertificateDer<'_>) -> Option<String> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).ok()?;
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build().ok()?;
     let verdict = verifier.verify_client_cert(certificate, &[], UnixTime::now());

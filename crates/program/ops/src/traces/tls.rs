@@ -63,8 +63,7 @@ impl TlsFiles {
                 "no authority is trusted; name one in OTEL_EXPORTER_OTLP_CERTIFICATE".into()
             );
         }
-        #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|why| why.to_string())?.with_root_certificates(roots);

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::rand::{SecureRandom, SystemRandom};
+use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::foreign;
 use super::staging::{is_lost, read_own_keys, without_outcome};
@@ -77,7 +77,8 @@ impl Secrets {
 
 /// Fills a buffer with random bytes of the operating system. Returns whether it could.
 pub fn system_entropy(bytes: &mut [u8]) -> bool {
-    SystemRandom::new().fill(bytes).is_ok()
+    // The library's generator has its state in this process, which a snapshot of the machine would copy.
+    getrandom(&mut *bytes, GetRandomFlags::empty()) == Ok(bytes.len())
 }
 
 /// Random bytes that no copy of this process has, too.

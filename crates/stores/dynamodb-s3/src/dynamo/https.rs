@@ -19,7 +19,7 @@ use rustls::RootCertStore;
 use crate::renewed::Renewed;
 use crate::time_limit;
 
-/// A client that uses ring for TLS, obeys `HTTPS_PROXY` and its like, and follows a change of the trusted authorities.
+/// A client that obeys `HTTPS_PROXY` and its like, and follows a change of the trusted authorities.
 pub fn https_client() -> SharedHttpClient {
     let renew = || present_authorities().map(client_with);
     let client = Renewed::new(client_with(TlsContext::default()), renew);
@@ -35,7 +35,7 @@ fn client_with(authorities: TlsContext) -> SharedHttpClient {
         let mut connector = Connector::builder().proxy_config(ProxyConfig::from_env());
         connector.set_connector_settings(settings.cloned());
         connector.set_sleep_impl(components.and_then(|components| components.sleep_impl()));
-        let connector = connector.tls_provider(Provider::Rustls(CryptoMode::Ring));
+        let connector = connector.tls_provider(Provider::Rustls(CryptoMode::AwsLc));
         connector.tls_context(authorities.clone()).build()
     })
 }

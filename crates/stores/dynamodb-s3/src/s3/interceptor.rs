@@ -65,8 +65,7 @@ impl Connector {
             ["1", "true", "on", "yes", "y"].contains(&&value[..])
         };
         // reqwest takes the cryptography of the process. The call fails only if that is chosen already.
-        #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let mut builder = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_MAX)

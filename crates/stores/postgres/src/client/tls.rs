@@ -223,8 +223,7 @@ pub(super) struct MakeTls {
 impl MakeTls {
     /// Loads the certificates and the key.
     pub fn new(options: &TlsOptions) -> Result<Self, UrlError> {
-        #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let (trust, identity) = match options.mode {
             Mode::Disable => (Trust::Any, None),
             _ => (options.trust()?, options.identity(&provider)?),

@@ -141,8 +141,7 @@ impl Address {
 impl Servers for Address {
     async fn connect(&self, to: Target) -> Result<Arc<dyn Connection>> {
         // rustls needs a default if a process links two cryptography providers. Only the first call has an effect.
-        #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         // The library would keep the authorities that it has read first, also if their file changes.
         redis::invalidate_cert_bundle();
         let mut connecting = pin!(self.connection(to));

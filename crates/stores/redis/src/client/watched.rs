@@ -179,8 +179,7 @@ async fn encrypted(socket: Metered, address: &ConnectionAddr) -> RedisResult<Box
     }
     let mut authorities = RootCertStore::empty();
     authorities.add_parsable_certificates(found.certs);
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let config = builder.with_root_certificates(authorities).with_no_client_auth();

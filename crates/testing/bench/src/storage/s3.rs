@@ -22,8 +22,7 @@ const REGION: &str = "us-east-1";
 pub(super) fn open(url: Option<&str>) -> Result<Store, BenchError> {
     let url = url.ok_or("it has no address; use --s3-url").map_err(cannot("connect to S3"))?;
     // reqwest takes the cryptography of the process. The call fails only if that is chosen already.
-    #[expect(deprecated, reason = "all TLS uses ring; see Cargo.toml")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let builder = AmazonS3Builder::from_env();
     check_credential_source(&builder).map_err(cannot("open an S3 client"))?;
     let client = builder
