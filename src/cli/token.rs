@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use sha2::{Digest, Sha256};
 
 use super::{admin, output};
@@ -91,11 +92,16 @@ fn entry(args: &TokenArgs, token: &str) -> String {
     entry
 }
 
+/// Adds the entry in the encoding that the file has.
 fn append(path: &Path, entry: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
     let mut mark = [0; 2];
-    if file.read_exact(&mut mark).is_ok() && matches!(mark, [0xff, 0xfe] | [0xfe, 0xff]) {
-        return Err(io::Error::other("the file is in UTF-16; save it in UTF-8"));
-    }
-    file.write_all(entry.as_bytes())
+    let found = file.read_exact(&mut mark).ok().and_then(|()| Encoding::for_bom(&mark));
+    // The library decodes UTF-16, but has no encoder for it.
+    let unit = match found {
+        Some((encoding, _)) if encoding == UTF_16LE => u16::to_le_bytes,
+        Some((encoding, _)) if encoding == UTF_16BE => u16::to_be_bytes,
+        _ => return file.write_all(entry.as_bytes()),
+    };
+    file.write_all(&entry.encode_utf16().flat_map(unit).collect::<Vec<_>>())
 }

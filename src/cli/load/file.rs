@@ -10,7 +10,7 @@ use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::records::Quotes;
-use super::{Checker, Format, LoadArgs, Row, Source, csv, json_lines};
+use super::{Checker, Format, LoadArgs, Row, Source, csv, json_lines, utf16};
 use crate::cli::connect::invalid;
 use crate::cli::output;
 
@@ -53,7 +53,8 @@ impl FileSource {
         let name =
             if is_input { "standard input".into() } else { args.source.display().to_string() };
         let opened = if is_input { copy_of(io::stdin()) } else { seekable(&args.source) };
-        let source = opened.and_then(|file| Self::of(file, &name, args, limits));
+        let source =
+            opened.and_then(utf16::in_utf8).and_then(|file| Self::of(file, &name, args, limits));
         source.map_err(|why| invalid(format!("{name}: {why}")))
     }
 
@@ -183,7 +184,6 @@ fn text_of(mut file: &File) -> io::Result<BufReader<&File>> {
 fn format_of(beginning: &[u8]) -> io::Result<Format> {
     let why = match beginning.trim_ascii_start() {
         [] | [b'{', ..] => return Ok(Format::Jsonl),
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => "the file is in UTF-16; save it as UTF-8",
         [b'P', b'K', 3, 4, ..] | [0xD0, 0xCF, ..] => {
             "this is a workbook or an archive; save it as CSV"
         }

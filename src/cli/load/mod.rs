@@ -12,6 +12,7 @@ mod records;
 mod redis;
 #[cfg(feature = "redis")]
 mod sorted;
+mod utf16;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -51,6 +51,17 @@ def test_the_output_of_scan_loads_again(daemon, start):
     assert stored(other) == values
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_a_file_in_utf_16_is_stored_as_utf_8(daemon, place, encoding):
+    # The file is decoded in parts, which end within some of these characters.
+    values = {f"ä{number}": "語😀" * 100 for number in range(500)}
+    rows = "".join(f"{key}\t{value}\r\n" for key, value in values.items())
+    (place / "rows.txt").write_bytes(f"\ufeffkey\tvalue\r\n{rows}".encode(encoding))
+    status, _, complaints = command(daemon, "load", place / "rows.txt")
+    assert status == 0, complaints
+    assert stored(daemon) == {key: value.encode() for key, value in values.items()}
+
+
 def test_files_are_read_as_programs_save_them(daemon):
     files = [
         (
@@ -111,7 +122,9 @@ def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
         (INCHES, "line 2: a cell in quotes seems to hold further rows"),
         (b"key,n,n\na,1,2\n", "line 1: the header names"),
         (b"a,1\nb,2\n", "--key-column"),
-        (table.decode().encode("utf-16"), "UTF-16"),
+        (table.decode().encode("utf-16") + b"b", "not valid UTF-16"),
+        ((table.decode() + "b,\ud83d\n").encode("utf-16", "surrogatepass"), "not valid UTF-16"),
+        (table.decode().encode("utf-32"), "UTF-32"),
         (b"[\n" + good + b"]", "JSON array"),
     ]:
         status, report, complaints = load(daemon, content)

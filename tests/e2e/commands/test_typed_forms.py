@@ -144,6 +144,17 @@ def test_pem_files_are_read_or_their_fault_is_named(place):
     assert (ended.returncode, "--tls-cert: the certificate has expired" in ended.stderr) == (64, True)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_token_is_added_in_the_encoding_of_its_file(start, place, encoding):
+    file = place / "tokens.toml"
+    file.write_bytes("\ufeff# für den Laden".encode(encoding))
+    token = run("token", "büro", "--append", str(file)).stdout.strip()
+    assert 'name = "büro"' in file.read_text(encoding)
+    daemon = start("--http", ":0", "--tokens", str(file))
+    with aft.Client(daemon.url("http"), credentials=aft.Credentials(token=token)) as client:
+        assert client.get("k") is None
+
+
 def test_a_new_token_has_the_rights_of_its_entry(start, place):
     file = place / "tokens.toml"
     first = run("token", 'the "reader"', "--read-only")

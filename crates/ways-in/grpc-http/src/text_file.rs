@@ -1,14 +1,16 @@
 //! Text files as editors and shells on other systems save them.
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// Turns the content of a text file into UTF-8 with line feeds, without a byte order mark.
 ///
 /// A file in UTF-16 must begin with its byte order mark. Bytes of any other encoding stay as they are.
 pub fn normalized(content: &[u8]) -> Vec<u8> {
-    let content = match content {
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        _ => content.to_vec(),
+    let content = match Encoding::for_bom(content) {
+        // Invalid UTF-8 stays, so that the caller can refuse it.
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => content[mark_bytes..].to_vec(),
+        Some((encoding, _)) => encoding.decode_with_bom_removal(content).0.into_owned().into(),
+        None => content.to_vec(),
     };
     let mut bytes = content.into_iter().peekable();
     let mut text = Vec::new();
@@ -20,11 +22,6 @@ pub fn normalized(content: &[u8]) -> Vec<u8> {
         }
     }
     text
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
-    let units: Vec<_> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
-    String::from_utf16_lossy(&units).into_bytes()
 }
 
 #[cfg(test)]
