@@ -1,13 +1,15 @@
 //! The metrics of the process, under the names that Prometheus's own client libraries use.
+//!
+//! `metrics_process` reads the values. Its own `Collector` would round the CPU time down to whole seconds.
 
 use std::fs;
 
 use metrics::{describe_gauge, gauge};
-use rustix::process::{Resource, getrlimit};
+use metrics_process::collector::collect;
 
 use aft_storage::clock;
 
-/// Describes the metrics, and takes the present time for the start of the process.
+/// Describes the metrics.
 pub(super) fn start() {
     describe_gauge!(
         "process_start_time_seconds",
@@ -22,20 +24,21 @@ pub(super) fn start() {
         "process_max_fds",
         "Number of file descriptors that this process may have open at once"
     );
-    gauge!("process_start_time_seconds").set(clock::wall_ns() as f64 / 1e9);
 }
 
 /// Brings the gauges up to date. Leaves out what the system does not tell.
 pub(super) fn publish() {
-    if let Some(bytes) = resident_bytes() {
-        gauge!("process_resident_memory_bytes").set(bytes as f64);
+    let process = collect();
+    for (name, value) in [
+        ("process_start_time_seconds", process.start_time_seconds),
+        ("process_resident_memory_bytes", process.resident_memory_bytes),
+        ("process_open_fds", process.open_fds),
+        ("process_max_fds", process.max_fds),
+    ] {
+        if let Some(value) = value {
+            gauge!(name).set(value as f64);
+        }
     }
-    if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // The directory itself is open while it is read.
-        gauge!("process_open_fds").set(open.count().saturating_sub(1) as f64);
-    }
-    let max = getrlimit(Resource::Nofile).current;
-    gauge!("process_max_fds").set(max.map_or(f64::INFINITY, |max| max as f64));
 }
 
 /// Renders the CPU time in Prometheus's text format, because counters of the crate `metrics` have no fractions.
@@ -46,6 +49,7 @@ pub(super) fn render_cpu() -> String {
     format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {seconds}\n\n")
 }
 
+/// For the sample of each second. [`collect`] would also count the open files, which takes long before Linux 6.2.
 pub(super) fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
