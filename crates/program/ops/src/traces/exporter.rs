@@ -6,11 +6,11 @@ use std::time::Duration;
 use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
 use fastrand::Rng;
 use metrics::{Counter, counter, describe_counter};
-use serde_json::Value;
+use opentelemetry_sdk::trace::SpanData;
 
 use super::collector::{Collector, Loss};
-use super::otlp::Encoder;
 use super::settings::Settings;
+use super::spans::SpanMaker;
 use super::{Tracer, Visit};
 use crate::clock;
 use crate::logging::LogOnChange;
@@ -56,9 +56,10 @@ pub fn start(endpoint: Option<&str>, share: f64, node: String) -> io::Result<Opt
     let random = Rng::with_seed(clock::random_seed()?);
     let opened = Settings::of(endpoint, share, &variable).transpose().map(|settings| {
         let settings = settings?;
-        Ok::<_, String>((Encoder::new(node, &settings, random), Collector::new(settings)?))
+        let maker = SpanMaker { sampler: settings.sampler, random };
+        Ok::<_, String>((maker, Collector::new(&settings, node)?))
     });
-    let (encoder, collector) = match opened {
+    let (maker, collector) = match opened {
         None => return Ok(None),
         Some(Ok(opened)) => opened,
         Some(Err(why)) => {
@@ -73,7 +74,7 @@ pub fn start(endpoint: Option<&str>, share: f64, node: String) -> io::Result<Opt
     let (visits, waiting) = channel::bounded(QUEUE_MAX);
     let ((running, is_running), (end, ended)) = (channel::bounded(0), channel::bounded(0));
     std::thread::Builder::new().name("aft-traces".into()).spawn(move || {
-        export(&collector, encoder, &waiting, &is_running);
+        export(&collector, maker, &waiting, &is_running);
         drop(end);
     })?;
     let dropped = spans_with("dropped");
@@ -86,7 +87,7 @@ fn spans_with(result: &'static str) -> Counter {
 
 fn export(
     collector: &Collector,
-    mut encoder: Encoder,
+    mut maker: SpanMaker,
     waiting: &Receiver<Visit>,
     is_running: &Receiver<()>,
 ) {
@@ -94,9 +95,9 @@ fn export(
     let (sent, failed) = (spans_with("sent"), spans_with("failed"));
     loop {
         let is_last = is_running.recv_timeout(PAUSE) == Err(RecvTimeoutError::Disconnected);
-        while let Some(spans) = batch(&mut encoder, waiting) {
+        while let Some(spans) = batch(&mut maker, waiting) {
             let count = spans.len() as u64;
-            let answer = collector.send(encoder.request(spans));
+            let answer = collector.send(spans);
             let lost = match &answer {
                 Ok(()) => 0,
                 Err(Loss::Rejected { spans, .. }) => count.min(*spans),
@@ -117,12 +118,12 @@ fn export(
 }
 
 /// The spans of waiting visits. `None` if there are none.
-fn batch(encoder: &mut Encoder, waiting: &Receiver<Visit>) -> Option<Vec<Value>> {
+fn batch(maker: &mut SpanMaker, waiting: &Receiver<Visit>) -> Option<Vec<SpanData>> {
     let mut spans = Vec::new();
     while spans.len() < BATCH_SPANS
         && let Ok(visit) = waiting.try_recv()
     {
-        encoder.add(&visit, &mut spans);
+        maker.add(&visit, &mut spans);
     }
     (!spans.is_empty()).then_some(spans)
 }

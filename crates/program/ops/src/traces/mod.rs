@@ -4,14 +4,14 @@
 //! a name, the trace id is a hash of the transaction id, and all nodes find the same trace without a message.
 //!
 //! - This file collects the spans, on the worker's thread.
-//! - `otlp`: the spans as OTLP's JSON.
+//! - `spans`: the ids, the sampling and the attributes of the spans, in the types of OpenTelemetry's SDK.
 //! - `exporter`: a thread that sends the spans. A full queue drops spans, so the collector never slows a request.
 //! - `settings`, `collector` and `tls`: where the spans go, and how.
 
 mod collector;
 mod exporter;
-mod otlp;
 mod settings;
+mod spans;
 mod tls;
 
 use std::time::Duration;
