@@ -30,10 +30,6 @@ def default_client() -> Client[Any]:
     return defaults.client_of(Client)
 
 
-# Programs call this to make the default client read the environment again.
-vars(default_client)["cache_clear"] = defaults.forget
-
-
 class Transactional(Decorated, Generic[P, T]):
     """A decorated function. Callers leave out its first argument, the transaction."""
 
@@ -67,14 +63,9 @@ class Transactional(Decorated, Generic[P, T]):
         return self._run(checked_id(id), *args, **kwargs)
 
     def __get__(self, instance: object, owner: type | None = None) -> Transactional[P, T]:
-        """Bind a method. A method takes the transaction after ``self``.
-
-        A function that takes the transaction first is not bound, as if it were a static method.
-        """
-        if self._is_method is False:
-            # Before Python 3.13, `classmethod` passes the class as the instance, and expects a binding.
-            is_in_classmethod = isinstance(instance, type) and owner in (None, instance)
-            return cast(Any, types.MethodType(self, instance)) if is_in_classmethod else self
+        """Bind a method, which takes the transaction after ``self``. A static method is not bound."""
+        if not self._is_method:
+            return self
         if self._is_class_method:
             instance = owner
         if instance is None:
@@ -82,7 +73,6 @@ class Transactional(Decorated, Generic[P, T]):
         bound: Transactional[P, T]
         bound = Transactional(types.MethodType(self._function, instance), self._options)
         bound._taken_from = instance, self._attribute
-        bound._may_be_plain = None if self._is_method else self._function
         return bound
 
     @functools.cached_property
@@ -125,9 +115,9 @@ class Transactional(Decorated, Generic[P, T]):
         )
 
     def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
-        has_receiver = is_class_method_call(self, args) and self._is_method is not False
+        has_receiver = is_class_method_call(self, args)
         args = (args[0], txn, *args[1:]) if has_receiver else (txn, *args)
-        call: Callable[..., T] = self._function_for(args, kwargs)
+        call: Callable[..., T] = self._function
         return call(*args, **kwargs)
 
     def _chosen_client(self) -> Client[Any]:

@@ -7,8 +7,8 @@ import dataclasses
 import functools
 import inspect
 import os
-import re
 import sys
+import types
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -38,9 +38,6 @@ def is_class_method_call(function: Any, args: tuple[Any, ...]) -> bool:
 _COPIED = ("__module__", "__name__", "__qualname__", "__doc__")
 _RECEIVERS = ("self", "cls")
 """A function whose first parameter has such a name takes the transaction second."""
-
-_TRANSACTIONS = ("t", "tx", "txn", "trx", "trans", "transaction")
-"""Usual names of the parameter that takes the transaction."""
 
 
 @dataclass(frozen=True)
@@ -110,22 +107,11 @@ class Decorated:
         self._attribute = attribute or getattr(function, "__name__", "")
         #: The instance or class from which this method was taken, and the name of the attribute.
         self._taken_from: tuple[object, str] | None = None
-        #: In a bound method: the function, if its parameters do not tell whether it is a method.
-        self._may_be_plain: Callable[..., Any] | None = None
-        # `update_wrapper` copies what another decorated function has cached.
-        vars(self).pop("_is_method", None)
 
-    @functools.cached_property
-    def _is_method(self) -> bool | None:
-        """Whether the function takes an instance or a class first; ``None`` if only a call can tell."""
-        return self._is_class_method or _takes_receiver(self._function)
-
-    def _function_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[..., Any]:
-        """Give the function, or the plain function if only that takes the arguments of a call."""
-        plain = self._may_be_plain
-        if plain is not None and not _accepts(self._function, args, kwargs):
-            return plain if _accepts(plain, args, kwargs) else self._function
-        return self._function
+    @property
+    def _is_method(self) -> bool:
+        """Whether the function takes an instance or a class first, if it is found in a class."""
+        return not isinstance(self._function, (staticmethod, types.MethodType))
 
     def __set_name__(self, owner: type, name: str) -> None:
         """Learn the class whose method this is."""
@@ -218,34 +204,6 @@ def _find(module: str, name: str) -> object:
     for part in name.split("."):
         found = getattr(found, part, None)
     return found
-
-
-def _takes_receiver(function: Callable[..., Any]) -> bool | None:
-    """Tell a method from a function in a class that takes the transaction first, by the parameters."""
-    if isinstance(function, staticmethod):
-        return False
-    try:
-        first, *others = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError, NameError):
-        return None
-    if first.name in _RECEIVERS:
-        return True
-    # A single letter can name an instance, too.
-    may_be_second = len(first.name) == 1 and any(map(_is_transaction, others[:1]))
-    return False if _is_transaction(first) and not may_be_second else None
-
-
-def _is_transaction(parameter: inspect.Parameter) -> bool:
-    is_annotated = re.search(r"\b(Async)?Transaction\b", str(parameter.annotation)) is not None
-    return is_annotated or parameter.name.strip("_") in _TRANSACTIONS
-
-
-def _accepts(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-    try:
-        inspect.signature(function).bind(*args, **kwargs)
-    except (TypeError, ValueError, NameError):
-        return False
-    return True
 
 
 def _without_transaction(signature: inspect.Signature) -> inspect.Signature:

@@ -1,4 +1,4 @@
-"""Forms that programs of version 0.1.0 use keep working beside those of 0.2.0."""
+"""Decorated functions in classes, and programs that wrap or extend a client."""
 
 import asyncio
 import types
@@ -13,25 +13,13 @@ from aft.testing import FakeAft
 
 class Shop:
     @aft.transactional
-    def plain(txn, item, count=1):  # noqa: N805
-        return txn.get(item), count
-
-    @aft.transactional
-    def annotated(work: aft.Transaction, item, count=1):  # noqa: N805
-        return work.get(item), count
-
-    @aft.transactional
-    def by_arity(work, item):  # noqa: N805
-        return work.get(item), 1
-
-    @aft.transactional
     @staticmethod
     def static(work, item, count=1):
         return work.get(item), count
 
-    @classmethod
     @aft.transactional
-    def of_class(txn, cls, item):  # noqa: N804
+    @classmethod
+    def of_class(cls, txn, item):
         return txn.get(item), int(cls is Shop)
 
     @aft.transactional
@@ -43,7 +31,8 @@ class Shop:
         return work.get(item), count
 
     @aft.transactional
-    async def awaited(txn, item):  # noqa: N805
+    @staticmethod
+    async def awaited(txn, item):
         return await txn.get(item)
 
 
@@ -54,15 +43,13 @@ def fake():
         yield fake
 
 
-@pytest.mark.parametrize(
-    "name", ["plain", "annotated", "by_arity", "static", "of_class", "method", "odd_method"]
-)
+@pytest.mark.parametrize("name", ["static", "of_class", "method", "odd_method"])
 def test_a_decorated_function_in_a_class(fake, name):
     assert getattr(Shop(), name)("lamp") == (b"10", 1)
 
 
-def test_a_function_in_a_class_is_called_through_the_class_or_awaited(fake):
-    assert Shop.plain("lamp") == Shop().plain.once("event", "lamp").value == (b"10", 1)
+def test_a_static_method_is_called_through_the_class_or_awaited(fake):
+    assert Shop.static("lamp") == Shop().static.once("event", "lamp").value == (b"10", 1)
     assert asyncio.run(Shop().awaited("lamp")) == b"10"
 
 
@@ -102,15 +89,6 @@ def test_a_subclass_overrides_methods_without_the_newer_options(responder, ipc_d
 def test_a_function_may_give_a_wrapper_of_a_client(fake):
     wrapper = types.SimpleNamespace(run=fake.client().run)
     assert aft.transactional(client=lambda: wrapper)(lambda txn: txn.get("lamp"))() == b"10"
-
-
-@pytest.mark.parametrize("default_client", [aft.default_client, aft.aio.default_client])
-def test_the_default_client_can_be_forgotten(default_client, monkeypatch):
-    for directory in ("/nonexistent/first", "/nonexistent/second"):
-        monkeypatch.setenv("AFT_IPC_DIR", directory)
-        default_client.cache_clear()
-        assert directory in repr(default_client())
-    default_client.cache_clear()
 
 
 def test_keys_beside_the_reserved_prefixes_belong_to_the_user(world):
