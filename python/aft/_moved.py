@@ -1,6 +1,6 @@
 """The private names of earlier releases. A pickle names each class by its module of that time.
 
-Users have stored such pickles, so a line of these tables is never removed.
+Users have stored such pickles, so a line stays for as long as a class of its module can be in one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 _MOVED = {
     # Until 0.2.0.
-    "_abilities": "_protocol.sidecar _older.steps",
+    "_abilities": "_protocol.sidecar _single_steps",
     "_any_decorator": "_functions.decorating",
     "_attempt_id": "ids",
     "_decorated": "_functions.decorated",
@@ -30,7 +30,7 @@ _MOVED = {
     "_network.target": "_transport.targets",
     "_outbox": "_flows.queue.messages",
     "_pool": "_transport.local",
-    "_requests": "_older.steps",
+    "_requests": "_single_steps",
     "aio._drive": "aio._transports",
     "aio._driver": "aio._transports",
     "aio._map": "_maps",
@@ -41,21 +41,20 @@ _MOVED = {
     "dag._functions": "dag._tasks",
     "dag._run": "dag._plans",
     # Until 0.3.0.
-    "_adapter": "_older.adapter _older.keys _older.groups",
     "_attempt": "_flows.attempts.attempt _flows.attempts.phases",
     "_collections": "_maps _flows.queue.messages _flows.running.scans",
     "_encoding": "_protocol.encoding",
     "_flows": "_flows.base.settings",
     "_frames": "_transport.frames",
     "_functions": "_functions.decorated _functions.defaults _functions.decorating",
-    "_ipc": "_transport.directory _transport.call_channel _transport.zmq_channel",
+    "_ipc": "_transport.directory _transport.call_channel",
     "_nesting": "_flows.running.nesting",
     "_network": "_transport.network",
     "_operations": "_flows.base.options",
     "_protocol": "_protocol.sidecar _protocol.flow _protocol.arguments _protocol.replies",
     "_sender": "_flows.attempts.attempt _flows.attempts.phases",
     "_session": "_flows.base.session",
-    "_steps": "_older.steps _older.kinds",
+    "_steps": "_single_steps",
     "_transports": "_transport.targets _transport.driver _transport.local",
     # Until 0.7.0.
     "_flows.attempt": "_flows.attempts.attempt",
@@ -98,6 +97,9 @@ _MOVED = {
     "_worker.gate": "_worker.job_lock",
     "dag._rows": "dag._serial_runs",
     "dag._side_commits": "dag._autonomous_commits",
+    # Until 0.9.0. `AftIpcClient.start` returns a `Tag`.
+    "_older": "_single_steps",
+    "_older.steps": "_single_steps",
 }
 """For each earlier module of this package, the modules that have its names now."""
 

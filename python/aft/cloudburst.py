@@ -19,7 +19,6 @@ The two clients differ when something fails:
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import logging
 import os
 import time
@@ -28,10 +27,18 @@ from typing import Any, Protocol
 
 from aft._flows.base import outcomes, retries
 from aft._flows.base.settings import settings_for
-from aft._older.keys import raise_if_failed
-from aft._older.steps import Get, Items, Put, Status, Tag, last_writer_wins
-from aft._protocol.flow import NeedsId, Request
+from aft._protocol.flow import Request
 from aft._protocol.replies import away, error_of
+from aft._single_steps import (
+    Get,
+    Items,
+    Put,
+    Status,
+    Tag,
+    last_writer_wins,
+    raise_if_failed,
+    transaction_id_of,
+)
 from aft._transport.directory import IpcDir
 from aft._transport.driver import Driver
 from aft._transport.local import LocalTransport
@@ -65,7 +72,7 @@ class AftIpcClient:
 
     #: Cloudburst's base class reads this attribute. This client caches no addresses.
     address_cache = None
-    #: Cloudburst reads this attribute, too. Each request names a reply address of its own.
+    #: Cloudburst reads this attribute, too. This client needs no reply address.
     response_address = ""
 
     def __init__(
@@ -87,7 +94,8 @@ class AftIpcClient:
         installed. The deadlines are those of `aft.Client`; `start` waits for a restart, too.
         """
         self._settings = settings_for(deadline, commit_deadline, restart_deadline=restart_deadline)
-        self._driver = Driver(LocalTransport(IpcDir(ipc_dir)))
+        self._transport = LocalTransport(IpcDir(ipc_dir))
+        self._driver = Driver(self._transport)
         self._lattice = lattice or _installed_lattice()
         #: Attempts with a put that got no answer.
         self._with_failed_puts: set[str | None] = set()
@@ -155,7 +163,7 @@ class AftIpcClient:
         names = _as_list(keys)
         writes = {name: _serialized(value) for name, value in zip(names, _as_list(values), strict=True)}
         try:
-            self._put(Put(txn_id, writes))
+            self._settings.session.add(self._ask(Put(txn_id, writes)).token)
         except InvalidRequest:
             raise
         except BaseException as error:
@@ -174,16 +182,8 @@ class AftIpcClient:
     causal_put = causal_get
 
     def close(self) -> None:
-        """Close the sockets and remove their files."""
+        """Close the connections."""
         self._driver.close()
-
-    def _put(self, put: Put) -> None:
-        try:
-            self._settings.session.add(self._ask(put).token)
-        except NeedsId:
-            attempt = self.start().id
-            self._ask(dataclasses.replace(put, attempt=attempt))
-            self._commit(attempt, [])
 
     def _ask(self, step: Get | Put) -> Items:
         """Send a single step, which can hold lattice values. Without an attempt, wait for restarts."""
@@ -198,9 +198,11 @@ class AftIpcClient:
 
     def _ask_once(self, step: Get | Put) -> Items:
         try:
-            items = self._driver.transport.ask(step, self._settings.deadline_s)
+            items = self._transport.ask(step, self._settings.deadline_s)
         except SidecarUnavailable as error:
-            if error.sent and step.can_take_effect:
+            error.id = transaction_id_of(step.attempt)
+            # A put without a transaction commits by itself.
+            if error.sent and isinstance(step, Put) and step.attempt is None:
                 raise
             raise away(error) from error.__cause__
         if isinstance(step, Put):

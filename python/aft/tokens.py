@@ -295,11 +295,6 @@ def session_of_commit(commit: bytes) -> Token | None:
     return None if wrote_nothing else session_of(commit)
 
 
-def encoded_for_start(commit: bytes) -> str:
-    """Encode a commit for a start request."""
-    return base64.urlsafe_b64encode(commit).decode().rstrip("=")
-
-
 def _from_base64(text: bytes) -> bytes:
     body = base64.b64decode(text + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
     if not body.startswith(_VERSIONS):

@@ -8,10 +8,11 @@ import os
 import socket
 import struct
 
-from aft._wire.aft_pb2 import COMMITTED, CommitRequest, TransactionTag
-from aft._wire.anna_pb2 import LWW, KeyRequest, KeyResponse, LWWValue
+# Your own code, generated from proto/aft/v1/aft.proto, takes the place of this module.
+from aft._wire import v1_pb2 as v1
 
-START, GET, PUT, CONTINUE, COMMIT, ABORT = range(1, 7)
+TRANSACT = 8
+"""The kind of frame that holds a `TransactRequest`."""
 
 
 class Connection:
@@ -22,12 +23,17 @@ class Connection:
         self.socket.connect(os.environ["AFT_IPC_DIR"] + "/call")
         self.stream = self.socket.makefile("rwb")
 
-    def call(self, kind: int, message: bytes) -> bytes:
-        """Send a request and wait for the answer."""
-        self.stream.write(struct.pack(">IIB", 5 + len(message), 1, kind) + message)
+    def transact(self, request: v1.TransactRequest) -> v1.TransactResponse:
+        """Send a request and wait for the response."""
+        message = request.SerializeToString()
+        # The head has the length of the rest, a number that the response repeats, and the kind.
+        self.stream.write(struct.pack(">IIB", 5 + len(message), 1, TRANSACT) + message)
         self.stream.flush()
         length, _number = struct.unpack(">II", self.stream.read(8))
-        return self.stream.read(length - 4)
+        response = v1.TransactResponse.FromString(self.stream.read(length - 4))
+        if response.HasField("error"):
+            raise RuntimeError(f"{response.error.code}: {response.error.detail}")
+        return response
 
     def close(self) -> None:
         """Close the connection."""
@@ -37,22 +43,17 @@ class Connection:
 
 def main() -> None:
     sidecar = Connection()
-    txn = TransactionTag.FromString(sidecar.call(START, b"")).id
+    get = v1.Step(get=v1.Get(keys=["user/7/name"]))
+    put = v1.Step(put=v1.Put(changes=[v1.Change(key="user/7/name", value=b"Ada")]))
 
-    put = KeyRequest(request_id="1")
-    put.tuples.add(key="TRANSACTION_ID", payload=txn.encode())
-    value = LWWValue(value=b"Ada").SerializeToString()
-    put.tuples.add(key="user/7/name", lattice_type=LWW, payload=value)
-    sidecar.call(PUT, put.SerializeToString())
+    # The first request begins the transaction and reads. The second one writes and commits.
+    begun = sidecar.transact(v1.TransactRequest(begin=v1.Begin(), steps=[get]))
+    ended = sidecar.transact(v1.TransactRequest(attempt=begun.attempt, steps=[put], commit=v1.Commit()))
+    print("committed:", ended.state == v1.STATE_COMMITTED)
 
-    commit = CommitRequest(tid=txn).SerializeToString()
-    ended = TransactionTag.FromString(sidecar.call(COMMIT, commit))
-    print("committed:", ended.status == COMMITTED)
-
-    get = KeyRequest(request_id="2")
-    get.tuples.add(key="user/7/name")
-    found = KeyResponse.FromString(sidecar.call(GET, get.SerializeToString())).tuples[0]
-    print("found:    ", LWWValue.FromString(found.payload).value)
+    # Without `begin` and `attempt`, a request is a transaction of its own.
+    found = sidecar.transact(v1.TransactRequest(steps=[get]))
+    print("found:    ", found.results[0].entries[0].value)
     sidecar.close()
 
 

@@ -9,7 +9,7 @@ import pytest
 
 import aft
 from aft.testing import FakeAft
-from tests.responder import BATCHED, Responder
+from tests.responder import Responder
 from tests.sidecar import BINARY, WAYS, Sidecar
 from tests.world import World
 
@@ -22,18 +22,9 @@ def ipc_dir() -> Iterator[Path]:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-@pytest.fixture(params=[BATCHED, True, False], ids=["batched", "called", "addressed"])
-def calls(request: pytest.FixtureRequest) -> bool | str:
-    """Whether the sidecar has the socket `call`, besides the sockets of the original AFT.
-
-    With `BATCHED`, that socket takes the batched request, too.
-    """
-    return request.param
-
-
 @pytest.fixture
-def responder(ipc_dir: Path, calls: bool) -> Iterator[Responder]:
-    sidecar = Responder(ipc_dir, calls)
+def responder(ipc_dir: Path) -> Iterator[Responder]:
+    sidecar = Responder(ipc_dir)
     yield sidecar
     sidecar.close()
 

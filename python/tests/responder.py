@@ -1,9 +1,11 @@
-"""An in-memory node behind real sockets, in a thread. Tests can plan faults for its answers."""
+"""The fake's node behind a real socket, in a thread. Tests can plan faults for its answers."""
 
 from __future__ import annotations
 
 import contextlib
+import enum
 import os
+import selectors
 import socket
 import struct
 import threading
@@ -11,25 +13,26 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
-import zmq
-
-from aft._older.adapter import spell_out
-from aft._older.kinds import ORIGINAL_KINDS, Kind, Stepwise
-from aft._protocol.flow import Request
+from aft._protocol.arguments import TRANSACTION_ID
+from aft._protocol.flow import Reply, Request
+from aft._single_steps import last_writer_wins
 from aft._transport.directory import CALL
 from aft._transport.frames import TRANSACT
+from aft._wire import anna_pb2 as anna
 from aft._wire import v1_pb2 as v1
-from tests.older_node import Node
+from aft.testing import FakeAft
+from aft.testing._checks import FEATURES
 
 # Takes the reply address and the answer. Returns the messages to send instead, with their addresses.
 AnswerFault: TypeAlias = Callable[[str, bytes], list[tuple[str, bytes]]]
 
-BATCHED = "batched"
 
 # Without room in a transaction, the client buffers no write. So a fault for a put hits that put.
-LIMITS = v1.LimitsResponse(value_bytes_max=64 << 20, message_bytes_max=128 << 20, keys_max=65_536)
+LIMITS = v1.LimitsResponse(
+    value_bytes_max=64 << 20, message_bytes_max=128 << 20, keys_max=65_536, features=sorted(FEATURES)
+)
 
 
 def until(condition: Callable[[], object], seconds: float = 20.0) -> None:
@@ -88,53 +91,80 @@ class Caller:
             self.connection.sendall(struct.pack(">II", 4 + len(reply), number) + reply)
 
 
-class InProcess(Stepwise):
-    """Lets the adapter answer batched requests with a node."""
+class Kind(enum.Enum):
+    """The last part of a request."""
 
-    def __init__(self, node: Node) -> None:
-        super().__init__()
-        self._node = node
-
-    address = "responder"
-
-    def ask(self, request: Any, within_s: float) -> Any:
-        if request.needs_limits:
-            request.check_limits(self._node.told_limits())
-        return request.decode(self._node.answer(request.kind, request.encode(""))[1])
+    START = "start"
+    GET = "get"
+    PUT = "put"
+    CONTINUE = "continue"
+    COMMIT = "commit"
+    ABORT = "abort"
 
 
 def kind_of(request: Request) -> Kind:
-    """Name a batched request after its last part."""
+    """Name a request after its last part."""
     last = request.WhichOneof("end") or "".join(step.WhichOneof("step") for step in request.steps[-1:])
     kinds = {kind.value: kind for kind in Kind} | {"outcome": Kind.COMMIT}
-    return kinds.get(last, Kind.CONTINUE if request.from_node else Kind.START)
+    continues = request.from_node or request.HasField("resume")
+    return kinds.get(last, Kind.CONTINUE if continues else Kind.START)
+
+
+def request_of(single: anna.KeyRequest) -> Request:
+    """Translate a get or a put of `AftIpcClient`."""
+    payloads = {one.key: one.payload for one in single.tuples}
+    request = Request(attempt=payloads.pop(TRANSACTION_ID, b"").decode())
+    step = request.steps.add()
+    for key, payload in payloads.items():
+        if single.type == anna.GET:
+            step.get.keys.append(key)
+        else:
+            step.put.changes.add(key=key, value=anna.LWWValue.FromString(payload).value)
+    return request
+
+
+def answer_of(request: Request, reply: Reply) -> anna.KeyResponse:
+    """Translate the reply to `request_of`."""
+    if reply.HasField("error"):
+        return anna.KeyResponse(error=anna.RETRY, detail=reply.error.detail)
+    answer = anna.KeyResponse(token=reply.token)
+    for change in request.steps[0].put.changes:
+        answer.tuples.add(key=change.key)
+    for entry in reply.results[0].entries:
+        if entry.HasField("value"):
+            lattice, payload = last_writer_wins(entry.value, timestamp=1)
+            answer.tuples.add(key=entry.key, lattice_type=lattice, payload=payload)
+        else:
+            answer.tuples.add(key=entry.key, error=anna.KEY_DNE)
+    return answer
 
 
 class Responder:
-    """Answers like a sidecar, unless a fault is planned for the next answer of a kind.
+    """Answers like a sidecar, unless a fault is planned for the next answer of a kind."""
 
-    Without ``calls`` it has only a socket for each kind of request, as the original AFT does.
-    """
-
-    def __init__(self, directory: Path, calls: bool | str = True) -> None:
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._calls = calls
-        self.node = Node()
+        self._fake = FakeAft()
+        self.node = self._fake._nodes[0]
+        self.versions = self.node.cluster.versions
         self.limits = LIMITS
         self.held: list[tuple[str, bytes]] = []
-        self.seen: dict[Kind, list[bytes]] = defaultdict(list)
-        self._faults: dict[Kind, deque[AnswerFault]] = defaultdict(deque)
-        self._context: zmq.Context[Any] = zmq.Context()
-        self._listener: socket.socket | None = None
+        self.seen: dict[Kind, list[Request]] = defaultdict(list)
         self.callers: dict[int, Caller] = {}
-        self._pushes: dict[str, zmq.Socket[Any]] = {}
-        self._control = self._context.socket(zmq.PAIR)
-        self._control.bind("inproc://control")
-        self._thread = threading.Thread(target=self._serve)
-        self._ready = threading.Event()
+        self._faults: dict[Kind, deque[AnswerFault]] = defaultdict(deque)
+        path = Path(directory) / CALL
+        path.unlink(missing_ok=True)
+        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self._listener.bind(str(path))
+        self._listener.listen()
+        # The test's end of a line to the thread, and the thread's end.
+        self._control, self._orders = socket.socketpair()
+        self._selector = selectors.PollSelector()
+        for source in (self._listener, self._orders):
+            self._selector.register(source, selectors.EVENT_READ)
         self._failure: BaseException | None = None
+        self._thread = threading.Thread(target=self._serve)
         self._thread.start()
-        assert self._ready.wait(10)
 
     def next(self, kind: Kind, fault: AnswerFault, times: int = 1) -> None:
         """Plan a fault for the next answers to this kind of request."""
@@ -147,112 +177,68 @@ class Responder:
 
     def release(self) -> None:
         """Send the answers that were kept back."""
-        self._tell(b"release")
+        self._control.sendall(b"r")
+        assert self._control.recv(1)
 
     def close(self) -> None:
-        self._tell(b"stop")
+        with contextlib.suppress(OSError):
+            self._control.sendall(b"s")
         self._thread.join(10)
         self._control.close()
-        self._context.term()
         if self._failure is not None:
             raise self._failure
 
-    def _tell(self, what: bytes) -> None:
-        self._control.send(what)
-        assert self._control.poll(10_000)
-        self._control.recv()
-
     def _serve(self) -> None:
-        control = self._context.socket(zmq.PAIR)
-        control.connect("inproc://control")
-        pulls = {kind: self._context.socket(zmq.PULL) for kind in ORIGINAL_KINDS}
-        poller = zmq.Poller()
-        poller.register(control, zmq.POLLIN)
-        if self._calls:
-            path = Path(self.directory) / CALL
-            path.unlink(missing_ok=True)
-            self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            self._listener.bind(str(path))
-            self._listener.listen()
-            poller.register(self._listener, zmq.POLLIN)
-        for kind, pull in pulls.items():
-            pull.bind(f"ipc://{self.directory}/{kind.value}")
-            poller.register(pull, zmq.POLLIN)
-        self._ready.set()
         try:
-            self._loop(control, pulls, poller)
+            while all(self._take(key.fd) for key, _ in self._selector.select()):
+                pass
         except BaseException as failure:
             self._failure = failure
-        for used in (*pulls.values(), *self._pushes.values()):
-            used.close(linger=0)
-        for caller in self.callers.values():
-            caller.connection.close()
-        if self._listener is not None:
-            self._listener.close()
-        control.send(b"done")
-        control.close()
+        for used in (self._listener, self._orders, *(one.connection for one in self.callers.values())):
+            used.close()
 
-    def _loop(self, control: Any, pulls: Any, poller: Any) -> None:
-        while True:
-            ready = dict(poller.poll())
-            for kind, pull in pulls.items():
-                if pull in ready:
-                    self._answer(kind, pull.recv())
-            if self._listener is not None and self._listener.fileno() in ready:
-                caller = Caller(self._listener.accept()[0])
-                self.callers[caller.connection.fileno()] = caller
-                poller.register(caller.connection, zmq.POLLIN)
-                continue
-            for descriptor in ready.keys() & self.callers.keys():
-                self._serve_caller(descriptor, poller)
-            if control in ready:
-                if control.recv() == b"stop":
-                    return
-                self._send(self.held)
-                self.held.clear()
-                control.send(b"done")
+    def _take(self, descriptor: int) -> bool:
+        """Serve a socket that is readable. Returns whether the thread goes on."""
+        if descriptor == self._listener.fileno():
+            caller = Caller(self._listener.accept()[0])
+            self.callers[caller.connection.fileno()] = caller
+            self._selector.register(caller.connection, selectors.EVENT_READ)
+        elif descriptor != self._orders.fileno():
+            self._serve_caller(descriptor)
+        elif self._orders.recv(1) == b"r":
+            self._send(self.held)
+            self.held.clear()
+            self._orders.sendall(b"d")
+        else:
+            return False
+        return True
 
-    def _serve_caller(self, descriptor: int, poller: Any) -> None:
+    def _serve_caller(self, descriptor: int) -> None:
         caller = self.callers[descriptor]
         requests = caller.requests()
-        # An older sidecar closes the connection at a batched request.
-        if requests is None or (self._calls != BATCHED and TRANSACT in (one[1] for one in requests)):
-            poller.unregister(caller.connection)
+        if requests is None:
+            self._selector.unregister(caller.connection)
             self.callers.pop(descriptor).connection.close()
             return
         for number, code, message in requests:
-            if code == TRANSACT:
-                self._answer_batched(message, f"call:{descriptor}:{number}")
-            else:
-                self._answer(list(Kind)[code - 1], message, f"call:{descriptor}:{number}")
+            self._answer(code, message, f"{descriptor}:{number}")
 
-    def _answer_batched(self, frame: bytes, caller: str) -> None:
-        request = Request.FromString(frame)
+    def _answer(self, code: int, message: bytes, address: str) -> None:
+        is_single = code != TRANSACT
+        request = (
+            request_of(anna.KeyRequest.FromString(message)) if is_single else Request.FromString(message)
+        )
         if request.wants_limits:
-            self._send([(caller, v1.TransactResponse(limits=self.limits).SerializeToString())])
+            self._send([(address, Reply(limits=self.limits).SerializeToString())])
             return
-        self.seen[kind_of(request)].append(frame)
-        reply = spell_out(InProcess(self.node), request, 0).SerializeToString()
-        self._send_or_fail(kind_of(request), caller, reply)
-
-    def _answer(self, kind: Kind, frame: bytes, caller: str = "") -> None:
-        self.seen[kind].append(frame)
-        address, reply = self.node.answer(kind, frame)
-        assert bool(caller) == (address == ""), "a request has one reply address"
-        self._send_or_fail(kind, address or caller, reply)
-
-    def _send_or_fail(self, kind: Kind, address: str, reply: bytes) -> None:
-        planned = self._faults[kind]
-        self._send(planned.popleft()(address, reply) if planned else [(address, reply)])
+        self.seen[kind_of(request)].append(request)
+        reply = self._fake.answer(self.node, request, 0)
+        answer = (answer_of(request, reply) if is_single else reply).SerializeToString()
+        planned = self._faults[kind_of(request)]
+        self._send(planned.popleft()(address, answer) if planned else [(address, answer)])
 
     def _send(self, replies: list[tuple[str, bytes]]) -> None:
         for address, reply in replies:
-            if address.startswith("call:"):
-                _, descriptor, number = address.split(":")
-                if caller := self.callers.get(int(descriptor)):
-                    caller.answer(int(number), reply)
-                continue
-            if address not in self._pushes:
-                self._pushes[address] = self._context.socket(zmq.PUSH)
-                self._pushes[address].connect(address)
-            self._pushes[address].send(reply)
+            descriptor, number = map(int, address.split(":"))
+            if caller := self.callers.get(descriptor):
+                caller.answer(number, reply)

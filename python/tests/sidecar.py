@@ -41,7 +41,7 @@ class Sidecar:
 
     @classmethod
     def over(cls, way: str, ipc_dir: Path) -> Sidecar:
-        """Start a sidecar whose `url` takes one of `WAYS`, or "ipc" for the ZeroMQ sockets."""
+        """Start a sidecar whose `url` takes one of `WAYS`."""
         options = ["--storage=memory"]
         scheme = "grpc" if way == "token" else way
         if scheme in {"grpc", "http"}:
@@ -54,8 +54,6 @@ class Sidecar:
             sidecar.url = f"{scheme}://{sidecar.ready.split(f' {scheme}=')[1].split()[0]}"
         if way == "token":
             sidecar.credentials = aft.Credentials(token=TOKEN)
-        if way == "ipc":
-            (ipc_dir / "call").unlink()
         return sidecar
 
     def end(self, how: signal.Signals = signal.SIGTERM) -> None:

@@ -13,10 +13,9 @@ import pytest
 
 import aft
 import aft.aio
-from aft._older.kinds import ORIGINAL_KINDS, Kind
 from aft._transport.local import CHANNELS_MAX
 from aft.testing import FakeAft, Fault
-from tests.responder import BATCHED, Responder, forked, until
+from tests.responder import Kind, Responder, forked, until
 
 T = TypeVar("T")
 
@@ -48,7 +47,6 @@ def test_a_transaction(ipc_dir: Path, responder: Responder) -> None:
             assert await client.resolve(txn.id) is aft.Outcome.COMMITTED
 
     go(work())
-    assert list(ipc_dir.glob("reply_*")) == []
 
 
 def test_what_is_under_way_at_the_end_is_answered_and_disturbs_nobody(
@@ -69,7 +67,6 @@ def test_what_is_under_way_at_the_end_is_answered_and_disturbs_nobody(
         await other.aclose()
 
     go(work())
-    assert list(ipc_dir.glob("reply_*")) == []
 
 
 def test_a_client_is_made_without_a_loop_and_serves_one_after_the_other(
@@ -91,7 +88,6 @@ def test_a_client_is_made_without_a_loop_and_serves_one_after_the_other(
 def test_a_forked_process_uses_sockets_of_its_own(ipc_dir: Path, responder: Responder) -> None:
     client = aft.aio.AsyncClient(ipc_dir)
     go(client.put("a", b"parent"))
-    before = set(ipc_dir.glob("reply_*"))
     child = os.fork()
     if child == 0:
         try:
@@ -101,12 +97,10 @@ def test_a_forked_process_uses_sockets_of_its_own(ipc_dir: Path, responder: Resp
         except BaseException:
             os._exit(2)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-    assert set(ipc_dir.glob("reply_*")) == before
     assert go(client.get("a")) == b"parent"
     go(client.aclose())
 
 
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_a_forked_process_keeps_no_connection_of_its_parent_open(
     ipc_dir: Path, responder: Responder
 ) -> None:
@@ -125,11 +119,11 @@ def test_more_tasks_than_sockets(ipc_dir: Path, responder: Responder) -> None:
             await asyncio.gather(*(client.put(f"k{n}", b"%d" % n) for n in range(tasks)))
             values = await asyncio.gather(*(client.get(f"k{n}") for n in range(tasks)))
             assert values == [b"%d" % n for n in range(tasks)]
-            sockets.append(len(os.listdir(ipc_dir)))
+            sockets.append(len(responder.callers))
 
     sockets: list[int] = []
     go(work())
-    assert sockets[0] - len(ORIGINAL_KINDS) <= CHANNELS_MAX
+    assert sockets[0] <= CHANNELS_MAX
 
 
 def test_the_deadline_counts_from_the_call(
@@ -210,7 +204,7 @@ def test_the_loop_is_free_while_an_answer_is_awaited(ipc_dir: Path, responder: R
 
 def test_a_late_answer_reaches_nobody(ipc_dir: Path, responder: Responder) -> None:
     async def work() -> None:
-        responder.node.versions.commit({"a": b"right", "b": b"wrong"})
+        responder.versions.commit({"a": b"right", "b": b"wrong"})
         async with aft.aio.AsyncClient(ipc_dir, deadline=1) as client:
             responder.next(Kind.GET, responder.hold)
             with pytest.raises(aft.SidecarUnavailable, match="did not answer"):
@@ -266,7 +260,7 @@ def test_a_write_that_was_cancelled_holds_the_others_back(ipc_dir: Path, respond
 
     with pytest.raises(aft.InvalidRequest, match="cannot commit the others"):
         go(work())
-    assert responder.node.versions.newest() == {}
+    assert responder.versions.newest() == {}
 
 
 def test_a_scope_is_open_once_at_a_time() -> None:
@@ -287,7 +281,7 @@ def test_a_scope_is_open_once_at_a_time() -> None:
 def test_no_sidecar(ipc_dir: Path) -> None:
     async def work() -> None:
         async with aft.aio.AsyncClient(ipc_dir) as client:
-            with pytest.raises(aft.SidecarUnavailable, match="start does not exist"):
+            with pytest.raises(aft.SidecarUnavailable, match="call does not exist"):
                 async with client.transaction():
                     pytest.fail("the block must not run")
 

@@ -80,15 +80,6 @@ def test_a_lifetime_can_be_read_and_kept(world):
     assert client.ttl("lease") == math.inf
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
-def test_an_older_sidecar_refuses_what_needs_the_lifetime_of_a_key(client, responder):
-    client.put("a", b"1", ttl=100)
-    for call in (lambda: client.ttl("a"), lambda: client.put("a", b"2", keep_ttl=True)):
-        with pytest.raises(aft.Unsupported, match="too old"):
-            call()
-    assert client.get("a") == b"1"
-
-
 def test_a_lifetime_counts_from_the_put(start):
     client = start()
     with client.transaction() as txn:

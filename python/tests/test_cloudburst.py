@@ -11,12 +11,12 @@ from types import SimpleNamespace
 import pytest
 
 import aft
-from aft._older.kinds import Kind
-from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
+from aft._wire import v1_pb2 as v1
 from aft.cloudburst import AftIpcClient
 from aft.lattices import LWWPairLattice
-from tests.responder import Responder
+from tests.responder import Kind, Responder
+from tests.world import World
 
 
 @pytest.fixture
@@ -50,25 +50,22 @@ def test_requests_without_a_transaction(kvs: AftIpcClient) -> None:
     assert kvs.get(["error", "dag"])["dag"] is None
 
 
-@pytest.mark.parametrize("calls", [True, False], indirect=True)
 def test_a_dag_is_committed_on_all_its_nodes(kvs: AftIpcClient, responder: Responder) -> None:
     tag = kvs.start()
     locations = {"f": "10.0.0.1:0", "g": "10.0.0.2:1", "h": "10.0.0.2:3"}
-    with pytest.raises(aft.TransactionAborted, match=r"10\.0\.0\.2"):
-        kvs.commit(tag, ip_address="10.0.0.1", schedule=SimpleNamespace(locations=locations))
-    request = wire.CommitRequest.FromString(responder.seen[Kind.COMMIT][0])
-    assert list(request.addresses) == ["10.0.0.2"]
+    kvs.commit(tag, ip_address="10.0.0.1", schedule=SimpleNamespace(locations=locations))
+    assert list(responder.seen[Kind.COMMIT][0].commit.nodes) == ["10.0.0.2"]
 
 
-@pytest.mark.parametrize("calls", [True, False], indirect=True)
 def test_continuing_here_asks_nobody(kvs: AftIpcClient, responder: Responder) -> None:
     tag = kvs.start()
     assert kvs.continue_txn(tag.id, "10.0.0.1", my_ip="10.0.0.1").id == tag.id
     assert responder.seen[Kind.CONTINUE] == []
+    refusal = v1.TransactResponse(error=v1.Failure(code="ABORTED", detail="10.0.0.2 is away"))
+    responder.next(Kind.CONTINUE, lambda address, _: [(address, refusal.SerializeToString())])
     with pytest.raises(aft.TransactionAborted, match=r"10\.0\.0\.2"):
         kvs.continue_txn(tag.id, "10.0.0.2", my_ip="10.0.0.1")
-    (frame,) = responder.seen[Kind.CONTINUE]
-    assert wire.MetadataRequest.FromString(frame).address == "10.0.0.2"
+    assert [request.from_node for request in responder.seen[Kind.CONTINUE]] == ["10.0.0.2"]
 
 
 def test_commit_and_abort_raise_unless_that_is_what_happened(kvs: AftIpcClient) -> None:
@@ -97,7 +94,7 @@ def test_what_may_be_read_later_is_none(kvs: AftIpcClient, responder: Responder)
             tuple_.lattice_type = anna.NONE
         return [(address, response.SerializeToString())]
 
-    responder.node.versions.commit({"a": b"1"})
+    responder.versions.commit({"a": b"1"})
     responder.next(Kind.GET, store_down)
     assert kvs.get("a") == {"a": None}
     assert kvs.get("a") != {"a": None}
@@ -106,7 +103,7 @@ def test_what_may_be_read_later_is_none(kvs: AftIpcClient, responder: Responder)
 def test_a_get_without_an_answer_is_none_and_logged(
     kvs: AftIpcClient, responder: Responder, caplog: pytest.LogCaptureFixture
 ) -> None:
-    responder.node.versions.commit({"a": b"1", "b": b"2"})
+    responder.versions.commit({"a": b"1", "b": b"2"})
     responder.next(Kind.GET, responder.hold)
     with caplog.at_level(logging.ERROR):
         assert kvs.get(["a", "b"]) == {"a": None, "b": None}
@@ -127,10 +124,11 @@ def test_after_a_put_without_an_answer_the_rest_is_not_committed(
     for _ in range(2):
         with pytest.raises(RuntimeError):
             kvs.commit(tag)
-    assert responder.node.versions.newest() == {}
+    assert responder.versions.newest() == {}
 
 
-def test_other_lattices_are_refused_in_words(kvs: AftIpcClient) -> None:
+@pytest.mark.parametrize("world", ["call"], indirect=True)
+def test_other_lattices_are_refused_in_words(world: World, ipc_dir: Path) -> None:
     @dataclass
     class SetLattice:
         val: set[bytes]
@@ -141,14 +139,16 @@ def test_other_lattices_are_refused_in_words(kvs: AftIpcClient) -> None:
         def serialize(self) -> tuple[anna.SetValue, int]:
             return anna.SetValue(values=self.val), anna.SET
 
+    kvs = AftIpcClient(ipc_dir=ipc_dir)
     tag = kvs.start()
     with pytest.raises(aft.InvalidRequest, match="last-writer-wins"):
         kvs.put("a", SetLattice({b"1"}), txn_id=tag.id)
     kvs.abort(tag)
+    kvs.close()
 
 
 def test_values_come_back_as_the_lattice_that_is_wanted(ipc_dir: Path, responder: Responder) -> None:
-    responder.node.versions.commit({"a": b"1"})
+    responder.versions.commit({"a": b"1"})
 
     class Theirs(LWWPairLattice):
         pass

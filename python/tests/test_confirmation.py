@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 import aft
@@ -178,24 +176,3 @@ def test_a_condition_that_fails_in_the_store_too_minds_no_other_key(world):
         txn.get_many(["lease", "other"])
         world.client_with().put_many({"lease": b"cy", "other": b"1"})
         assert not txn.put_if_absent("lease", b"bo")
-
-
-def test_an_older_sidecar_refuses_the_newer_options(responder, client):
-    calls = [
-        lambda: client.get("k", fresh=True),
-        lambda: list(client.items(fresh=True)),
-        lambda: client.run(lambda txn: None, fresh=True),
-        lambda: client.run(lambda txn: txn.get("k", fresh=True)),
-        lambda: client.transaction(fresh=True).__enter__(),
-        lambda: client.run(lambda txn: None, id="event", remember=60),
-        lambda: client.increment("k", id="event", remember=60),
-        lambda: asyncio.run(read_fresh(responder.directory)),
-    ]
-    for call in calls:
-        with pytest.raises(aft.Unsupported, match="too old for the option"):
-            call()
-
-
-async def read_fresh(directory):
-    async with aft.aio.AsyncClient(directory, fresh=True) as client:
-        await client.get("k")

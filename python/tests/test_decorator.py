@@ -17,7 +17,7 @@ import pytest
 import aft
 import aft.aio
 from aft.testing import FakeAft
-from tests.responder import BATCHED, Responder
+from tests.responder import Responder
 
 
 @aft.transactional
@@ -165,7 +165,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_functions_of_the_main_program_reach_other_processes(
     ipc_dir: Path, responder: Responder, tmp_path: Path
 ) -> None:

@@ -58,11 +58,11 @@ def test_dropped_clients_leave_nothing(ipc_dir: Path) -> None:
         daemon.end()
 
 
-def test_only_the_original_needs_zeromq(ipc_dir: Path, responder: Responder, calls: bool) -> None:
+def test_a_put_imports_nothing_slow(ipc_dir: Path, responder: Responder) -> None:
     program = (
         "import sys, aft; aft.Client(sys.argv[1], deadline=60).put('a', b'1');"
         "print(*{'zmq', 'asyncio', 'numpy', 'opentelemetry'} & set(sys.modules))"
     )
     command = [sys.executable, "-c", program, str(ipc_dir)]
     imported = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
-    assert "zmq" in imported if not calls else imported == []
+    assert imported == []

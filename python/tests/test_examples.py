@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.responder import BATCHED, Responder, until
+from tests.responder import Responder, until
 from tests.sidecar import BINARY
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -56,7 +56,6 @@ def test_example_for_cloudburst(ipc_dir: Path, responder: Responder) -> None:
     assert "read: no value yet" in printed("cloudburst_style.py", ipc_dir, AFT_IPC_DIR=str(ipc_dir))
 
 
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_example_for_the_socket_call(ipc_dir: Path, responder: Responder) -> None:
     assert "found:     b'Ada'" in printed("without_client.py", ipc_dir, AFT_IPC_DIR=str(ipc_dir))
 

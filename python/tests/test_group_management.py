@@ -7,7 +7,6 @@ import contextlib
 import pytest
 
 import aft
-from tests.responder import Responder
 from tests.test_outbox import emit, payloads
 from tests.world import ON_ONE_WAY, World
 
@@ -175,17 +174,3 @@ def test_drop_and_purge_concern_one_group(world: World) -> None:
 def test_purge_empties_a_topic_without_a_group(world: World) -> None:
     emit(world.client, b"1", b"2")
     assert (world.client.purge("orders"), payloads(world.client)) == (2, [])
-
-
-def test_an_older_sidecar_is_refused_by_name(client: aft.Client, responder: Responder) -> None:
-    calls = {
-        "limit": lambda: client.declare_group("orders", "mail", shared=True, limit=1),
-        "explain": lambda: client.explain("orders", "mail", "id"),
-        "pause_group": lambda: client.pause_group("orders", "mail"),
-        "resume_group": lambda: client.resume_group("orders", "mail"),
-        "purge": lambda: client.purge("orders"),
-        "drop": lambda: client.drop("orders", "mail", ["id"]),
-    }
-    for name, call in calls.items():
-        with pytest.raises(aft.Unsupported, match=f"{name}, which needs the feature jobs"):
-            call()

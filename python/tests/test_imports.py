@@ -22,7 +22,7 @@ def test_the_package_alone_imports_nothing_slow():
 
 
 def test_a_local_client_imports_nothing_for_other_ways():
-    slow = {"aft._older.steps", "asyncio", "http.client", "pydantic", "ssl", "zmq"}
+    slow = {"aft._single_steps", "asyncio", "http.client", "pydantic", "ssl", "zmq"}
     assert (
         not modules_after("import aft; aft.transactional(client=aft.Client('/x'))(lambda txn: 1)") & slow
     )

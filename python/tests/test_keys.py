@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,7 +10,6 @@ import pytest
 import aft
 from aft._flows.running.scans import PAGE_KEYS
 from aft.testing import FakeAft, Fault
-from tests.responder import Responder
 from tests.world import World
 
 
@@ -190,22 +188,3 @@ def test_a_failed_scan_raises() -> None:
         list(client.scan())
     with pytest.raises(aft.Unsupported, match="cannot list the keys"):
         list(FakeAft(scans=False).client().scan())
-
-
-@pytest.mark.parametrize("calls", [False], indirect=True)
-def test_the_original_has_neither_deletes_nor_scans(
-    ipc_dir: Path, responder: Responder, client: aft.Client
-) -> None:
-    client.put("a", b"1")
-    with pytest.raises(aft.Unsupported, match="too old to delete"):
-        client.delete("a")
-    with pytest.raises(aft.Unsupported, match="too old to delete"):
-        client.put("a", b"1", ttl=1)
-    with pytest.raises(aft.Unsupported, match="cannot list the keys"):
-        list(client.scan())
-    with pytest.raises(aft.Unsupported, match="no socket `call`"):
-        client.increment("a")
-    assert client.get("a") == b"1"
-    # A replay has no value there, since the original could not forget it.
-    results = [client.run(lambda txn: "value", id="event") for _ in range(2)]
-    assert [result.value for result in results] == ["value", None]

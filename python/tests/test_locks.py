@@ -12,7 +12,7 @@ import pytest
 import aft
 import aft.aio
 from aft.testing import FakeAft, Fault
-from tests.responder import Responder, until
+from tests.responder import until
 from tests.world import World
 
 
@@ -129,18 +129,6 @@ def test_closing_the_client_ends_a_wait_and_still_releases(world: World) -> None
             waiter.result()
     with world.client.lock("job", wait=20) as lock:
         assert not lock.lost
-
-
-@pytest.mark.parametrize("calls", [True, False], ids=["called", "addressed"])
-def test_an_older_sidecar_that_replaces_a_newer_one_ignores_no_step(
-    client: aft.Client, responder: Responder
-) -> None:
-    client.info()
-    client._driver.transport.features = frozenset(("locks", "ranges"))
-    with pytest.raises(aft.Unsupported, match="locks"), client.lock("job", wait=0):
-        pytest.fail("taken")
-    with pytest.raises(aft.Unsupported, match="ranges"):
-        list(client.scan(reverse=True))
 
 
 def test_wrong_uses_are_refused(world: World) -> None:

@@ -97,14 +97,6 @@ def test_a_bad_name_is_refused(name):
         FakeAft().client().step(id="order", name=name)
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
-def test_an_older_sidecar_runs_no_named_step(responder, client):
-    with pytest.raises(aft.Unsupported, match="a named step"):
-        first(client, decline)
-    with pytest.raises(aft.Unsupported, match=r"txn\.add"):
-        client.run(charge)
-
-
 @ON_ONE_WAY
 def test_another_order_under_a_used_id_is_refused(world):
     client = world.client

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import aft
-from aft._older.groups import PAGE_MESSAGES
 from aft.testing import FakeAft, Fault
 from tests.world import World
 
@@ -66,7 +65,7 @@ def test_nothing_stays_of_a_message() -> None:
     fake = FakeAft()
     client = fake.client()
     payloads(client, "audit")
-    number = PAGE_MESSAGES + 5
+    number = 25
     emit(client, *(b"%d" % n for n in range(number)))
     mail, audit = client.consume("orders", "mail"), client.consume("orders", "audit")
     assert sum(1 for _ in zip(mail, audit, strict=True)) == number

@@ -15,7 +15,6 @@ import reservations
 import aft
 import aft.aio
 from aft.testing import FakeAft, Fault
-from tests.responder import Responder
 from tests.test_outbox import emit, payloads
 from tests.world import World
 
@@ -233,14 +232,3 @@ def test_wrong_options_are_refused() -> None:
     emit(client, b"1")
     with pytest.raises(aft.Unsupported, match="isolation"), client.transaction() as txn:
         txn.ack(next(client.consume("orders", "mail")))
-
-
-def test_an_older_sidecar_ignores_no_option(client: aft.Client, responder: Responder) -> None:
-    for call in (
-        lambda: client.run(lambda txn: txn.emit("orders", b"", delay=1)),
-        lambda: client.declare_group("orders", "mail", shared=True),
-        lambda: next(client.consume("orders", "mail", lease=5)),
-        client.groups,
-    ):
-        with pytest.raises(aft.Unsupported, match="queue"):
-            call()

@@ -11,7 +11,6 @@ import pytest
 import aft
 import aft.aio
 from aft._flows.running import scans
-from tests.responder import Responder
 from tests.world import World
 
 KEYS = [f"k/{number}" for number in range(6)]
@@ -59,10 +58,8 @@ def test_the_recipe_pages_through_the_newest_orders(world: World) -> None:
     assert [int(item) for item in (*first.values(), *second.values())] == list(range(11, -1, -1))
 
 
-def test_wrong_bounds_and_older_sidecars_are_refused(client: aft.Client, responder: Responder) -> None:
+def test_wrong_bounds_are_refused(client: aft.Client) -> None:
     with pytest.raises(aft.InvalidRequest, match="end_before is 'x'"):
         client.scan("k/", end_before="x")
     with pytest.raises(aft.WrongType, match="reverse must be"):
         client.scan(reverse="no")
-    with pytest.raises(aft.Unsupported, match="ranges"):
-        list(client.scan(reverse=True))

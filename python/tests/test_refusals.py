@@ -17,11 +17,9 @@ import pytest
 
 import aft
 import aft.aio
-from aft._older.kinds import Kind
-from aft._transport.zmq_channel import ZmqChannel
-from aft._wire import anna_pb2 as anna
+from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft, Fault
-from tests.responder import BATCHED, Responder, until
+from tests.responder import LIMITS, Kind, Responder, until
 
 MIB = 1 << 20
 
@@ -63,7 +61,7 @@ def no_descriptors() -> Iterator[Callable[[], None]]:
 
 
 def test_without_descriptors_the_sidecar_is_unavailable(
-    ipc_dir: Path, responder: Responder, calls: bool, no_descriptors: Callable[[], None]
+    ipc_dir: Path, responder: Responder, no_descriptors: Callable[[], None]
 ) -> None:
     with aft.Client(ipc_dir) as client:
         no_descriptors()
@@ -73,7 +71,7 @@ def test_without_descriptors_the_sidecar_is_unavailable(
 
 
 def test_without_descriptors_the_sidecar_is_unavailable_to_tasks(
-    ipc_dir: Path, responder: Responder, calls: bool, no_descriptors: Callable[[], None]
+    ipc_dir: Path, responder: Responder, no_descriptors: Callable[[], None]
 ) -> None:
     async def main() -> None:
         async with aft.aio.AsyncClient(ipc_dir) as client:
@@ -93,8 +91,7 @@ def test_a_file_in_the_way_of_the_directory(ipc_dir: Path) -> None:
 
 
 def test_files_in_the_way_of_the_sockets(ipc_dir: Path) -> None:
-    for name in ("call", *(kind.value for kind in Kind)):
-        (ipc_dir / name).write_text("in the way")
+    (ipc_dir / "call").write_text("in the way")
     for use in ways(ipc_dir, lambda client: client.get("a")):
         with pytest.raises(aft.SidecarUnavailable, match="no process listens"):
             use()
@@ -118,7 +115,6 @@ def test_a_directory_without_permission(ipc_dir: Path) -> None:
         ipc_dir.chmod(0o700)
 
 
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_what_the_system_refuses_is_told_as_unavailable(
     ipc_dir: Path, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,43 +186,24 @@ def test_errors_do_not_repeat_large_keys() -> None:
         assert len(str(refused.value)) < 1_000
 
 
-def told_limits(value_bytes: int, message_bytes: int) -> Callable[[str, bytes], list[tuple[str, bytes]]]:
-    limits = anna.Limits(value_bytes=value_bytes, message_bytes=message_bytes)
-    answer = anna.KeyResponse(type=anna.GET, limits=limits).SerializeToString()
-    return lambda address, _: [(address, answer)]
-
-
-@pytest.mark.parametrize("calls", [True], indirect=True)
 def test_what_is_over_the_limits_is_not_sent(ipc_dir: Path, responder: Responder) -> None:
     uses: list[tuple[Callable[[Any], Any], str]] = [
-        (lambda client: client.put("a", bytes(3 * MIB)), "value-bytes-max"),
-        (lambda client: client.put("a", bytearray(3 * MIB)), "value-bytes-max"),
-        (lambda client: client.put("a", memoryview(bytes(3 * MIB))), "value-bytes-max"),
+        (lambda client: client.put("a", bytes(9 * MIB)), "value-bytes-max"),
+        (lambda client: client.put("a", bytearray(9 * MIB)), "value-bytes-max"),
+        (lambda client: client.put("a", memoryview(bytes(9 * MIB))), "value-bytes-max"),
         (
-            lambda client: client.put_many({str(n): bytes(2 * MIB) for n in range(3)}),
+            lambda client: client.put_many({str(n): bytes(4 * MIB) for n in range(3)}),
             "message-bytes-max",
         ),
     ]
+    responder.limits = v1.LimitsResponse(
+        value_bytes_max=5 * MIB, message_bytes_max=10 * MIB, keys_max=9, features=LIMITS.features
+    )
     for use, why in uses:
         for way in ways(ipc_dir, use):
-            responder.next(Kind.GET, told_limits(2 * MIB, 5 * MIB))
             with pytest.raises(aft.InvalidRequest, match=why):
                 way()
     assert responder.seen[Kind.PUT] == []
-
-
-@pytest.mark.parametrize("calls", [True], indirect=True)
-def test_the_limits_are_asked_for_once_and_only_if_it_matters(
-    ipc_dir: Path, responder: Responder
-) -> None:
-    with aft.Client(ipc_dir) as client:
-        client.put("small", b"1")
-        assert responder.seen[Kind.GET] == []
-        # This sidecar answers without limits, as older versions do.
-        for number in range(3):
-            client.put(f"large-{number}", bytes(2 * MIB))
-        assert responder.seen[Kind.GET] == [b""]
-        assert client.get("large-0") == bytes(2 * MIB)
 
 
 def test_the_deadline_bounds_the_tries() -> None:
@@ -303,14 +280,14 @@ def test_a_commit_that_is_cancelled_leaves_nothing(ipc_dir: Path, responder: Res
 def before_next_receive(monkeypatch: pytest.MonkeyPatch, handler: Callable[[], object]) -> None:
     """Do what a signal does that arrives while a client waits for an answer."""
     pending = [handler]
-    for kind, method in ((socket.socket, socket.socket.recv_into), (ZmqChannel, ZmqChannel.receive)):
+    receive = socket.socket.recv_into
 
-        def interrupted(*given: Any, receive: Any = method) -> Any:
-            while pending:
-                pending.pop()()
-            return receive(*given)
+    def interrupted(*given: Any) -> int:
+        while pending:
+            pending.pop()()
+        return receive(*given)
 
-        monkeypatch.setattr(kind, method.__name__, interrupted)
+    monkeypatch.setattr(socket.socket, "recv_into", interrupted)
 
 
 class Interrupted(BaseException):
@@ -333,14 +310,12 @@ def test_a_start_that_is_interrupted_leaves_nothing(
     assert len(responder.seen[Kind.ABORT]) == 1
 
 
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 @pytest.mark.parametrize("kind", [TimeoutError, ConnectionAbortedError])
 @pytest.mark.parametrize("names", [("send", "sendall"), ("recv_into",)])
 def test_an_alarm_is_not_taken_for_an_error_of_the_socket(
     ipc_dir: Path,
     responder: Responder,
     monkeypatch: pytest.MonkeyPatch,
-    calls: bool | str,
     names: tuple[str, ...],
     kind: type[OSError],
 ) -> None:
@@ -373,10 +348,8 @@ def test_an_alarm_is_not_taken_for_an_error_of_the_socket(
         client.get("a")
         with alarm():
             client.put("a", b"1")
-    # Threads speak to an older sidecar for the asyncio client.
-    if calls == BATCHED:
-        asyncio.run(awaited())
-    until(lambda: len(responder.seen[Kind.PUT]) == 1 + (calls == BATCHED))
+    asyncio.run(awaited())
+    until(lambda: len(responder.seen[Kind.PUT]) == 2)
 
 
 def test_a_signal_handler_may_use_the_client_that_it_interrupts(

@@ -15,11 +15,9 @@ from typing import Any
 import pytest
 
 import aft
-from aft._older.kinds import Kind
-from aft._wire import anna_pb2 as anna
 from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft, Fault
-from tests.responder import Responder
+from tests.responder import LIMITS, Kind, Responder
 from tests.sidecar import REPOSITORY
 from tests.world import World
 
@@ -178,30 +176,14 @@ def test_the_sidecar_says_what_it_can_do(world: World) -> None:
     assert world.awaited(lambda client: client.info()) == info
 
 
-@pytest.mark.parametrize("calls", [True, False], indirect=True)
-def test_an_older_sidecar_works_and_says_what_is_missing(
-    client: aft.Client, responder: Responder
-) -> None:
-    responder.node.limits = anna.Limits()
-    assert client.info() == aft.SidecarInfo(None, "read-atomic", False, None, None, None)
-    client.run(write)
-    versions = re.escape(f"[sidecar without a version, client {aft.__version__}]")
-    for call in (lambda: client.increment("a"), lambda: client.delete("a"), lambda: list(client.scan())):
-        with pytest.raises(aft.Unsupported, match=versions):
-            call()
-    assert client.get("a") == b"1"
-
-
-@pytest.mark.parametrize("calls", [True], indirect=True)
 def test_a_newer_sidecar_works(client: aft.Client, responder: Responder) -> None:
     unknown_field = b"\xf8\x06\x01"
-    known = anna.Limits(isolation=9, scans=True, version="9.0.0").SerializeToString()
-    responder.node.limits = anna.Limits.FromString(known + unknown_field)
+    responder.limits = v1.LimitsResponse.FromString(LIMITS.SerializeToString() + unknown_field)
+    responder.limits.MergeFrom(v1.LimitsResponse(isolation=9, version="9.0.0"))
     assert (client.info().version, client.info().isolation) == ("9.0.0", "serializable")
     assert client.increment("a") == 1
 
 
-@pytest.mark.parametrize("calls", ["batched"])
 @pytest.mark.parametrize(("policy", "pause_s"), [(5, 0.013), (aft.RetryPolicy(5, 0, 0), 0)])
 def test_run_obeys_the_advice_unless_its_policy_has_pauses(responder, ipc_dir, policy, pause_s):
     failure = v1.Failure(code="OVERLOADED", retry=v1.Retry(pause_ms=13, wait_ms=700))
@@ -210,5 +192,5 @@ def test_run_obeys_the_advice_unless_its_policy_has_pauses(responder, ipc_dir, p
     retries = []
     with aft.Client(ipc_dir, on_retry=retries.append) as client:
         client.run(lambda txn: None, id="event", retries=policy)
-    again = v1.TransactRequest.FromString(responder.seen[Kind.START][1])
+    again = responder.seen[Kind.START][1]
     assert ([one.pause_s for one in retries], again.tries, again.begin.wait_ms) == ([pause_s], 1, 700)

@@ -40,13 +40,6 @@ def test_threads_lose_no_update(world):
     assert world.client.get("n") == b"20"
 
 
-@pytest.mark.parametrize("calls", [True])
-def test_threads_lose_no_increment_on_an_older_sidecar(responder, client):
-    with client.transaction() as txn, ThreadPoolExecutor(8) as pool:
-        list(pool.map(txn.increment, ["n"] * 30))
-    assert client.get("n") == b"30"
-
-
 def test_a_put_does_not_come_between_the_read_and_the_write_of_an_update(world):
     async def work(txn):
         await asyncio.gather(txn.update("n", plus_one), txn.put("n", b"100"))

@@ -22,7 +22,7 @@ from tests.sidecar import BINARY, WAYS, Sidecar
 pytestmark = pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
 
 
-@pytest.fixture(params=["ipc", *WAYS])
+@pytest.fixture(params=WAYS)
 def sidecar(request: pytest.FixtureRequest, ipc_dir: Path) -> Iterator[Sidecar]:
     daemon = Sidecar.over(request.param, ipc_dir)
     yield daemon
@@ -139,7 +139,7 @@ def test_ids_that_tell_no_age_can_be_retried(sidecar: Sidecar, client: aft.Clien
             client.run(add_one, id=given)
 
 
-@pytest.mark.parametrize("sidecar", ["ipc", "call"], indirect=True)
+@pytest.mark.parametrize("sidecar", ["call"], indirect=True)
 def test_unknown_transactions_are_retryable(sidecar: Sidecar, ipc_dir: Path) -> None:
     kvs = AftIpcClient(0, None, ipc_dir=ipc_dir)
     with pytest.raises(aft.TransactionAborted):

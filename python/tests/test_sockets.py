@@ -9,16 +9,15 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import aft
-from aft._older.kinds import ORIGINAL_KINDS, Kind
 from aft._transport.directory import IpcDir
 from aft._transport.local import CHANNELS_MAX, IDLE_CHANNELS_MAX
-from aft._wire import anna_pb2 as anna
-from tests.responder import BATCHED, Responder, forked, until
+from tests.responder import Kind, Responder, forked, until
 
 #: A deadline that is worth waiting for, and that a healthy call meets on a busy machine.
 SOON = 1.0
@@ -33,28 +32,9 @@ def test_a_transaction(client: aft.Client, responder: Responder) -> None:
         txn.put_many({"a": b"1", "large": b"x" * 3_000_000})
         assert txn.get_many(["a", "nope"]) == {"a": b"1", "nope": None}
     assert client.get("large") == b"x" * 3_000_000
-    assert responder.node.versions.newest()["a"] == b"1"
+    assert responder.versions.newest()["a"] == b"1"
 
 
-@pytest.mark.parametrize("calls", [False], indirect=True)
-def test_reply_sockets_are_in_the_directory_and_go_away(ipc_dir: Path, responder: Responder) -> None:
-    own = {kind.value for kind in ORIGINAL_KINDS}
-    with aft.Client(ipc_dir) as client:
-        assert {path.name for path in ipc_dir.iterdir()} == own, (
-            "a client opens its sockets at the first request"
-        )
-        client.get("a")
-        (extra,) = {path.name for path in ipc_dir.iterdir()} - own
-        assert extra.startswith("reply_")
-        assert (ipc_dir / extra).stat().st_mode & 0o777 == 0o660
-        client.get("a")
-        assert len(list(ipc_dir.iterdir())) == len(own) + 1
-    assert {path.name for path in ipc_dir.iterdir()} == own
-    with pytest.raises(aft.InvalidRequest, match="closed"):
-        client.get("a")
-
-
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_whoever_calls_leaves_no_files(ipc_dir: Path, responder: Responder) -> None:
     before = set(ipc_dir.iterdir())
     with aft.Client(ipc_dir) as client, client.transaction() as txn:
@@ -62,27 +42,18 @@ def test_whoever_calls_leaves_no_files(ipc_dir: Path, responder: Responder) -> N
         assert set(ipc_dir.iterdir()) == before
 
 
-def test_a_sidecar_of_another_make_takes_over(ipc_dir: Path, calls: bool) -> None:
-    with aft.Client(ipc_dir) as client:
-        for makes_calls in (calls, not calls, calls):
-            sidecar = Responder(ipc_dir, makes_calls)
-            client.run(lambda txn: txn.put("a", b"1"), retries=1000)
-            sidecar.close()
-            # libzmq leaves the files of its sockets behind. A real sidecar removes them.
-            for left in ipc_dir.iterdir():
-                left.unlink()
-
-
-@pytest.mark.parametrize("kind", ORIGINAL_KINDS)
+@pytest.mark.parametrize("kind", Kind)
 def test_a_late_answer_reaches_nobody(ipc_dir: Path, responder: Responder, kind: Kind) -> None:
     client = aft.Client(ipc_dir, deadline=SOON, commit_deadline=SOON)
     patient = aft.Client(ipc_dir)
-    responder.node.versions.commit({"a": b"right", "b": b"wrong"})
-    with patient.step() as ours:
+    responder.versions.commit({"a": b"right", "b": b"wrong"})
+    with patient.step(id="order", name="first") as first:
+        pass
+    with patient.transaction() as ours:
         name = ours.attempt
         responder.next(kind, responder.hold, times=20)
         with pytest.raises((aft.SidecarUnavailable, aft.OutcomeUnknown)):
-            use(client, kind, name)
+            use(client, kind, first.token)
         # On a busy machine the sidecar may get the request only now.
         until(lambda: responder.held)
         responder._faults[kind].clear()
@@ -104,23 +75,23 @@ def test_the_late_answer_to_a_start_is_not_the_next_ones(ipc_dir: Path, responde
             client.transaction().__enter__().attempt  # noqa: B018
         (late,) = responder.node.running
         responder.release()
-        with client.step() as txn:
+        with client.transaction() as txn:
             assert txn.attempt != late
 
 
 def test_the_late_answer_to_a_continue_is_not_the_next_ones(ipc_dir: Path, responder: Responder) -> None:
     with aft.Client(ipc_dir, deadline=SOON) as client:
-        with client.step() as txn:
+        with client.step(id="order", name="first") as txn:
             txn.put("a", b"1")
         responder.next(Kind.CONTINUE, responder.hold)
         with pytest.raises(aft.SidecarUnavailable):
-            client.join(txn.token).__enter__()
+            client.step(txn.token, name="second").__enter__()
         responder.release()
-        with pytest.raises(aft.TransactionAborted):
-            client.join(aft.Token("unknown", txn.token.node)).__enter__()
+        with pytest.raises(aft.InvalidToken):
+            client.step(replace(txn.token, attempt="unknown"), name="second").__enter__()
 
 
-def use(client: aft.Client, kind: Kind, attempt: str) -> None:
+def use(client: aft.Client, kind: Kind, token: aft.Token) -> None:
     if kind is Kind.START:
         client.transaction().__enter__().attempt  # noqa: B018
     elif kind is Kind.GET:
@@ -128,29 +99,11 @@ def use(client: aft.Client, kind: Kind, attempt: str) -> None:
     elif kind is Kind.PUT:
         client.put("d", b"d")
     elif kind is Kind.CONTINUE:
-        client.join(aft.Token(attempt, "127.0.0.1")).__enter__()
+        client.step(token, name="second").__enter__()
     elif kind is Kind.COMMIT:
-        client.resolve(aft.OutcomeUnknown("", attempt))
+        client.resolve(aft.OutcomeUnknown("", "other"))
     else:
-        client.join(aft.Token(attempt, "127.0.0.1")).__enter__().abort()
-
-
-@pytest.mark.parametrize("calls", [True, False], indirect=True)
-def test_answers_to_other_requests_are_dropped_on_the_way(
-    client: aft.Client, responder: Responder
-) -> None:
-    responder.node.versions.commit({"a": b"right"})
-    foreign = anna.KeyResponse(response_id="other")
-    foreign.tuples.add(key="a", lattice_type=anna.LWW, payload=b"\x12\x05wrong")
-
-    def stuffed(address: str, reply: bytes) -> list[tuple[str, bytes]]:
-        noise = [foreign.SerializeToString(), b"", b"\xff\xff\xff"]
-        return [(address, frame) for frame in (*noise, reply, reply)]
-
-    responder.next(Kind.GET, stuffed)
-    assert client.get("a") == b"right"
-    # The second copy of the answer is still in the socket that the next request uses.
-    assert client.get("z") is None
+        client.step(token, name="second").__enter__().abort()
 
 
 def test_nobody_answers(ipc_dir: Path, responder: Responder) -> None:
@@ -163,7 +116,6 @@ def test_nobody_answers(ipc_dir: Path, responder: Responder) -> None:
         assert client.get("a") is None
 
 
-@pytest.mark.parametrize("calls", [BATCHED], indirect=True)
 def test_frequent_signals_do_not_extend_a_deadline(ipc_dir: Path, responder: Responder) -> None:
     is_over, waiting = threading.Event(), threading.get_ident()
 
@@ -190,7 +142,7 @@ def test_a_lost_answer_to_a_commit_is_asked_for_again(ipc_dir: Path, responder: 
         with client.transaction() as txn:
             txn.put("a", b"1")
     assert len(responder.seen[Kind.COMMIT]) == 3
-    assert responder.node.versions.newest() == {"a": b"1"}
+    assert responder.versions.newest() == {"a": b"1"}
 
 
 def test_no_directory(ipc_dir: Path) -> None:
@@ -206,7 +158,7 @@ ENDLESS = {"deadline": 3_600, "commit_deadline": 3_600, "restart_deadline": 3_60
 def test_no_socket(ipc_dir: Path) -> None:
     with (
         aft.Client(ipc_dir, **ENDLESS) as client,
-        pytest.raises(aft.SidecarUnavailable, match="get does not exist") as caught,
+        pytest.raises(aft.SidecarUnavailable, match="call does not exist") as caught,
     ):
         client.get("a")
     assert not caught.value.sent
@@ -214,7 +166,7 @@ def test_no_socket(ipc_dir: Path) -> None:
 
 def test_a_socket_that_a_dead_sidecar_left(ipc_dir: Path) -> None:
     with socket.socket(socket.AF_UNIX) as left:
-        left.bind(str(ipc_dir / "start"))
+        left.bind(str(ipc_dir / "call"))
     with (
         aft.Client(ipc_dir, **ENDLESS) as client,
         pytest.raises(aft.SidecarUnavailable, match="no process listens at") as caught,
@@ -223,20 +175,6 @@ def test_a_socket_that_a_dead_sidecar_left(ipc_dir: Path) -> None:
     assert not caught.value.sent
 
 
-def test_what_a_killed_sidecar_left_keeps_nobody_from_an_older_one(ipc_dir: Path) -> None:
-    with socket.socket(socket.AF_UNIX) as left:
-        left.bind(str(ipc_dir / "call"))
-    older = Responder(ipc_dir, calls=False)
-    try:
-        with aft.Client(ipc_dir) as client:
-            with pytest.raises(aft.SidecarUnavailable, match="no process listens at"):
-                client.get("a")
-            assert client.get("a") is None
-    finally:
-        older.close()
-
-
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_a_request_that_was_handed_over_in_part_is_no_part_of_the_next(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -250,27 +188,27 @@ def test_a_request_that_was_handed_over_in_part_is_no_part_of_the_next(
         patched.setattr(socket.socket, "sendall", interrupted)
         with pytest.raises(KeyboardInterrupt):
             client.get("b")
-    responder.node.versions.commit({"a": b"right"})
+    responder.versions.commit({"a": b"right"})
     assert client.get("a") == b"right"
 
 
 def test_somebody_listens_and_is_no_sidecar(ipc_dir: Path) -> None:
     with socket.socket(socket.AF_UNIX) as mute, aft.Client(ipc_dir, deadline=0.2) as client:
-        mute.bind(str(ipc_dir / "get"))
+        mute.bind(str(ipc_dir / "call"))
         mute.listen()
-        with pytest.raises(aft.SidecarUnavailable, match="takes no requests") as caught:
+        with pytest.raises(aft.SidecarUnavailable, match="did not answer") as caught:
             client.get("a")
         assert not caught.value.sent
 
 
-def test_a_sidecar_that_comes_back_is_found(ipc_dir: Path, calls: bool) -> None:
+def test_a_sidecar_that_comes_back_is_found(ipc_dir: Path) -> None:
     with aft.Client(ipc_dir) as client:
-        first = Responder(ipc_dir, calls)
+        first = Responder(ipc_dir)
         client.put("a", b"1")
         first.close()
         with pytest.raises(aft.SidecarUnavailable):
             client.get("a")
-        second = Responder(ipc_dir, calls)
+        second = Responder(ipc_dir)
         try:
             result = client.run(lambda txn: txn.get("a"), retries=1000)
             assert result.value is None
@@ -278,8 +216,8 @@ def test_a_sidecar_that_comes_back_is_found(ipc_dir: Path, calls: bool) -> None:
             second.close()
 
 
-def test_a_sidecar_that_ends_before_it_answers_is_not_waited_for(ipc_dir: Path, calls: bool) -> None:
-    first = Responder(ipc_dir, calls)
+def test_a_sidecar_that_ends_before_it_answers_is_not_waited_for(ipc_dir: Path) -> None:
+    first = Responder(ipc_dir)
     second = None
     with aft.Client(ipc_dir, deadline=10) as client, ThreadPoolExecutor(1) as pool:
         first.next(Kind.GET, first.hold)
@@ -287,36 +225,35 @@ def test_a_sidecar_that_ends_before_it_answers_is_not_waited_for(ipc_dir: Path, 
         while not first.held:
             assert not asked.done()
         first.close()
-        second = Responder(ipc_dir, calls)
+        second = Responder(ipc_dir)
         with pytest.raises(aft.SidecarUnavailable, match="ended before it answered") as caught:
             asked.result(30)
         assert caught.value.sent
     second.close()
 
 
-def test_a_directory_that_was_emptied_is_used_anew(ipc_dir: Path, calls: bool) -> None:
+def test_a_directory_that_was_emptied_is_used_anew(ipc_dir: Path) -> None:
     with aft.Client(ipc_dir, **ENDLESS) as client:
-        first = Responder(ipc_dir, calls)
+        first = Responder(ipc_dir)
         assert client.get("a") is None
         first.close()
         for left in ipc_dir.iterdir():
             left.unlink()
-        second = Responder(ipc_dir, calls)
+        second = Responder(ipc_dir)
         try:
-            # The client must make a new socket for answers, and not wait at the one that is gone.
             client.run(lambda txn: None, retries=1000)
         finally:
             second.close()
 
 
-def test_requests_never_wait_for_a_sidecar_to_come(ipc_dir: Path, calls: bool) -> None:
+def test_requests_never_wait_for_a_sidecar_to_come(ipc_dir: Path) -> None:
     with aft.Client(ipc_dir) as client:
-        first = Responder(ipc_dir, calls)
+        first = Responder(ipc_dir)
         client.put("a", b"1")
         first.close()
         with pytest.raises(aft.SidecarUnavailable):
             client.put("a", b"2")
-        second = Responder(ipc_dir, calls)
+        second = Responder(ipc_dir)
         try:
             client.run(lambda txn: txn.get("a"), retries=1000)
             assert second.seen[Kind.PUT] == []
@@ -336,13 +273,12 @@ def test_many_threads_share_a_client(client: aft.Client, responder: Responder) -
 
     with ThreadPoolExecutor(16) as pool:
         assert list(pool.map(work, range(16))) == [b"%d" % n for n in range(16)]
-    assert len(responder.node.versions.newest()) == 160
-    assert len(list(responder.directory.glob("reply_*"))) <= 16
+    assert len(responder.versions.newest()) == 160
+    assert len(responder.callers) <= 16
 
 
 def test_a_forked_process_uses_sockets_of_its_own(client: aft.Client, responder: Responder) -> None:
     client.put("a", b"parent")
-    before = set(responder.directory.glob("reply_*"))
     child = os.fork()
     if child == 0:
         try:
@@ -353,11 +289,9 @@ def test_a_forked_process_uses_sockets_of_its_own(client: aft.Client, responder:
         except BaseException:
             os._exit(2)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-    assert set(responder.directory.glob("reply_*")) == before
     assert client.get_many(["a", "b"]) == {"a": b"parent", "b": b"child"}
 
 
-@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_a_forked_process_keeps_no_connection_of_its_parent_open(
     client: aft.Client, responder: Responder
 ) -> None:
@@ -383,8 +317,7 @@ def fork_and_close(client: aft.Client, responder: Responder, asked: Future[bytes
 def test_paths_that_do_not_fit_into_a_socket_address_are_refused_at_once() -> None:
     with pytest.raises(aft.InvalidRequest, match="107 bytes of a Unix socket"):
         aft.Client("/tmp/" + "x" * 90)
-    directory = IpcDir("/tmp/" + "x" * (107 - 33 - 5))
-    assert len(directory.new_reply_path()) <= 107
+    assert IpcDir("/tmp/" + "x" * (107 - 33 - 5)).path
 
 
 def test_the_directory_comes_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -422,7 +355,7 @@ def test_handlers_of_the_programs_exit_may_use_a_client(ipc_dir: Path, responder
     )
     done = subprocess.run([sys.executable, "-c", program, str(ipc_dir)], capture_output=True, check=True)
     assert done.stderr == b""
-    assert responder.node.versions.newest() == {"first": b"1", "last": b"1"}
+    assert responder.versions.newest() == {"first": b"1", "last": b"1"}
 
 
 def test_connections_are_bounded_and_most_end_with_their_use(

@@ -15,7 +15,7 @@ import aft
 from aft._transport import directory as _directory
 from aft._transport.directory import development_dir
 from aft._transport.targets import pem_of, target_of
-from tests.responder import BATCHED, Responder
+from tests.responder import Responder
 from tests.sidecar import BINARY, Sidecar
 
 
@@ -99,7 +99,7 @@ def test_a_client_without_an_address_finds_the_sidecar_for_development(ipc_dir, 
         with pytest.raises(aft.SidecarUnavailable, match=r"aft dev.*aft-dev-.*requests.*not installed"):
             client.get("a")
         os.mkdir(development_dir())
-        with contextlib.closing(Responder(development_dir(), BATCHED)):
+        with contextlib.closing(Responder(development_dir())):
             assert client.get("a") is None
 
 

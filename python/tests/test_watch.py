@@ -15,7 +15,7 @@ import aft
 import aft.aio
 from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft, Fault, _node
-from tests.responder import Responder, until
+from tests.responder import until
 from tests.world import World
 
 
@@ -127,9 +127,7 @@ def test_many_watches_and_waiters_need_few_connections(world: World) -> None:
     until(lambda: "aft-replies" not in [thread.name for thread in threading.enumerate()])
 
 
-def test_wrong_watches_and_older_sidecars_are_refused(client: aft.Client, responder: Responder) -> None:
+def test_wrong_watches_are_refused(client: aft.Client) -> None:
     for wrong in ({}, {"keys": []}, {"keys": "a"}, {"keys": ["a"], "prefix": ""}, {"prefix": 7}):
         with pytest.raises(aft.InvalidRequest):
             client.watch(**wrong)
-    with pytest.raises(aft.Unsupported, match="watch"):
-        next(client.watch(["a"]))

@@ -115,7 +115,7 @@ def wait_for_other_threads():
 @pytest.mark.parametrize(
     ("user", "way", "fork"),
     [
-        *((user, way, "libc") for user in ("blocking", "awaiting") for way in ("call", "ipc", "http")),
+        *((user, way, "libc") for user in ("blocking", "awaiting") for way in ("call", "http")),
         *((user, "grpc", "libc") for user in ("blocking", "awaiting")),
         *((user, "call", "libc") for user in ("decorated", "adapter", "invoker", "processes")),
         *((user, "call", "python") for user in ("adapter", "invoker", "processes")),

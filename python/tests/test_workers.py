@@ -13,7 +13,7 @@ import aft
 import aft.aio
 from aft._flows.base import retries
 from aft.testing import FakeAft
-from tests.responder import Responder, until
+from tests.responder import until
 from tests.test_outbox import emit, payloads
 from tests.world import World
 
@@ -234,17 +234,6 @@ def test_wrong_options_are_refused() -> None:
             client.consume("orders", "mail", **wrong)
     with pytest.raises(aft.WrongType):
         client.ack("an id")
-
-
-def test_an_older_sidecar_ignores_no_option(client: aft.Client, responder: Responder) -> None:
-    for call in (
-        lambda: next(client.consume("orders", "mail", auto_ack=False)),
-        lambda: next(client.consume("orders", "mail", job_timeout=1)),
-        lambda: client.fail(aft.Message("id", "orders", b"", receipt="receipt")),
-        lambda: client.lock_status("job"),
-    ):
-        with pytest.raises(aft.Unsupported, match="workers"):
-            call()
 
 
 def test_the_release_of_a_cancelled_waiter_is_repeated(world: World, monkeypatch) -> None:

@@ -37,10 +37,6 @@ from aft.errors import (
 from aft.ids import id_of_attempt
 from aft.tokens import session_of_commit
 
-UNKNOWN_EXPIRY = (1 << 64) - 1
-"""The adapter gives this ``expires_ms`` for a sidecar that does not tell the lifetimes of keys."""
-
-
 _EXCEPTIONS: dict[str, type[AftError]] = {
     "ABORTED": TransactionAborted,
     "CONFLICT": Conflict,
@@ -226,6 +222,4 @@ def ttl_of(entry: v1.Entry, now_s: float) -> float | None:
     """Give the rest of an entry's lifetime, in seconds."""
     if not entry.HasField("value"):
         return None
-    if entry.expires_ms == UNKNOWN_EXPIRY:
-        raise Unsupported(f"the sidecar is too old to tell the lifetime of a key [client {VERSION}]")
     return max(entry.expires_ms / 1000 - now_s, 0.0) if entry.expires_ms else math.inf

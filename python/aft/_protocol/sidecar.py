@@ -13,6 +13,7 @@ from aft._wire import v1_pb2 as v1
 from aft.codecs import Value
 from aft.errors import (
     SidecarAway,
+    Unsupported,
 )
 from aft.ids import new_id
 from aft.policy import Isolation, Level
@@ -121,6 +122,12 @@ class Sidecar:
             return id
         self._next_ids.clear()
         return new_id()
+
+
+def too_old(version: str = "") -> Unsupported:
+    """Make the error for a sidecar that this client cannot use."""
+    what = f"has version {version}, but" if version else "is too old, because"
+    return Unsupported(f"the sidecar {what} this client needs 0.9.0 or newer: upgrade the sidecar")
 
 
 def info_of(limits: v1.LimitsResponse) -> SidecarInfo:

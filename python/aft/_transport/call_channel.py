@@ -6,7 +6,7 @@ import select
 import socket
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from aft._protocol.encoding import Encoded, Parts
 from aft._protocol.flow import Reply
@@ -14,9 +14,6 @@ from aft._protocol.sidecar import Bounds, too_large
 from aft._transport.directory import CALL, Endpoint, IpcDir
 from aft._transport.failures import is_from_signal_handler, is_raised_by_python, not_answered
 from aft._transport.frames import BUFFER_BYTES, REPLY_HEAD, REQUEST_HEAD, TRANSACT, Frames
-
-if TYPE_CHECKING:
-    from aft._older.steps import SingleStep
 
 CONNECT_RETRY_S = 0.002
 """Pause before the next try to connect while the sidecar's queue of connections is full, in seconds."""
@@ -137,10 +134,6 @@ class CallChannel:
             poll.register(connection, select.POLLIN)
             room = connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
             self._poll, self._room_bytes = poll.poll, min(room, BUFFER_BYTES)
-
-    def send_step(self, request: SingleStep[Any], endpoint: Endpoint, until: float) -> None:
-        """Send a single step, as `send` does."""
-        self.send(request.kind.code, request.encode(""), until)
 
     def receive(self, until: float) -> bytes | None:
         """Wait for a message; ``None`` if none arrives in time. Raises if none can arrive any more."""

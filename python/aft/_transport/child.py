@@ -69,14 +69,14 @@ class ChildTransport(LocalTransport):
         has_failed_to_start = isinstance(error.__cause__, AftError)
         return error.is_restart and not (error.sent or has_failed_to_start or self.is_closed)
 
-    def batching_endpoint(self) -> Endpoint | None:
+    def endpoint(self) -> Endpoint | None:
         """Give ``None`` if the sidecar is gone. An event loop then leaves the request to a thread."""
-        return super().batching_endpoint() if self.is_closed or self._is_served() else None
+        return super().endpoint() if self.is_closed or self._is_served() else None
 
     def _is_served(self) -> bool:
         return self.directory.why_unreachable(CALL) is None
 
-    def _connect(self, channels: Channels, request: Sendable, until: float) -> CallChannel | None:
+    def _connect(self, channels: Channels, request: Sendable, until: float) -> CallChannel:
         if self.is_closed:
             raise InvalidRequest("the client is closed")
         try:

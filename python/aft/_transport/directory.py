@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import socket
 import stat
 import sys
-import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from aft._older.kinds import ORIGINAL_KINDS, Kind
-from aft._protocol.flow import NeedsId
 from aft._transport.failures import not_sent
 from aft.errors import InvalidRequest, SidecarUnavailable, quoted
-
-if TYPE_CHECKING:
-    from aft._older.steps import SingleStep
 
 DEFAULT_DIR = "/requests"
 DIR_VARIABLE = "AFT_IPC_DIR"
@@ -26,11 +19,9 @@ _SOCKET_PATH_BYTES_MAX = 107
 """The longest path of a Unix socket."""
 
 _SOCKET_NAME_BYTES_MAX = 32
-_reply_numbers = itertools.count()
-_NO_PERMISSION = "no permission"
+"""The room that a sidecar leaves for the names of the sockets in its directory."""
 
-RESTART_S = 10.0
-"""How long after the loss of the socket `call` a client expects the same sidecar again, in seconds."""
+_NO_PERMISSION = "no permission"
 
 CALL = "call"
 """The sidecar's socket for all kinds of request."""
@@ -89,7 +80,7 @@ class Endpoint(NamedTuple):
 
 
 class IpcDir:
-    """The directory with the sidecar's sockets, and with the client's sockets for answers."""
+    """The directory with the sidecar's sockets."""
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
         given = os.fsdecode(path) if path is not None else os.environ.get(DIR_VARIABLE)
@@ -103,15 +94,11 @@ class IpcDir:
             what = "a carriage return" if chosen.endswith(("\r", "\r\n")) else "a line feed"
             raise InvalidRequest(f"the directory {quoted(chosen)} ends with {what}, and does not exist")
         try:
-            # The sidecar accepts reply addresses below its --ipc-dir and below the real path of it.
+            # Clients with one sidecar must have one address, however they spell it.
             self.path = os.path.realpath(chosen)
         except (OSError, ValueError) as error:
             raise InvalidRequest(f"{quoted(chosen)} is no path of a directory: {error}") from None
         self._is_default = path is None
-        #: The socket `call` of a sidecar that was killed. A sidecar without this socket may serve now.
-        self._dead_call: Endpoint | None = None
-        #: When a sidecar with the socket `call` was last there.
-        self._call_seen_s = float("-inf")
         self._last_call: Endpoint | None = None
         self._has_seen_lock = False
         path_bytes_max = _SOCKET_PATH_BYTES_MAX - _SOCKET_NAME_BYTES_MAX - 1
@@ -134,30 +121,21 @@ class IpcDir:
         """Give the path of a socket of the sidecar."""
         return f"{self.path}/{name}"
 
-    def new_reply_path(self) -> str:
-        """Make a unique path for a socket of this client."""
-        # Processes in different containers can have the same process id, so the name has a random part.
-        number = next(_reply_numbers) % 0x1000000
-        return f"{self.path}/reply_{os.getpid():x}_{os.urandom(4).hex()}{number:x}"
-
     def why_unusable(self) -> str | None:
         """Say what is wrong with the directory itself; ``None`` if nothing is."""
         if not os.path.isdir(self.path):
             what = "is no directory" if os.path.exists(self.path) else "does not exist"
             return f"there is no sidecar: the directory {self.path} {what}"
-        if not os.access(self.path, os.W_OK | os.X_OK):
-            return f"{_NO_PERMISSION} to make sockets in {self.path}: join the sidecar's group"
+        if not os.access(self.path, os.X_OK):
+            return f"{_NO_PERMISSION} to use the sockets in {self.path}: join the sidecar's group"
         return None
 
     def call(self) -> Endpoint | None:
-        """Find the socket ``call``, unless its sidecar is known to have ended."""
+        """Find the socket ``call``."""
         if self._is_open_choice:
             self.path = os.path.realpath(_default_dir())
         found = self._find(CALL)
-        if found is None or found == self._dead_call:
-            return None
-        self._call_seen_s = time.monotonic()
-        if found != self._last_call:
+        if found is not None and found != self._last_call:
             # Somebody may remove the directory between two sidecars, so look for the lock now.
             self._last_call = found
             self._has_had_a_sidecar()
@@ -167,22 +145,10 @@ class IpcDir:
         """Stay with this directory: a sidecar has taken a connection there."""
         self._is_open_choice = False
 
-    def endpoint(self, request: SingleStep[Any]) -> Endpoint:
-        """Find the socket for a single step; raises ``SidecarUnavailable`` if there is none."""
-        found = self.call()
-        if found is not None:
-            return found
-        # The original AFT has no socket for scans. The limits of its other sockets refuse them.
-        name = request.kind.value if request.kind in ORIGINAL_KINDS else Kind.GET.value
-        found = self._find(name)
-        if found is None:
-            why = self.why_unusable() or self.why_unreachable(name)
-            raise self.absent(why or "the sidecar is starting", None)
-        if request.needs_limits and (why := self._why_not_original(name)):
-            raise self.absent(why, None)
-        if request.is_autocommit_write and self._has_had_a_sidecar():
-            raise NeedsId
-        return found
+    def without_call(self) -> SidecarUnavailable:
+        """Make the error for a request that has not found the socket ``call``."""
+        why = self.why_unusable() or self.why_unreachable(CALL)
+        return self.absent(why or "the sidecar is starting", None)
 
     def absent(self, why: str, transaction_id: str | None) -> SidecarUnavailable:
         """Make the error for a request that found no sidecar. Only a known sidecar is waited for."""
@@ -198,21 +164,9 @@ class IpcDir:
         return error
 
     def _has_had_a_sidecar(self) -> bool:
-        """Whether a sidecar other than the original AFT has run here, or starts now."""
+        """Whether a sidecar has run here, or starts now."""
         self._has_seen_lock = self._has_seen_lock or os.path.exists(self.path_of(_LOCK_FILE))
         return self._has_seen_lock
-
-    def _why_not_original(self, name: str) -> str | None:
-        """Say why the directory may be that of a newer sidecar; ``None`` if the original AFT serves it.
-
-        A newer sidecar that is killed or ends can leave the original's sockets behind for a while.
-        """
-        is_restarting = time.monotonic() < self._call_seen_s + RESTART_S
-        return self.why_unreachable(name) or ("the sidecar is restarting" if is_restarting else None)
-
-    def is_gone(self, endpoint: Endpoint) -> bool:
-        """Whether the sidecar process with this socket has ended, even if a new one has replaced it."""
-        return self._find(endpoint.name) != endpoint or self.why_unreachable(endpoint.name) is not None
 
     def _find(self, name: str) -> Endpoint | None:
         try:
@@ -225,11 +179,11 @@ class IpcDir:
         """Connect to a socket of the sidecar once and say what is wrong; ``None`` if nothing is."""
         path = self.path_of(name)
         try:
-            return self._why_not_connected(name, path)
+            return self._why_not_connected(path)
         except OSError as error:
             return f"the client cannot find out whether a sidecar listens at {path}: {error}"
 
-    def _why_not_connected(self, name: str, path: str) -> str | None:
+    def _why_not_connected(self, path: str) -> str | None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
             probe.setblocking(False)
             try:
@@ -237,8 +191,6 @@ class IpcDir:
             except FileNotFoundError:
                 return f"there is no sidecar: {path} does not exist"
             except ConnectionRefusedError:
-                if name == CALL:
-                    self._dead_call = self._find(CALL)
                 return f"there is no sidecar: no process listens at {path}"
             except PermissionError:
                 return f"{_NO_PERMISSION} to connect to {path}: join the sidecar's group"

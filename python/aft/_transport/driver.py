@@ -13,9 +13,9 @@ from typing import Any, TypeVar
 
 from aft import _telemetry
 from aft._functions.calls import call_function
-from aft._older.kinds import Stepwise
-from aft._protocol.encoding import Sendable, parsed
+from aft._protocol.encoding import Sendable
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
+from aft._protocol.sidecar import Sidecar
 from aft._transport.background import Step, Stop, Waits, repeat_in_thread
 from aft.errors import WrongType
 
@@ -27,11 +27,11 @@ TURN_WAIT_S = 1.0
 
 
 HELLO = Request(wants_limits=True, wants_id=True)
-"""The first request to a sidecar. It does no harm, and an older sidecar refuses it."""
+"""The first request to a sidecar. It changes nothing."""
 _last_in_queue: dict[object, Any] = {}
 
 
-class Transport(Stepwise):
+class Transport(Sidecar):
     """Carries requests to a sidecar, and replies back, for any number of threads."""
 
     is_in_memory = False
@@ -49,10 +49,7 @@ class Transport(Stepwise):
 
         Raises ``SidecarAway`` if no reply comes and nothing took effect, else ``SidecarUnavailable``.
         """
-        # Only older sidecars need the adapter, so most programs never import it.
-        from aft._older.adapter import spell_out
-
-        return spell_out(self, parsed(request), within_s)
+        raise NotImplementedError
 
     def another(self) -> Transport:
         """Make a transport to the same sidecar, with connections of its own."""

@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 import time
 
 from aft.errors import SidecarUnavailable
-
-
-def socket_errors() -> tuple[type[Exception], ...]:
-    """Give the exceptions of sockets. ZeroMQ can raise only after it was imported."""
-    return OSError, getattr(sys.modules.get("zmq"), "ZMQError", OSError)
 
 
 def is_from_signal_handler(error: OSError, until: float) -> bool:
@@ -29,7 +23,7 @@ def is_raised_by_python(error: Exception) -> bool:
 
 
 def system_error(error: Exception, transaction_id: str | None, *, is_sent: bool) -> SidecarUnavailable:
-    """Make the error for a request that failed with an error of the operating system or of ZeroMQ."""
+    """Make the error for a request that failed with an error of the operating system."""
     why = "the sidecar's answer cannot be read" if is_sent else "the sidecar cannot be asked"
     return SidecarUnavailable(f"{why}: {error}", transaction_id, sent=is_sent)
 

@@ -9,8 +9,8 @@ import ssl
 import time
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
-from aft._older.ports import REQUEST_HEADERS, Unanswered
 from aft._transport.failures import is_from_signal_handler
+from aft._transport.service import Unanswered
 from aft._transport.targets import Remote, pem_of
 from aft.errors import InvalidRequest
 
@@ -38,9 +38,7 @@ class Connections:
         self._idle: list[tuple[HTTPConnection, float]] = []
         self._busy: set[HTTPConnection] = set()
 
-    def exchange(
-        self, path: str, body: bytes | None, until: float, media: str
-    ) -> tuple[int, str, bytes]:
+    def exchange(self, path: str, body: bytes, until: float, media: str) -> tuple[int, str, bytes]:
         """Send a POST, or a GET if there is no body. Returns status, media type and body."""
         connection, is_sent, is_reusable = self._take_idle() or self._new(), False, False
         try:
@@ -79,14 +77,14 @@ class Connections:
                 self._idle.pop()[0].close()
 
     def _request(
-        self, connection: HTTPConnection, path: str, body: bytes | None, until: float, media: str
+        self, connection: HTTPConnection, path: str, body: bytes, until: float, media: str
     ) -> tuple[int, str, bytes]:
         stream = connection.sock
         stream.settimeout(_left_s(until))
         # The sidecar may refuse a request before it has read the body. Its response then says why.
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-            headers = {"content-type": media, **self._headers, **dict(REQUEST_HEADERS.get())}
-            connection.request("GET" if body is None else "POST", path, body, headers)
+            headers = {"content-type": media, **self._headers}
+            connection.request("POST", path, body, headers)
         stream.settimeout(_left_s(until))
         with connection.getresponse() as response:
             parts = []

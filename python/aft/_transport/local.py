@@ -14,36 +14,30 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import DecodeError
 
-from aft._older.kinds import Kind
 from aft._process import NOTED_PID, PerProcess
 from aft._protocol.encoding import Parts, Sendable, parsed
 from aft._protocol.flow import Reply, Request
 from aft._protocol.replies import leaves_attempt, unanswered, undo
 from aft._protocol.sidecar import Bounds
 from aft._transport.call_channel import SOCKET_WAIT_MIN_S, CallChannel
-from aft._transport.directory import CALL, ENDED, Endpoint, IpcDir
+from aft._transport.directory import Endpoint, IpcDir
 from aft._transport.driver import HELLO, UNDO_S, Transport
 from aft._transport.failures import (
     is_raised_by_python,
     not_answered,
     not_sent,
-    socket_errors,
     system_error,
 )
 from aft._transport.frames import TRANSACT
-from aft._transport.zmq_channel import StepSockets, ZmqChannel
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable
 
 if TYPE_CHECKING:
-    from aft._older.steps import Limits, SingleStep
+    from aft._single_steps import Items, KeyRequest
     from aft._transport.multiplexed import Multiplexer
-
-T = TypeVar("T")
-Channel: TypeAlias = CallChannel | ZmqChannel
 
 CHANNELS_MAX = 128
 """How many requests may be in progress at once; each needs a channel. Other requests wait."""
@@ -67,59 +61,45 @@ class Channels:
     """The channels of one client in one process."""
 
     def __init__(self, directory: IpcDir) -> None:
-        #: Idle connections to a sidecar that takes batched requests. `pop` and `append` need no lock.
-        self.batching: list[CallChannel] = []
-        #: Idle channels for single steps.
-        self.stepwise: list[Channel] = []
+        #: The idle connections. `pop` and `append` need no lock.
+        self.idle: list[CallChannel] = []
         self._directory = directory
         # A signal handler may use the client while the interrupted thread holds the lock.
         self._lock = threading.RLock()
         #: Weak references: an interruption can lose a channel, which is then closed and not counted.
-        self._open: weakref.WeakSet[Channel] = weakref.WeakSet()
-        self._step_sockets: StepSockets | None = None
+        self._open: weakref.WeakSet[CallChannel] = weakref.WeakSet()
 
-    def acquire(self, idle: list[Any], endpoint: Endpoint, until: float) -> Any:
-        """Lend a channel for one request: one of ``idle``, or a new one."""
+    def acquire(self, endpoint: Endpoint, until: float) -> CallChannel:
+        """Lend a channel for one request: an idle one, or a new one."""
         # Polls instead of waiting for a condition: a signal handler may use the client while the
         # interrupted thread holds the condition's lock.
         pause_s, longest_s = POLL_PAUSES_S
         while True:
             with contextlib.suppress(IndexError):
-                while not (channel := idle.pop()).serves(endpoint):
+                while not (channel := self.idle.pop()).serves(endpoint):
                     self.discard(channel)
                 return channel
             with self._lock:
                 if len(self._open) < CHANNELS_MAX:
-                    self._open.add(channel := self._new(endpoint))
+                    self._open.add(channel := CallChannel(self._directory, endpoint))
                     return channel
             if time.monotonic() > until:
                 raise not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
             time.sleep(pause_s)
             pause_s = min(pause_s * 2, longest_s)
 
-    def _new(self, endpoint: Endpoint) -> Channel:
-        if endpoint.name == CALL:
-            return CallChannel(self._directory, endpoint)
-        self._step_sockets = self._step_sockets or StepSockets(self._directory)
-        return ZmqChannel(self._directory, self._step_sockets)
-
-    def discard(self, channel: Channel) -> None:
+    def discard(self, channel: CallChannel) -> None:
         """Close a channel."""
         self._open.discard(channel)
         channel.close()
 
     def close_idle(self) -> None:
         """Close all channels that no request uses."""
-        with self._lock:
-            for idle in (self.batching, self.stepwise):
-                with contextlib.suppress(IndexError):
-                    while True:
-                        self.discard(idle.pop())
-            if not self._open and self._step_sockets is not None:
-                self._step_sockets.close()
-                self._step_sockets = None
+        with self._lock, contextlib.suppress(IndexError):
+            while True:
+                self.discard(self.idle.pop())
 
-    def all_open(self) -> list[Channel]:
+    def all_open(self) -> list[CallChannel]:
         """List the open channels."""
         with self._lock:
             return list(self._open)
@@ -127,8 +107,8 @@ class Channels:
     def release_after_fork(self) -> None:
         """Release, in a forked process, what would keep the parent's connections open."""
         # Holds the channels in use, whose threads do not exist in this process.
-        self.stepwise = list(self._open)
-        for channel in self.stepwise:
+        self.idle = list(self._open)
+        for channel in self.idle:
             channel.release_after_fork()
 
 
@@ -141,11 +121,8 @@ class LocalTransport(Transport):
         super().__init__()
         self.directory = directory
         self.is_closed = False
-        #: The sidecar process that has answered `HELLO`, and the last one that has refused it.
-        self._batching: Endpoint | None = None
-        self._older: Endpoint | None = None
-        #: The limits that an older sidecar has told.
-        self._step_limits: dict[Endpoint, Limits] = {}
+        #: The sidecar process that has answered `HELLO`.
+        self._greeted: Endpoint | None = None
         self._channels = PerProcess(lambda: Channels(directory), Channels.release_after_fork)
         #: The channels that an event loop has opened in the place of this transport.
         self.lent: weakref.WeakSet[CallChannel] = weakref.WeakSet()
@@ -170,7 +147,7 @@ class LocalTransport(Transport):
     def another(self) -> LocalTransport:
         other = LocalTransport(self.directory)
         # This saves the greeting.
-        other._batching, other._older = self._batching, self._older
+        other._greeted = self._greeted
         other.limits, other.features = self.limits, self.features
         return other
 
@@ -187,21 +164,19 @@ class LocalTransport(Transport):
 
     def interrupt(self) -> None:
         for channel in (*self._channels.get().all_open(), *self.lent):
-            if isinstance(channel, CallChannel):
-                with contextlib.suppress(OSError):
-                    channel.connection.shutdown(socket.SHUT_RDWR)
+            with contextlib.suppress(OSError):
+                channel.connection.shutdown(socket.SHUT_RDWR)
 
     def transact(self, request: Sendable, within_s: float) -> Reply:
         message = request if isinstance(request, (bytes, Parts)) else request.SerializeToString()
         channels = self._channels.by_pid.get(NOTED_PID[0]) or self._channels.get()
         try:
-            channel, is_new = channels.batching.pop(), False
+            channel, is_new = channels.idle.pop(), False
         except IndexError:
             channel, is_new = None, True
         if channel is None:
             until = time.monotonic() + within_s
-            if (channel := self._connect(channels, message, until)) is None:
-                return super().transact(message, within_s)
+            channel = self._connect(channels, message, until)
             channel.limits = self.limits
             within_s = max(until - time.monotonic(), SOCKET_WAIT_MIN_S)
         try:
@@ -210,114 +185,86 @@ class LocalTransport(Transport):
             if not isinstance(error, AftError):
                 _undo(channel, parsed(message))
             # A late reply must not reach another request.
-            self._release(channels, None, channel)
+            self._discard(channels, channel)
             explained = explain(error, message, is_sent=True)
             if is_new or not is_stale(explained):
                 raise explained from explained.__cause__
             # The sidecar has ended since the last request on this connection. Another one may be there.
             return self.transact(message, within_s)
-        if self.is_closed or len(channels.batching) >= IDLE_CHANNELS_MAX:
-            self._release(channels, None, channel)
+        if self.is_closed or len(channels.idle) >= IDLE_CHANNELS_MAX:
+            self._discard(channels, channel)
         else:
-            channels.batching.append(channel)
+            channels.idle.append(channel)
         return reply
 
     def may_repeat_after(self, error: SidecarUnavailable) -> bool:
         """Whether `transact` would repair the cause of an error. It cannot start a daemon."""
         return False
 
-    def batching_endpoint(self) -> Endpoint | None:
-        """Find the socket ``call``, unless its sidecar is known to take only single steps."""
+    def endpoint(self) -> Endpoint | None:
+        """Find the socket ``call``. Another process there needs another greeting."""
         if self.is_closed:
             raise InvalidRequest("the client is closed")
         endpoint = self.directory.call()
-        if endpoint is None or endpoint != self._batching:
-            self.limits = self._batching = None
-        return None if endpoint == self._older else endpoint
+        if endpoint is None or endpoint != self._greeted:
+            self.limits = self._greeted = None
+        return endpoint
 
-    def learn(self, endpoint: Endpoint, answer: Reply | SidecarUnavailable) -> bool:
-        """Take the answer to `HELLO`. Returns whether the sidecar takes batched requests."""
+    def learn(self, endpoint: Endpoint, answer: Reply | SidecarUnavailable) -> None:
+        """Take the answer to `HELLO`."""
         if isinstance(answer, SidecarUnavailable):
-            if answer.reason != ENDED:
-                # The caller's own request has not left.
-                answer.sent = False
-                raise answer
-            self._older, self.features = endpoint, frozenset()
-            return False
+            # The caller's own request has not left.
+            answer.sent = False
+            raise answer
         if answer.HasField("limits"):
             self.features = frozenset(answer.limits.features)
-            self._batching, self.limits = endpoint, Bounds(answer.limits)
+            self._greeted, self.limits = endpoint, Bounds(answer.limits)
             self.keep_id(answer.next_id)
-        return True
 
-    def _connect(self, channels: Channels, request: Sendable, until: float) -> CallChannel | None:
-        """Give a channel for batched requests; ``None`` if the adapter has to serve the request."""
-        channel, is_batching = None, False
+    def _connect(self, channels: Channels, request: Sendable, until: float) -> CallChannel:
+        """Give a channel to a sidecar that has answered the greeting."""
+        channel = None
         try:
-            if (endpoint := self.batching_endpoint()) is not None:
-                channel = channels.acquire(channels.batching, endpoint, until)
-                is_batching = self.limits is not None or self.learn(endpoint, _greet(channel, until))
+            if (endpoint := self.endpoint()) is None:
+                raise self.directory.without_call()
+            channel = channels.acquire(endpoint, until)
+            if self.limits is None:
+                self.learn(endpoint, _greet(channel, until))
         except BaseException as error:
+            if channel is not None:
+                self._discard(channels, channel)
             explained = explain(error, request, is_sent=False)
             raise explained from explained.__cause__
-        finally:
-            if channel is not None and not is_batching:
-                self._release(channels, None, channel)
-        return channel if is_batching else None
+        return channel
 
-    def _release(self, channels: Channels, idle: list[Any] | None, channel: Channel) -> None:
-        """Keep a channel in ``idle``, or close it."""
+    def _discard(self, channels: Channels, channel: CallChannel) -> None:
         if channels is not self._channels.get():
             # A signal handler has forked during the request.
             return
-        if idle is not None and len(idle) < IDLE_CHANNELS_MAX:
-            idle.append(channel)
-        else:
-            channels.discard(channel)
+        channels.discard(channel)
         if self.is_closed:
             channels.close_idle()
 
-    def ask(self, request: SingleStep[T], within_s: float) -> T:
-        if self.is_closed:
-            raise InvalidRequest("the client is closed")
-        channels, trip = self._channels.get(), _Trip(time.monotonic() + within_s)
+    def ask(self, request: KeyRequest, within_s: float) -> Items:
+        """Send a get or a put of the original AFT. Raises ``SidecarUnavailable`` if no answer comes."""
+        channels, until = self._channels.get(), time.monotonic() + within_s
+        channel = self._connect(channels, HELLO, until)
+        channel.limits = self.limits
         try:
-            endpoint = self.directory.endpoint(request)
-            channel = channels.acquire(channels.stepwise, endpoint, trip.until)
-            try:
-                if request.needs_limits:
-                    request.check_limits(self._limits_of(endpoint, channel, trip))
-                answer = trip.run(channel, endpoint, request)
-            finally:
-                # A late answer must not reach another request.
-                self._release(channels, channels.stepwise if trip.is_complete else None, channel)
-            if answer is None:
+            channel.send(request.frame_kind, request.encode(self.limits), until)
+            if (answer := channel.receive(until)) is None:
                 raise not_answered(within_s, None)
-            return answer
+            items = request.decode(answer)
         except BaseException as error:
-            explained = _of_sidecar(error, trip.is_sent)
-            if isinstance(explained, SidecarUnavailable):
-                explained.id = request.transaction_id
+            # A late answer must not reach another request.
+            self._discard(channels, channel)
+            explained = _of_sidecar(error, is_sent=True)
             raise explained from explained.__cause__
-
-    def _limits_of(self, endpoint: Endpoint, channel: Channel, trip: _Trip) -> Limits:
-        # Only older sidecars need the steps, whose import takes long.
-        from aft._older.steps import WITHOUT_CALL, AskLimits
-
-        if endpoint.name != CALL:
-            return WITHOUT_CALL
-        limits = self._step_limits.get(endpoint)
-        if limits is None:
-            try:
-                limits = trip.run(channel, endpoint, AskLimits())
-                if limits is None:
-                    raise SidecarUnavailable("the sidecar did not answer in time")
-            except SidecarUnavailable as error:
-                # The caller's own request has not left.
-                error.sent = False
-                raise
-            self._step_limits, trip.is_sent = {endpoint: limits}, False
-        return limits
+        if self.is_closed or len(channels.idle) >= IDLE_CHANNELS_MAX:
+            self._discard(channels, channel)
+        else:
+            channels.idle.append(channel)
+        return items
 
     def close(self) -> None:
         self.is_closed = True
@@ -332,48 +279,6 @@ class LocalTransport(Transport):
         # At its very end, the interpreter sets the globals of modules to None.
         if hasattr(self, "_channels") and os is not None:
             self.close()
-
-
-class _Trip:
-    """Sends single steps and receives their answers. Tells what has happened if either fails."""
-
-    def __init__(self, until: float) -> None:
-        self.until = until
-        #: The sidecar may have received the step.
-        self.is_sent = False
-        #: No answer is outstanding, so another step may use the channel.
-        self.is_complete = True
-
-    def run(self, channel: Channel, endpoint: Endpoint, request: SingleStep[T]) -> T | None:
-        """Send a step and wait for the answer; ``None`` if none arrives in time."""
-        # Set before the step is sent: an interruption hides how much was sent.
-        self.is_sent, self.is_complete = True, False
-        try:
-            channel.send_step(request, endpoint, self.until)
-            return self._receive(channel, request)
-        except AftError:
-            raise
-        except BaseException:
-            if request.kind is Kind.START:
-                self._undo(channel, endpoint, request)
-            raise
-
-    def _receive(self, channel: Channel, request: SingleStep[T]) -> T | None:
-        while (message := channel.receive(self.until)) is not None:
-            if (answer := request.decode(message)) is not None:
-                self.is_complete = True
-                return answer
-            channel.wait_until(self.until)
-        return None
-
-    def _undo(self, channel: Channel, endpoint: Endpoint, request: SingleStep[Any]) -> None:
-        """Abort the transaction that an interrupted start has begun: the caller never learns its id."""
-        self.until = time.monotonic() + UNDO_S
-        with contextlib.suppress(AftError, *socket_errors()):
-            channel.wait_until(self.until)
-            answer = self._receive(channel, request)
-            if answer is not None and (abort := request.undo(answer)) is not None:
-                self.run(channel, endpoint, abort)
 
 
 def _greet(channel: CallChannel, until: float) -> Reply | SidecarUnavailable:
@@ -407,9 +312,7 @@ def _undo(channel: CallChannel, request: Request) -> None:
 def _of_sidecar(error: BaseException, is_sent: bool) -> BaseException:
     """Make ``SidecarUnavailable`` of an error of the system, but not of one from a signal handler."""
     # Channels handle the time-outs of their sockets.
-    is_of_system = isinstance(error, (DecodeError, *socket_errors())) and not isinstance(
-        error, TimeoutError
-    )
+    is_of_system = isinstance(error, (DecodeError, OSError)) and not isinstance(error, TimeoutError)
     if not (isinstance(error, Exception) and is_of_system) or is_raised_by_python(error):
         return error
     made = system_error(error, None, is_sent=is_sent)

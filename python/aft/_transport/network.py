@@ -1,7 +1,4 @@
-"""Carries the requests of a blocking client over gRPC or HTTP, for any number of threads.
-
-Each service takes batched requests, and has the calls that an older sidecar needs for single steps.
-"""
+"""Carries the requests of a blocking client over gRPC or HTTP, for any number of threads."""
 
 from __future__ import annotations
 
@@ -11,9 +8,6 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from aft._older.kinds import Kind
-from aft._older.ports import REQUEST_HEADERS, Refused, Service, Unanswered, answer_by
-from aft._older.steps import Limits, SingleStep
 from aft._process import PerProcess
 from aft._protocol.encoding import Sendable, parsed, serialized
 from aft._protocol.flow import NeedsId, Reply
@@ -22,8 +16,9 @@ from aft._protocol.sidecar import Bounds, too_large
 from aft._transport.driver import HELLO, Transport
 from aft._transport.grpc_service import GrpcService
 from aft._transport.http_service import HttpService
+from aft._transport.service import Refused, Service, Unanswered
 from aft._transport.targets import Remote
-from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported
+from aft.errors import InvalidRequest, SidecarUnavailable
 
 T = TypeVar("T")
 
@@ -53,9 +48,6 @@ class NetworkTransport(Transport):
             lambda: (kind(remote), set()), lambda connected: connected[0].release_after_fork()
         )
         self._is_closed = False
-        #: The sidecar has refused the batched request.
-        self._is_older = False
-        self._step_limits: Limits | None = None
         #: A sidecar has answered at this address, so the client waits for it when it is gone.
         self._has_answered = False
         # Refuses unusable credentials now.
@@ -72,7 +64,7 @@ class NetworkTransport(Transport):
     def another(self) -> NetworkTransport:
         other = NetworkTransport(self._remote)
         # This saves the greeting.
-        other._is_older, other._has_answered = self._is_older, self._has_answered
+        other._has_answered = self._has_answered
         other.limits, other.features = self.limits, self.features
         return other
 
@@ -84,26 +76,26 @@ class NetworkTransport(Transport):
             raise NeedsId
         until, reply = time.monotonic() + within_s, None
         try:
-            if self.limits is None and not self._is_older:
+            if self.limits is None:
                 reply = self._use(lambda service: self._greet(service, until), until, is_sent=False)
-            if reply is None and not self._is_older:
+            if reply is None:
                 reply = self._use(
                     lambda service: self._send(service, request, until), until, is_sent=True
                 )
         except SidecarUnavailable as error:
             raise unanswered(error, parsed(request)) from None
-        return super().transact(request, within_s) if reply is None else reply
+        return reply
 
     def _greet(self, service: Service, until: float) -> Reply | None:
         """Ask for the limits. Returns the reply only if it is a refusal."""
         reply = self._send(service, HELLO, until)
-        if reply is None or not reply.HasField("limits"):
+        if not reply.HasField("limits"):
             return reply
         self.limits = Bounds(reply.limits)
         self.keep_id(reply.next_id)
         return None
 
-    def _send(self, service: Service, request: Sendable, until: float) -> Reply | None:
+    def _send(self, service: Service, request: Sendable, until: float) -> Reply:
         message, limits = bytes(serialized(request)), self.limits
         if limits is not None and len(message) > limits.message_bytes_max:
             return too_large(len(message), limits)
@@ -113,37 +105,10 @@ class NetworkTransport(Transport):
             if refused.code not in _BEFORE_TRANSACTIONS:
                 raise
             return refusal(refused.code, "", refused.detail)
-        if reply is None:
-            self._is_older, self.limits, self.features = True, None, frozenset()
-        elif reply.HasField("limits"):
+        if reply.HasField("limits"):
             # Another release may serve the address by now.
             self.features = frozenset(reply.limits.features)
         return reply
-
-    def ask(self, request: SingleStep[T], within_s: float) -> T:
-        if request.is_autocommit_write:
-            raise NeedsId
-        until = time.monotonic() + within_s
-        headers = {"traceparent": request.traceparent, "aft-branch": request.branch}
-        outer = REQUEST_HEADERS.set(tuple((name, str(text)) for name, text in headers.items() if text))
-        try:
-            if request.needs_limits:
-                limits = self._step_limits or self._use(
-                    lambda service: service.limits(until), until, False
-                )
-                self._step_limits = limits
-                request.check_limits(limits)
-            answer: T = self._use(
-                lambda service: answer_by(service, request, until), until, is_sent=True
-            )
-            return answer
-        except AccessDenied as denied:
-            if request.kind not in (Kind.COMMIT, Kind.ABORT):
-                raise
-            # An earlier copy of the commit may have taken effect, so this must not end its repetition.
-            raise self._unavailable(f"answers {denied.code}: {denied.message}", is_sent=False) from None
-        finally:
-            REQUEST_HEADERS.reset(outer)
 
     def _use(self, call: Callable[[Service], T], until: float, is_sent: bool) -> T:
         """Make a call of the service. ``is_sent`` says whether it carries the caller's own request."""
@@ -161,7 +126,7 @@ class NetworkTransport(Transport):
             raise self._unavailable(f"sent a reply that cannot be read: {error}", is_sent) from None
         except Unanswered as silence:
             # The next sidecar at this address may have another version and other limits.
-            self.limits, self._step_limits, self._is_older = None, None, False
+            self.limits = None
             gone = self._unavailable(str(silence), is_sent and silence.is_sent)
             # A sidecar that has ended refuses or closes connections. Silence has other causes.
             gone.is_restart = self._has_answered and time.monotonic() < until - _TIMER_SLACK_S
@@ -171,17 +136,10 @@ class NetworkTransport(Transport):
             if self._is_closed:
                 self.close()
 
-    def _error(self, refused: Refused, is_sent: bool) -> AftError:
-        error: AftError
-        if refused.code == "UNSUPPORTED":
-            error = Unsupported(refused.detail)
-        elif refused.code in ("UNAUTHENTICATED", "FORBIDDEN"):
-            error = AccessDenied(refused.detail)
-            error.code = refused.code
-        else:
-            error = self._unavailable(f"answers {refused.code}: {refused.detail}", is_sent)
-            # The ports of a sidecar stay open a little longer than its node works.
-            error.is_restart = refused.code == "SIDECAR_UNAVAILABLE"
+    def _error(self, refused: Refused, is_sent: bool) -> SidecarUnavailable:
+        error = self._unavailable(f"answers {refused.code}: {refused.detail}", is_sent)
+        # The ports of a sidecar stay open a little longer than its node works.
+        error.is_restart = refused.code == "SIDECAR_UNAVAILABLE"
         return error
 
     def _unavailable(self, why: str, is_sent: bool) -> SidecarUnavailable:

@@ -215,14 +215,6 @@ class Culprit(_message.Message):
     name: str
     def __init__(self, name: _Optional[str] = ..., call: _Optional[int] = ...) -> None: ...
 
-class Declaration(_message.Message):
-    __slots__ = ["dead_letter_topic", "deliveries_max"]
-    DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
-    DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
-    dead_letter_topic: str
-    deliveries_max: int
-    def __init__(self, deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ...) -> None: ...
-
 class Declare(_message.Message):
     __slots__ = ["dead_letter_topic", "deliveries_max", "group", "limit", "pause_max_ms", "pause_ms", "removes", "shared", "topic"]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -413,12 +405,6 @@ class Groups(_message.Message):
     topic: str
     without_group: bool
     def __init__(self, topic: _Optional[str] = ..., start_after: _Optional[str] = ..., without_group: bool = ...) -> None: ...
-
-class Identity(_message.Message):
-    __slots__ = ["operation"]
-    OPERATION_FIELD_NUMBER: _ClassVar[int]
-    operation: str
-    def __init__(self, operation: _Optional[str] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ["renew_ms", "token", "valid_ms"]

@@ -1,7 +1,7 @@
 """What carries the requests of an asyncio client, without blocking the event loop.
 
-The loop itself speaks to a local sidecar that takes batched requests. Threads speak to all other
-sidecars, with the transports of the blocking client.
+The loop itself speaks to a local sidecar. Threads speak to all other sidecars, with the transports of
+the blocking client.
 """
 
 from __future__ import annotations
@@ -225,7 +225,7 @@ class _Channels:
         self._will_shrink = False
 
     async def transact(self, transport: LocalTransport, request: Sendable, until: float) -> Reply | None:
-        """Send a request on the socket ``call``; ``None`` if the adapter has to serve it."""
+        """Send a request on the socket ``call``; ``None`` if there is no such socket."""
         while self.idle:
             try:
                 return await self._exchange(transport, self.idle.pop(), request, until)
@@ -303,21 +303,19 @@ async def _reply_within(submitted: Future[Reply], within_s: float) -> Reply:
 
 
 async def _connect(transport: LocalTransport, request: Sendable, until: float) -> CallChannel | None:
-    """Give a channel for batched requests; ``None`` if the sidecar takes none."""
-    channel, is_batching = None, False
+    """Give a channel. Without a socket, a thread starts the sidecar or says what is wrong."""
+    channel = None
     try:
-        if (endpoint := transport.batching_endpoint()) is not None:
+        if (endpoint := transport.endpoint()) is not None:
             channel = CallChannel(transport.directory, endpoint)
-            is_batching = transport.limits is not None or transport.learn(
-                endpoint, await _greet(channel, until)
-            )
+            if transport.limits is None:
+                transport.learn(endpoint, await _greet(channel, until))
     except BaseException as error:
+        if channel is not None:
+            channel.close()
         explained = explain(error, request, is_sent=False)
         raise explained from explained.__cause__
-    finally:
-        if channel is not None and not is_batching:
-            channel.close()
-    return channel if is_batching else None
+    return channel
 
 
 async def _greet(channel: CallChannel, until: float) -> Reply | SidecarUnavailable:
