@@ -94,21 +94,17 @@ class Map(MutableMapping[str, V]):
         return default if value is _MISSING else value
 
     def popitem(self) -> tuple[str, V]:
-        item = self._guarded(
-            lambda attempt: maps.take_first(attempt, self._prefix, self._codec, self._can_be_fresh)
-        )
+        item = self._guarded(lambda attempt: maps.take_first(attempt, self._prefix, self._codec))
         if item is None:
             raise KeyError("the map is empty")
         return item[0].removeprefix(self._prefix), item[1]
 
     def setdefault(self, key: str, default: Any = None) -> Any:
         whole = checked_key(self._key(key))
-        return self._guarded(
-            lambda attempt: maps.set_default(attempt, whole, default, self._codec, self._can_be_fresh)
-        )
+        return self._guarded(lambda attempt: maps.set_default(attempt, whole, default, self._codec))
 
     def clear(self) -> None:
-        self._as_one_call(lambda attempt: maps.clear(attempt, self._prefix, self._can_be_fresh), None)
+        self._as_one_call(lambda attempt: maps.clear(attempt, self._prefix), None)
 
     def _pairs(self) -> Iterator[tuple[str, V]]:
         for key, data in self._client._enclosing_or_self().items(self._prefix):
@@ -117,12 +113,7 @@ class Map(MutableMapping[str, V]):
     def _take(self, name: str, decode: Callable[[bytes], Any]) -> Any:
         """Delete a key and give its value; ``_MISSING`` if there is none."""
         key = checked_key(self._key(name))
-        return self._guarded(lambda attempt: maps.take(attempt, key, decode, self._can_be_fresh))
-
-    @property
-    def _can_be_fresh(self) -> bool:
-        """A call that may write nothing has no guard, so it must read the store's version."""
-        return "fresh" in self._client._driver.transport.features
+        return self._guarded(lambda attempt: maps.take(attempt, key, decode, fresh=True))
 
     def _guarded(self, change: Callable[[Attempt], Flow[T]]) -> T:
         return self._as_one_call(change, self._client._guarded_isolation())

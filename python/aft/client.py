@@ -500,8 +500,7 @@ class Client(Runner[V]):
         and none is paused; by default at once. A loop that waits outlasts restarts of the sidecar and
         the store, and then begins its wait again.
 
-        With ``poll``, the wait has no end by default. The loop then asks a sidecar that cannot wait
-        after this number of seconds.
+        With any ``poll`` above 0, the wait has no end by default.
         """
         return self._consume(Loop(topic, group, poll, wait, lease, auto_ack, held, job_timeout))
 

@@ -134,7 +134,6 @@ class Transaction(Generic[V]):
         """Read several keys in one round trip. ``fresh`` works as in `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
         if fresh and checked_fresh(fresh):
-            self._driver.drive(operations.require_feature(attempt, "fresh"))
             return self._driver.drive(operations.get(attempt, distinct, self._codec, fresh))
         return self._read(distinct)
 

@@ -23,7 +23,6 @@ from aft._transport.frames import TRANSACT
 from aft._wire import anna_pb2 as anna
 from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft
-from aft.testing._checks import FEATURES
 
 # Takes the reply address and the answer. Returns the messages to send instead, with their addresses.
 AnswerFault: TypeAlias = Callable[[str, bytes], list[tuple[str, bytes]]]
@@ -31,7 +30,7 @@ AnswerFault: TypeAlias = Callable[[str, bytes], list[tuple[str, bytes]]]
 
 # Without room in a transaction, the client buffers no write. So a fault for a put hits that put.
 LIMITS = v1.LimitsResponse(
-    value_bytes_max=64 << 20, message_bytes_max=128 << 20, keys_max=65_536, features=sorted(FEATURES)
+    value_bytes_max=64 << 20, message_bytes_max=128 << 20, keys_max=65_536, features=["lag"]
 )
 
 

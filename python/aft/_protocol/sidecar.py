@@ -36,16 +36,19 @@ WRITE_BYTES = 256
 SILENCE_MAX_S = 0.25
 """A get or a put makes a request if the sidecar has heard nothing of the attempt for so long."""
 
+FEATURE_OF_0_9_0 = "lag"
+"""Each sidecar that this client can use has this word in its ``features``."""
+
 NEXT_ID_S = 20.0
 """How long the client keeps an id that the sidecar has handed out. The sidecar keeps it for 30 s."""
 
 
 @dataclass(frozen=True)
 class SidecarInfo:
-    """What a sidecar and its store can do. A field is ``None`` if the sidecar is too old to say it."""
+    """What a sidecar and its store can do."""
 
-    version: str | None
-    """The sidecar's version, such as ``"0.1.0"``. A sidecar without one cannot delete keys."""
+    version: str
+    """The sidecar's version, such as ``"0.9.0"``."""
 
     isolation: Isolation
     """The strongest isolation that both the store and this client support."""
@@ -53,13 +56,13 @@ class SidecarInfo:
     scans: bool
     """Whether the sidecar can list keys."""
 
-    value_bytes_max: int | None
+    value_bytes_max: int
     """The largest value, in bytes."""
 
-    message_bytes_max: int | None
+    message_bytes_max: int
     """The largest request, in bytes."""
 
-    keys_max: int | None
+    keys_max: int
     """The most keys in one request."""
 
 
@@ -92,10 +95,10 @@ class Sidecar:
     """Whether all requests reach one node, until that node restarts."""
 
     limits: Bounds | None = None
-    """The limits, once the sidecar has taken a batched request. Only then the client buffers writes."""
+    """The limits, once the sidecar has answered the greeting. Only then the client buffers writes."""
 
-    features: frozenset[str] = frozenset()
-    """The newer fields of a request that the last sidecar has obeyed. Older sidecars ignore them."""
+    has_answered = False
+    """Whether a sidecar has answered at this address. If so, the client waits for it when it is gone."""
 
     def __init__(self) -> None:
         #: Ids that the sidecar has handed out, each with its process and its time. No lock is needed.
@@ -105,6 +108,15 @@ class Sidecar:
     def address(self) -> str:
         """Names the sidecar: clients with equal addresses can share a transaction."""
         raise NotImplementedError
+
+    def note_greeting(self, reply: Reply) -> None:
+        """Take the answer to the first request. Raises ``Unsupported`` if the sidecar is too old."""
+        # An older sidecar would silently ignore the fields that it does not know.
+        if FEATURE_OF_0_9_0 not in reply.limits.features:
+            raise too_old(reply.limits.version)
+        self.limits = Bounds(reply.limits)
+        self.has_answered = True
+        self.keep_id(reply.next_id)
 
     def keep_id(self, id: str) -> None:  # noqa: A002
         """Keep the ``next_id`` of a reply."""
@@ -134,8 +146,8 @@ def info_of(limits: v1.LimitsResponse) -> SidecarInfo:
     """Give the limits as users see them."""
     # A newer sidecar may know a stronger level.
     level = Level(min(limits.isolation, max(Level)))
-    sizes = (limits.value_bytes_max or None, limits.message_bytes_max or None, limits.keys_max or None)
-    return SidecarInfo(limits.version or None, level.isolation, limits.scans, *sizes)
+    sizes = (limits.value_bytes_max, limits.message_bytes_max, limits.keys_max)
+    return SidecarInfo(limits.version, level.isolation, limits.scans, *sizes)
 
 
 def too_large(size: int, limits: Bounds) -> Reply:

@@ -22,7 +22,6 @@ from aft._process import NOTED_PID, PerProcess
 from aft._protocol.encoding import Parts, Sendable, parsed
 from aft._protocol.flow import Reply, Request
 from aft._protocol.replies import leaves_attempt, unanswered, undo
-from aft._protocol.sidecar import Bounds
 from aft._transport.call_channel import SOCKET_WAIT_MIN_S, CallChannel
 from aft._transport.directory import Endpoint, IpcDir
 from aft._transport.driver import HELLO, UNDO_S, Transport
@@ -148,7 +147,8 @@ class LocalTransport(Transport):
         other = LocalTransport(self.directory)
         # This saves the greeting.
         other._greeted = self._greeted
-        other.limits, other.features = self.limits, self.features
+        other.limits = self.limits
+        other.has_answered = self.has_answered
         return other
 
     def for_waiting(self) -> Transport:
@@ -217,9 +217,8 @@ class LocalTransport(Transport):
             answer.sent = False
             raise answer
         if answer.HasField("limits"):
-            self.features = frozenset(answer.limits.features)
-            self._greeted, self.limits = endpoint, Bounds(answer.limits)
-            self.keep_id(answer.next_id)
+            self.note_greeting(answer)
+            self._greeted = endpoint
 
     def _connect(self, channels: Channels, request: Sendable, until: float) -> CallChannel:
         """Give a channel to a sidecar that has answered the greeting."""

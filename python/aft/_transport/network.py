@@ -12,7 +12,7 @@ from aft._process import PerProcess
 from aft._protocol.encoding import Sendable, parsed, serialized
 from aft._protocol.flow import NeedsId, Reply
 from aft._protocol.replies import is_anonymous_write, refusal, unanswered
-from aft._protocol.sidecar import Bounds, too_large
+from aft._protocol.sidecar import too_large
 from aft._transport.driver import HELLO, Transport
 from aft._transport.grpc_service import GrpcService
 from aft._transport.http_service import HttpService
@@ -48,8 +48,6 @@ class NetworkTransport(Transport):
             lambda: (kind(remote), set()), lambda connected: connected[0].release_after_fork()
         )
         self._is_closed = False
-        #: A sidecar has answered at this address, so the client waits for it when it is gone.
-        self._has_answered = False
         # Refuses unusable credentials now.
         self._connected.get()
 
@@ -64,8 +62,8 @@ class NetworkTransport(Transport):
     def another(self) -> NetworkTransport:
         other = NetworkTransport(self._remote)
         # This saves the greeting.
-        other._has_answered = self._has_answered
-        other.limits, other.features = self.limits, self.features
+        other.has_answered = self.has_answered
+        other.limits = self.limits
         return other
 
     def interrupt(self) -> None:
@@ -91,8 +89,7 @@ class NetworkTransport(Transport):
         reply = self._send(service, HELLO, until)
         if not reply.HasField("limits"):
             return reply
-        self.limits = Bounds(reply.limits)
-        self.keep_id(reply.next_id)
+        self.note_greeting(reply)
         return None
 
     def _send(self, service: Service, request: Sendable, until: float) -> Reply:
@@ -100,15 +97,11 @@ class NetworkTransport(Transport):
         if limits is not None and len(message) > limits.message_bytes_max:
             return too_large(len(message), limits)
         try:
-            reply = service.transact(message, until)
+            return service.transact(message, until)
         except Refused as refused:
             if refused.code not in _BEFORE_TRANSACTIONS:
                 raise
             return refusal(refused.code, "", refused.detail)
-        if reply.HasField("limits"):
-            # Another release may serve the address by now.
-            self.features = frozenset(reply.limits.features)
-        return reply
 
     def _use(self, call: Callable[[Service], T], until: float, is_sent: bool) -> T:
         """Make a call of the service. ``is_sent`` says whether it carries the caller's own request."""
@@ -118,7 +111,7 @@ class NetworkTransport(Transport):
             if self._is_closed:
                 raise InvalidRequest("the client is closed")
             result = call(service)
-            self._has_answered = True
+            self.has_answered = True
             return result
         except Refused as refused:
             raise self._error(refused, is_sent) from None
@@ -129,7 +122,7 @@ class NetworkTransport(Transport):
             self.limits = None
             gone = self._unavailable(str(silence), is_sent and silence.is_sent)
             # A sidecar that has ended refuses or closes connections. Silence has other causes.
-            gone.is_restart = self._has_answered and time.monotonic() < until - _TIMER_SLACK_S
+            gone.is_restart = self.has_answered and time.monotonic() < until - _TIMER_SLACK_S
             raise gone from None
         finally:
             running.discard(this)

@@ -158,7 +158,7 @@ class Crew:
             with self._client_waits.interrupted_by(self.stop):
                 check_is_open(self._client_waits)
                 _django.refuse_real_database(driver.transport)
-                driver.drive(retries.require(settings, driver.transport, "workers", "a worker"))
+                driver.drive(retries.greet(settings, driver.transport))
                 for route in self._routes:
                     driver.drive(declare(settings, driver.transport, route.group))
                 schedules = [route.schedule for route in self._routes if route.schedule]

@@ -135,7 +135,6 @@ class AsyncTransaction(Generic[V]):
         """Read several keys in one round trip. ``fresh`` works as in `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
         if fresh and checked_fresh(fresh):
-            await self._driver.drive(operations.require_feature(attempt, "fresh"))
             return await self._driver.drive(operations.get(attempt, distinct, self._codec, fresh))
         return await self._read(distinct)
 

@@ -329,7 +329,7 @@ class Task:
                 label_of(self.name), self.number, self.reads == "moment", self.reads in ("alone", "row")
             )
         with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
-            if self.fresh and "fresh" in client._driver.transport.features:
+            if self.fresh:
                 txn._attempt.read_fresh_from_now()
             uses = nested.record_uses(txn._attempt) if self.reads is not None else None
             value = call(txn)

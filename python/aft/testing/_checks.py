@@ -12,11 +12,6 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(
-    {"additions", "confirm", "fresh", "jobs", "locks", "queue", "ranges", "remember", "steps"}
-    | {"tokens", "watch", "workers"}
-)
-
 STEP_NAME_BYTES_MAX = 200
 LOCK_NAME_BYTES_MAX = 512
 MESSAGE_KEY_BYTES_MAX = 128
@@ -50,7 +45,6 @@ def limits_of(isolation: Level, scans: bool) -> v1.LimitsResponse:
         isolation_detail="" if isolation is Level.SERIALIZABLE else "planned by the test",
         scans=scans,
         version="fake",
-        features=sorted(FEATURES),
     )
 
 

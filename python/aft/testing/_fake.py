@@ -28,7 +28,7 @@ from aft.errors import InvalidRequest, SidecarUnavailable, WrongType
 from aft.ids import id_of_attempt, name_of_id
 from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Level, Nested, Retry
 from aft.results import Outcome
-from aft.testing._checks import FEATURES, Refusal, limits_of
+from aft.testing._checks import Refusal, limits_of
 from aft.testing._cluster import Cluster
 from aft.testing._faults import KINDS, Fault, Killed, Plan, refusal_of
 from aft.testing._locks import Locks
@@ -316,7 +316,7 @@ class FakeAft:
 class _InMemory(Transport):
     """Takes the place of a client's sockets. Without `limits`, the client sends each write at once."""
 
-    features = FEATURES
+    has_answered = True
     is_in_memory = True
 
     def __init__(self, fake: FakeAft, node: Node) -> None:

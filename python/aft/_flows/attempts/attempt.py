@@ -2,7 +2,7 @@
 
 Writes wait in a buffer. The beginning goes with the first read, and the writes go with the commit. A
 write goes at once if a limit might refuse it, if a read needs it, or if the sidecar should see that the
-attempt is alive. A sidecar without the batched request gets each operation at once.
+attempt is alive.
 
 Reads are repeatable. So after the first read, a value that was read or that waits needs no request.
 
@@ -168,8 +168,7 @@ class Attempt:
     def can_begin_later(self) -> bool:
         """Whether the beginning may wait: the sidecar is known, and would accept the isolation."""
         limits = self.sidecar.limits
-        is_known = not self.is_fresh or "fresh" in self.sidecar.features
-        return limits is not None and is_known and self.isolation <= limits.isolation
+        return limits is not None and self.isolation <= limits.isolation
 
     def note_tries(self, tries: int) -> None:
         """Tell the sidecar how often the work has failed: its advice depends on that."""
@@ -229,7 +228,7 @@ class Attempt:
         if autonomous is None or not (seals or autonomous.concern_reads):
             return b""
         # A beginning names the whole session anyway.
-        return autonomous.field() if self.name and "steps" in self.sidecar.features else b""
+        return autonomous.field() if self.name else b""
 
     def await_reply(
         self, request: Encoded, writes: int, wait_s: float, first: Answer | None = None
@@ -401,7 +400,7 @@ class Attempt:
                 chain.commits.note_commit(commit)
             elif checked_key and not chain.commits.note_check(checked_key):
                 needs_fresh_reads = True
-        if needs_fresh_reads and "fresh" in self.sidecar.features:
+        if needs_fresh_reads:
             self.read_fresh_from_now()
 
     def note_call(self) -> object:

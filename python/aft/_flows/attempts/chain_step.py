@@ -105,7 +105,7 @@ def _resume(attempt: Attempt, tokens: tuple[Token, ...], step: Step) -> Flow[Rep
         raise
     if reply.replayed and not reply.HasField("error"):
         attempt.replay = reply
-    hand_over.check_resumed(attempt.settings, attempt.sidecar, reply, attempt.id, step)
+    hand_over.check_resumed(attempt.settings, reply, attempt.id, step)
     attempt.log_warnings(reply)
     attempt.note_name(reply.attempt.partition("@")[0])
     return reply
@@ -118,7 +118,7 @@ def hand_on(attempt: Attempt) -> Flow[None]:
     # A write of another task would stay in the buffer.
     attempt.phase = ENDING
     try:
-        is_on_nodes = of(attempt).branch or "tokens" not in attempt.sidecar.features
+        is_on_nodes = of(attempt).branch
         yield from (_leave_on_node(attempt) if is_on_nodes else _seal(attempt))
     except BaseException:
         attempt.phase = Phase.ABORTED

@@ -114,7 +114,7 @@ def check_failure(attempt: Attempt, error: BaseException, aborts: bool) -> Flow[
 
 def confirm(attempt: Attempt, aborts: bool = True) -> Flow[bool]:
     """Ask whether a failure stands, and set `objection` if not. Returns whether it was asked."""
-    can_ask = attempt.is_running and attempt.name and "confirm" in attempt.sidecar.features
+    can_ask = attempt.is_running and attempt.name
     # A later function of a DAG does not know who has chosen the id.
     if not (can_ask and attempt.is_of_this_process and (_has_reasons(attempt) or attempt.first)):
         return False

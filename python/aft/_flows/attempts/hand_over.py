@@ -12,12 +12,9 @@ from aft._protocol.encoding import HAND_ON
 from aft._protocol.flow import Flow, Reply, Request
 from aft._protocol.replies import error_of
 from aft._protocol.sidecar import Sidecar
-from aft._version import VERSION
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     InvalidRequest,
-    TransactionAborted,
-    Unsupported,
     UsedAfterCommit,
     WrongType,
     quoted,
@@ -89,13 +86,10 @@ def resume_request(settings: Settings, sidecar: Sidecar, tokens: Sequence[Token]
         session.tell_times(resume.session_times)
     if step.name:
         request.function.CopyFrom(step.message())
-    # Another release may serve by now. Only on a socket does each new sidecar tell its features.
-    if "tokens" not in sidecar.features or (step.is_named and not sidecar.is_local):
-        request.wants_limits = True
     return request
 
 
-def check_resumed(settings: Settings, sidecar: Sidecar, reply: Reply, id: str, step: Step) -> None:  # noqa: A002
+def check_resumed(settings: Settings, reply: Reply, id: str, step: Step) -> None:  # noqa: A002
     """Raise unless the reply to `resume_request` has a running attempt."""
     if reply.state == v1.STATE_COMMITTED:
         if step.is_named and reply.error.code == "ID_REUSED":
@@ -104,11 +98,6 @@ def check_resumed(settings: Settings, sidecar: Sidecar, reply: Reply, id: str, s
         used = UsedAfterCommit(why, id, outcomes.note_commit(settings, reply))
         used.reason = "already_committed"
         raise outcomes.with_result(used, reply)
-    if step.is_named and "steps" not in sidecar.features:
-        raise Unsupported(f"the sidecar is now too old for a named step [client {VERSION}]", id)
-    if "tokens" not in sidecar.features and reply.error.code in ("", "ABORTED", "UNSUPPORTED"):
-        why = f"this function's sidecar is too old to go on from a token [client {VERSION}]"
-        raise TransactionAborted(why, id)
     if reply.HasField("error"):
         raise error_of(reply, id, is_named=step.is_named)
 

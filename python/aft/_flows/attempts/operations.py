@@ -11,7 +11,7 @@ from typing import Any
 from aft._flows.attempts.attempt import Attempt
 from aft._flows.attempts.phases import RUNNING
 from aft._flows.attempts.precedence import Use
-from aft._flows.base.retries import ask, require
+from aft._flows.base.retries import ask
 from aft._process import NOTED_PID
 from aft._protocol.arguments import (
     DELETION,
@@ -63,7 +63,7 @@ PLAIN_KEY_LENGTH_MAX = 128
 def get(
     attempt: Attempt, keys: Sequence[str], codec: Codec[Any] = BYTES, fresh: bool = False
 ) -> Flow[dict[str, Any]]:
-    """Read distinct keys. An older sidecar ignores ``fresh``."""
+    """Read distinct keys."""
     attempt.check_running()
     if fresh and attempt.reads.has_missing:
         attempt.reads.forget_missing()
@@ -79,11 +79,6 @@ def get(
         # The reply may show what another call has written meanwhile.
         attempt.note_nested(keys, Use.READ)
     return decoded_values({key: found[key] for key in keys}, codec)
-
-
-def require_feature(attempt: Attempt, feature: str) -> Flow[None]:
-    """Raise ``Unsupported`` if the sidecar would ignore an option."""
-    return require(attempt.settings, attempt.sidecar, feature)
 
 
 def ttl(attempt: Attempt, key: str) -> Flow[float | None]:
@@ -200,7 +195,7 @@ def _check_refusal(
     The commit guards only keys that are written. The attempt may be bound to an older version by its
     earlier reads, so this looks at the store's version from outside.
     """
-    if key in attempt.writes.written or "confirm" not in attempt.sidecar.features:
+    if key in attempt.writes.written:
         return
     request = parsed(get_step(key) + FRESH)
     if would_write(value_in((yield from ask(request, attempt.settings.deadline_s, attempt.id)))):
@@ -233,7 +228,6 @@ def add(
     addition.at_most = "" if at_most is None else decimal_of(at_most, "at_most")
     if at_least is not None and at_most is not None and at_least > at_most:
         raise InvalidRequest(f"at_least is above at_most, so no value of {quoted(key)} fits")
-    yield from require(attempt.settings, attempt.sidecar, "additions", "txn.add")
     with _change_of(attempt, key):
         if attempt.writes.waiting and key in attempt.writes.written:
             # In one request with the write, a value that is no number would end the attempt.
@@ -247,9 +241,6 @@ def add(
 def change_queue(attempt: Attempt, step: v1.Step) -> Flow[str]:
     """Emit, acknowledge or cancel a message with the commit. Returns the id of a new message."""
     attempt.check_running()
-    emit = step.emit
-    if not step.HasField("emit") or emit.key or emit.delay_ms or emit.at_ms:
-        yield from require_feature(attempt, "queue")
     return (yield from _write(attempt, _fields_of(step), 1, step.ByteSize() + WRITE_BYTES)).message_id
 
 

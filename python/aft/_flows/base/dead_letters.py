@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 from aft import _telemetry
 from aft._wire import v1_pb2 as v1
 from aft.errors import quoted
-
-_RECEIPT = re.compile(r"\w+\.\d+\.([\d-]+)~.*~n\d+~i[^~]+~(\w+)")
-"""The receipt of a dead letter, with the parts of its stored id from which sidecars make its key."""
 
 REMEMBERED_MAX = 1000
 """As many as one pool can hold."""
@@ -20,11 +15,7 @@ _delivered: dict[str, None] = {}
 
 def own_key(queued: v1.QueuedMessage) -> str | None:
     """Give the idempotency key of a message, unless that is its id."""
-    if queued.idempotency_key:
-        return None if queued.idempotency_key == queued.id else queued.idempotency_key
-    # A sidecar of 0.6.0 sends no key.
-    parts = _RECEIPT.fullmatch(queued.receipt)
-    return None if parts is None else "-".join(parts.groups())
+    return None if queued.idempotency_key in ("", queued.id) else queued.idempotency_key
 
 
 def note_delivery(queued: v1.QueuedMessage) -> None:

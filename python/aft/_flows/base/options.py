@@ -10,7 +10,6 @@ from typing import Any
 
 from aft import results
 from aft._flows.base import dag_tries, outcomes
-from aft._flows.base.retries import require
 from aft._flows.base.session import IdInSession
 from aft._flows.base.settings import Settings, checked_deadline
 from aft._functions import typed
@@ -19,7 +18,6 @@ from aft._protocol.arguments import (
     checked_operation,
 )
 from aft._protocol.flow import Flow
-from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     InvalidRequest,
@@ -126,15 +124,6 @@ class Options:
         if self.remember is not None:
             once.remember_ms = _remember_ms(self.remember)
         return once
-
-    def check_features(self, settings: Settings, sidecar: Sidecar) -> Flow[None]:
-        """Refuse the options that this sidecar would ignore."""
-        if settings.is_fresh(self.fresh):
-            yield from require(settings, sidecar, "fresh")
-        if self.remember is not None:
-            yield from require(settings, sidecar, "remember")
-        if self.fence:
-            yield from require(settings, sidecar, "locks")
 
     def mend_id(self, settings: Settings, once: v1.Once | None) -> Flow[None]:
         """Replace an attempt id by its transaction id. In a scope, each id is plain text."""

@@ -11,7 +11,6 @@ from aft._flows.base.settings import Settings
 from aft._protocol.flow import Flow, Reply, Request
 from aft._protocol.replies import error_of
 from aft._protocol.sidecar import Sidecar
-from aft._version import VERSION
 from aft.errors import (
     AftError,
     Conflict,
@@ -19,7 +18,6 @@ from aft.errors import (
     RetryableError,
     SidecarUnavailable,
     StoreUnavailable,
-    Unsupported,
 )
 from aft.policy import Retry, RetryPolicy
 
@@ -56,15 +54,10 @@ def ask_patiently(settings: Settings, request: Request) -> Flow[Reply]:
     return outlasting(settings, lambda: ask(request, settings.deadline_s))
 
 
-def require(settings: Settings, sidecar: Sidecar, feature: str, user: str = "") -> Flow[None]:
-    """Raise ``Unsupported`` if the sidecar would ignore an option. ``user`` names what needs it."""
-    if feature in sidecar.features:
-        return
-    limits = (yield from ask_patiently(settings, Request(wants_limits=True))).limits
-    if feature not in limits.features:
-        told = f"sidecar {limits.version}" if limits.version else "sidecar without a version"
-        what = f"{user}, which needs the feature {feature}" if user else f"the option {feature}"
-        raise Unsupported(f"the sidecar is too old for {what} [{told}, client {VERSION}]")
+def greet(settings: Settings, sidecar: Sidecar) -> Flow[None]:
+    """Raise if no sidecar has ever served at the address. A later wait would outlast that error."""
+    if not sidecar.has_answered:
+        yield from ask_patiently(settings, Request(wants_limits=True))
 
 
 def poll_pause_s(draw: float) -> float:

@@ -9,7 +9,7 @@ from aft._flows.base import outcomes
 from aft._flows.base.confirmation import as_objection, unshielded
 from aft._flows.base.dag_tries import DagTry
 from aft._flows.base.options import Options
-from aft._flows.base.retries import is_fault_of_program, require
+from aft._flows.base.retries import is_fault_of_program
 from aft._flows.base.settings import Settings
 from aft._flows.base.steps import UNNAMED
 from aft._flows.running.blocks import join
@@ -42,7 +42,6 @@ def check_failure(
     if not (has_reads or has_id):
         return
     try:
-        yield from require(settings, sidecar, "confirm")
         objection = (yield from _confirm(settings, sidecar, dag, level, has_id)) if tokens else None
         if has_id and (objection is not None or not tokens):
             yield from _check_has_no_duplicate(settings, dag)
@@ -67,7 +66,6 @@ def abort_all_tries(
     chain_step.of(attempt).function = UNNAMED
     attempt.once = Options(dag.id, remember=options.remember).once()
     try:
-        yield from require(settings, sidecar, "steps")
         yield from attempt.begin()
         yield from endings.abort(attempt)
     except AlreadyCommitted:

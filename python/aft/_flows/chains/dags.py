@@ -16,7 +16,6 @@ from aft._flows.base.retries import (
     is_restart,
     is_retryable,
     pause_s,
-    require,
     single_errors,
 )
 from aft._flows.base.settings import Settings, checked_deadline
@@ -61,8 +60,6 @@ def run_dag(
     until, policy = settings.clock() + checked_deadline(options.deadline), options.policy(settings)
     level, once = settings.level(options.isolation), options.once() or v1.Once(id=new_id())
     yield from retries.outlasting(settings, lambda: options.mend_id(settings, once), until)
-    if once.remember_ms:
-        yield from require(settings, sidecar, "remember")
     # Another client may begin the transaction, and the id is all that it gets.
     id = once.id = scoped(once.scope, once.id)  # noqa: A001
     once.scope, failures, counted = "", 0, 0

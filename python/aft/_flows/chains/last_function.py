@@ -49,8 +49,6 @@ class Finish(Run):
         # The tokens have the id, and what the first step has said about it.
         attempt.once = None
         attempt.keeps_open = True
-        yield from retries.require(self._settings, self._sidecar, "steps", "finish")
-        yield from options.check_features(self._settings, self._sidecar)
         yield from retries.outlasting(
             self._settings, lambda: chain_step.join(attempt, self._tokens, self._step), self._until
         )

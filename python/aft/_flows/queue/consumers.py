@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import contextlib
 import math
 import os
 import socket
@@ -32,9 +31,6 @@ from aft._transport.background import Stop, Use
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, InvalidRequest, WrongType, quoted
-
-POLL_S = 0.25
-"""How often a consumer that waits asks a sidecar that cannot wait, in seconds."""
 
 LEASE_S = 30.0
 LEASE_BOUNDS_S = (0.1, 43_200)
@@ -79,11 +75,9 @@ class Loop:
         # Written so that NaN is refused, too.
         if poll is not None and not poll > 0:
             raise InvalidRequest(f"poll is {poll}, and must be more than 0 seconds")
-        self.poll_s = poll or POLL_S
         if wait is None:
             wait = 0.0 if poll is None else math.inf
-        # Released programs may say `wait=True` for a second.
-        self.wait_s = checked_seconds(int(wait) if isinstance(wait, bool) else wait, "wait", 0)
+        self.wait_s = checked_seconds(wait, "wait", 0)
         self.lease_s = None if lease is None else checked_seconds(lease, "lease", *LEASE_BOUNDS_S)
         #: 0 for a loop that acknowledges.
         self.held_max = _checked_held(auto_ack, held)
@@ -410,54 +404,3 @@ def exit_cause() -> str:
 def _leave_all() -> None:
     for consumer in list(_unbound):
         consumer.leave_at_exit()
-
-
-class Receiver:
-    """Takes the place of `Consumer` for a sidecar before 0.4.0, which has no leases."""
-
-    def __init__(self, loop: Loop, line: Line) -> None:
-        self._loop = loop
-        self._line = line
-        self._receive = v1.Receive(topic=loop.topic, group=loop.group, limit=1)
-        self._held: list[str] = []
-        self._use = Use(self)
-        line.waits.uses[self._use] = None
-
-    def forget(self, receipt: str, is_confirmed: bool) -> None:
-        """Do nothing: the messages of this loop have no receipts."""
-
-    def note_exit(self, error: BaseException) -> None:
-        """Do nothing: this sidecar keeps no history."""
-
-    def take(self) -> Flow[Message | None]:
-        """Do what `Consumer.take` does."""
-        line, receive = self._line, self._receive
-        self._use.note_worker()
-        wait = self._loop.new_wait(line.settings)
-        receive.acknowledge[:] = self._held
-        while True:
-            try:
-                result = yield from line.ask(v1.Step(receive=receive), wait)
-            except Closed:
-                return None
-            receive.start_after, receive.acknowledge[:] = result.next, []
-            if result.entries:
-                entry = result.entries[0]
-                self._held = [entry.key]
-                return Message(entry.key, receive.topic, entry.value, group=receive.group)
-            if not result.next and not wait.left_s:
-                return None
-            if not result.next and line.settings.clock() < line.sent_s + line.waited_s / 2:
-                # This sidecar cannot wait.
-                yield wait.poll(self._loop.poll_s)
-
-    def leave(self) -> Flow[None]:
-        """Acknowledge the last handled message, if closing the client has kept `take` from it."""
-        if self._receive.acknowledge and self._line.waits.is_closed:
-            self._receive.limit = 0
-            with contextlib.suppress(AftError):
-                yield from self._line.say_last(v1.Step(receive=self._receive))
-
-    def free_client(self) -> None:
-        """Let a closed client end."""
-        self._line.waits.end_use(self._use)

@@ -74,7 +74,7 @@ class Message:
     """The ``key`` of `emit`."""
 
     deliveries: int = field(default=0, compare=False)
-    """How often the group has received the message, with this time. 0 from a sidecar before 0.4.0."""
+    """How often the group has received the message, with this time."""
 
     group: str = field(default="", compare=False)
 
@@ -235,9 +235,7 @@ def _check_delivered(message: Message, call: str) -> None:
     if not isinstance(message, Message):
         raise WrongType(f"{call} takes a message of consume, not {quoted(message)}")
     if not message.receipt:
-        raise Unsupported(
-            f"{call} needs a message that consume has received from a sidecar of 0.4.0 or newer"
-        )
+        raise Unsupported(f"{call} needs a message that consume has received")
 
 
 def ack_step(message: Message) -> v1.Step:
@@ -276,7 +274,7 @@ def _end(
     settings: Settings, sidecar: Sidecar, waits: Waits, message: Message, report: v1.Consume
 ) -> Flow[v1.StepResult]:
     """Send a report that ends a delivery, and tell the loop that holds the message."""
-    yield from retries.require(settings, sidecar, "workers")
+    yield from retries.greet(settings, sidecar)
     report.topic, report.group = message.topic, message.group
     # Two topics or groups never share a receipt.
     for loop in waits.loops():
@@ -347,10 +345,6 @@ def declaration(
 
 def declare(settings: Settings, sidecar: Sidecar, step: v1.Declare) -> Flow[None]:
     """Create or change a group."""
-    if step.limit:
-        yield from retries.require(settings, sidecar, "jobs", "limit")
-    if step.shared or step.pause_ms or step.pause_max_ms:
-        yield from retries.require(settings, sidecar, "queue")
     yield from retries.ask_patiently(settings, Request(steps=[v1.Step(declare=step)]))
 
 
@@ -406,7 +400,6 @@ def explain(
     peekers = [
         Peeker(topic, group, is_dead, checked_name(message_id, "id")) for is_dead in (False, True)
     ]
-    yield from retries.require(settings, sidecar, "jobs", "explain")
     for peeker in peekers:
         while not peeker.is_done:
             if found := (yield from peeker.next_page(settings, sidecar)):
@@ -431,7 +424,7 @@ def set_paused(
 ) -> Flow[int]:
     """Pause or resume a group."""
     manage = v1.Manage(action=v1.ACTION_PAUSE if is_paused else v1.ACTION_RESUME, **_names(topic, group))
-    return _manage(settings, sidecar, manage, "pause_group" if is_paused else "resume_group")
+    return _manage(settings, sidecar, manage)
 
 
 def purge(
@@ -442,7 +435,7 @@ def purge(
         raise WrongType(f"dead_letters must be True or False, not {quoted(dead_letters)}")
     names = {"topic": checked_name(topic, "topic")} if group is None else _names(topic, group)
     manage = v1.Manage(action=v1.ACTION_PURGE, dead_letters=dead_letters, **names)
-    return _manage(settings, sidecar, manage, "purge")
+    return _manage(settings, sidecar, manage)
 
 
 def drop(settings: Settings, sidecar: Sidecar, topic: str, group: str, ids: Iterable[str]) -> Flow[int]:
@@ -450,7 +443,7 @@ def drop(settings: Settings, sidecar: Sidecar, topic: str, group: str, ids: Iter
     names, count = _names(topic, group), 0
     for batch in _batches(ids):
         manage = v1.Manage(action=v1.ACTION_DROP, message_ids=batch, **names)
-        count += yield from _manage(settings, sidecar, manage, "drop")
+        count += yield from _manage(settings, sidecar, manage)
     return count
 
 
@@ -467,9 +460,8 @@ def _batches(ids: Iterable[str]) -> list[list[str]]:
     return [listed[at : at + IDS_MAX] for at in range(0, len(listed), IDS_MAX)]
 
 
-def _manage(settings: Settings, sidecar: Sidecar, manage: v1.Manage, call: str) -> Flow[int]:
+def _manage(settings: Settings, sidecar: Sidecar, manage: v1.Manage) -> Flow[int]:
     _django.refuse_real_database(sidecar)
-    yield from retries.require(settings, sidecar, "jobs", call)
     step = v1.Step(manage=manage)
     return (yield from _count_in_pages(settings, sidecar, step, step.manage))
 
@@ -490,6 +482,5 @@ def _count_in_pages(
 
 
 def _page(settings: Settings, sidecar: Sidecar, step: v1.Step) -> Flow[v1.StepResult]:
-    yield from retries.require(settings, sidecar, "queue")
     fields = Request(steps=[step]).SerializeToString()
     return (yield from autocommit.read(settings, sidecar, fields, False)).results[0]

@@ -9,10 +9,10 @@ from collections.abc import Iterable
 
 from aft._flows.base import retries
 from aft._flows.base.settings import Settings
-from aft._flows.queue.consumers import JOB_TIMEOUT_BOUNDS_S, Consumer, Loop, Receiver, exit_cause
+from aft._flows.queue.consumers import JOB_TIMEOUT_BOUNDS_S, Consumer, Loop, exit_cause
 from aft._flows.queue.messages import Message
 from aft._flows.queue.pool_jobs import Jobs
-from aft._flows.requests.waiting import LAST_WORD_S, Closed, Wait, learn_features
+from aft._flows.requests.waiting import LAST_WORD_S, Closed, Wait, await_sidecar
 from aft._process import pid
 from aft._protocol.flow import Flow, Request
 from aft._transport.background import Waits
@@ -29,22 +29,16 @@ ROOM_PAUSE_S = 0.05
 
 def kind_of_consumer(
     loop: Loop, settings: Settings, transport: Transport, waits: Waits, has_tasks: bool
-) -> Flow[type[Consumer | Receiver] | None]:
-    """Choose the kind of consumer that the sidecar can serve. ``None`` if the client was closed."""
+) -> Flow[type[Consumer] | None]:
+    """Choose the kind of consumer for a loop. ``None`` if the client was closed."""
     yield from loop.await_earlier_loops(has_tasks)
-    # A sidecar that lacked the feature may have been upgraded since.
-    if "queue" not in transport.features:
-        try:
-            yield from learn_features(settings, transport, waits, loop.new_wait(settings), loop.what)
-        except Closed:
-            return None
-    if loop.held_max or loop.job_timeout_ms:
-        yield from retries.require(settings, transport, "workers")
+    try:
+        yield from await_sidecar(settings, transport, waits, loop.new_wait(settings), loop.what)
+    except Closed:
+        return None
     if loop.held_max:
         return TimedPool if loop.job_timeout_ms else Pool
-    if loop.lease_s is not None:
-        yield from retries.require(settings, transport, "queue")
-    return Consumer if "queue" in transport.features else Receiver
+    return Consumer
 
 
 class Pool(Consumer):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from aft import _telemetry, results
 from aft._flows.base import dead_letters, outcomes, retries
 from aft._flows.base.options import Options
-from aft._flows.base.retries import advised_pause_s, count_tries, pause_s, require
+from aft._flows.base.retries import advised_pause_s, count_tries, pause_s
 from aft._flows.base.settings import Settings, checked_deadline
 from aft._protocol.arguments import (
     Lifetime,
@@ -76,11 +76,7 @@ def resolve(
 
 def read(settings: Settings, sidecar: Sidecar, fields: bytes, fresh: bool | None) -> Flow[Reply]:
     """Take a step without a transaction, in the client's session."""
-    if settings.is_fresh(fresh):
-        yield from require(settings, sidecar, "fresh")
-        fields += FRESH
-    elif fresh is None and settings.asks_store:
-        # An older sidecar ignores the field, and reads as it did before.
+    if settings.is_fresh(fresh) or (fresh is None and settings.asks_store):
         fields += FRESH
     session = settings.session
     news = session.news
@@ -182,8 +178,6 @@ def _at_once(
     if once is None:
         fields = generated_once(sidecar.take_id()) + WANTS_ID
     else:
-        if once.remember_ms:
-            yield from require(settings, sidecar, "remember")
         yield from retries.outlasting(
             settings, functools.partial(options.mend_id, settings, once), until
         )

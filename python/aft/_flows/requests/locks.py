@@ -53,7 +53,6 @@ class LockStatus:
 def lock_status(settings: Settings, transport: Transport, name: str) -> Flow[LockStatus]:
     """Look at a lock."""
     request = Request(steps=[v1.Step(locks=v1.Locks(name=checked_name(name, "name")))])
-    yield from retries.require(settings, transport, "workers")
     reply = yield from autocommit.read(settings, transport, request.SerializeToString(), False)
     told = reply.results[0].locks[0]
     return LockStatus(told.name, told.token or None, told.lease_left_ms / 1000, told.waiters)
@@ -102,7 +101,7 @@ class Holder:
     def take_if_free(self, transport: Transport, wait: Wait) -> Flow[bool]:
         """Make the first request, which needs no connection of its own. It hardly waits."""
         settings = self._settings
-        yield from retries.require(settings, transport, "locks")
+        yield from retries.greet(settings, transport)
         self._acquire.wait_ms = min(wait.request_ms, 1)
         sent_s = settings.clock()
         try:

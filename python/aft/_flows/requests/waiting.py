@@ -70,7 +70,7 @@ class Wait:
         )
 
     def poll(self, seconds: float) -> Poll:
-        """Make the pause before the next request to a sidecar that cannot wait."""
+        """Make a pause in which the fake lets other threads and tasks act."""
         pause = Poll(min(seconds, self.left_s))
         pause.left_s, pause.began_s = self.left_s, self._began_s
         pause.event_s = self.event_s
@@ -164,13 +164,13 @@ class Line:
             yield wait.poll(REQUEST_WAIT_S)
 
 
-def learn_features(
+def await_sidecar(
     settings: Settings, transport: Transport, waits: Waits, wait: Wait, what: str
 ) -> Flow[None]:
     """Greet the sidecar before a wait. A restart may take the whole wait, but no sidecar is an error."""
     until = settings.clock() + max(wait.left_s, settings.restart_deadline_s)
     has_waited = False
-    while True:
+    while not transport.has_answered:
         try:
             yield from retries.ask(Request(wants_limits=True), settings.deadline_s)
             return

@@ -7,9 +7,8 @@ import math
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from aft._flows.base import retries
 from aft._flows.base.settings import Settings
-from aft._flows.requests.waiting import Closed, Line, Wait, learn_features
+from aft._flows.requests.waiting import Closed, Line, Wait, await_sidecar
 from aft._process import pid
 from aft._protocol.arguments import checked_prefix, distinct_keys
 from aft._protocol.flow import Flow
@@ -54,11 +53,9 @@ class Watcher:
         self._is_first = True
 
     def prepare(self, settings: Settings, transport: Transport, waits: Waits) -> Flow[None]:
-        """Raise ``Unsupported`` if the sidecar has no watches."""
-        if "watch" not in transport.features:
-            with contextlib.suppress(Closed):
-                yield from learn_features(settings, transport, waits, Wait(settings, math.inf), WHAT)
-                yield from retries.require(settings, transport, "watch")
+        """Raise if there is no sidecar that the watch could wait for."""
+        with contextlib.suppress(Closed):
+            yield from await_sidecar(settings, transport, waits, Wait(settings, math.inf), WHAT)
 
     def next_state(self, line: Line) -> Flow[dict[str, Any] | None]:
         """Wait for what the user sees next. ``None`` if the client was closed."""

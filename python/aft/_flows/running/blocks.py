@@ -8,7 +8,6 @@ from aft._flows.attempts.attempt import Attempt
 from aft._flows.attempts.attempt_options import OF_BLOCK, AttemptOptions
 from aft._flows.base import dag_tries
 from aft._flows.base.options import Options, checked_wait
-from aft._flows.base.retries import require
 from aft._flows.base.settings import Settings
 from aft._flows.base.steps import JOIN, Step
 from aft._protocol.arguments import (
@@ -51,7 +50,6 @@ def begin(
     # The caller of `run_dag` in another process has commits that its first function must see.
     has_unknown_caller = hands_on and options.id is not None and brought is None
     attempt.is_fresh = settings.is_fresh(options.fresh) or has_unknown_caller
-    yield from options.check_features(settings, sidecar)
     yield from options.mend_id(settings, attempt.once)
     wait_s = checked_wait(options.wait)
     yield from attempt.begin(distinct_keys(options.keys), 0.0 if options.id is None else wait_s)
@@ -73,15 +71,12 @@ def enter(
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
     options = options or _DEFAULTS
-    if step is not None and step.is_named:
-        yield from require(settings, sidecar, "steps", "a named step")
     if tokens is None:
         return (yield from begin(settings, sidecar, level, options, step, ending))
     if options.id is not None or options.scope is not None or options.after:
         raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
     # This refuses the other options that need an id.
     options.once()
-    yield from options.check_features(settings, sidecar)
     attempt = yield from join(settings, sidecar, level, tokens, step or JOIN, keeps_open, ending)
     adopt_dag(attempt)
     if settings.is_fresh(options.fresh):

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from aft import _telemetry, results
-from aft._flows.attempts import committing, endings, nested, operations
+from aft._flows.attempts import committing, endings, nested
 from aft._flows.attempts.attempt import Attempt
 from aft._flows.attempts.attempt_options import AttemptOptions, of_run
 from aft._flows.attempts.phases import COMMITTED, RUNNING, Phase
@@ -123,7 +123,6 @@ def _run_joined(
 
     def call_once() -> Flow[Any]:
         if options.fence:
-            yield from operations.require_feature(outer, "locks")
             yield from outer.begin(fence=options.fence)
         return (yield lambda: call(outer))
 
@@ -131,7 +130,6 @@ def _run_joined(
     options.once()
     # A fresh transaction is as fresh as its beginning. That is enough only for the client's default.
     if settings.is_fresh(options.fresh) and (options.fresh or not outer.is_fresh):
-        yield from operations.require_feature(outer, "fresh")
         outer.read_fresh_from_now()
     value = yield from nested.nest(
         outer, call_once(), settings.level(options.isolation), options.session()
@@ -228,8 +226,6 @@ class Run:
 
     def _try(self, attempt: Attempt) -> Flow[Any]:
         settings, options = self._settings, self._options
-        if self._is_fresh or options.remember is not None or options.fence:
-            yield from options.check_features(settings, self._sidecar)
         if options.id is not None and "." in options.id:
             yield from retries.outlasting(
                 settings, lambda: options.mend_id(settings, self._once), self._until

@@ -9,7 +9,6 @@ from aft._flows.attempts import operations
 from aft._flows.attempts.attempt import Attempt
 from aft._flows.attempts.key_uses import is_in_range
 from aft._flows.attempts.precedence import Use
-from aft._flows.base import retries
 from aft._flows.base.settings import Settings, checked_fresh
 from aft._flows.requests import autocommit
 from aft._protocol.arguments import checked_key, checked_prefix
@@ -60,17 +59,10 @@ class Scanner:
         """List the next keys, or pairs of keys and values. A page may be empty."""
         self._scan.limit = 0 if self._left is None or self._left >= PAGE_KEYS else self._left
         step = v1.Step(scan=self._scan)
-        is_range = self._scan.reverse or self._scan.end_before
         if isinstance(source, Sidecar):
-            if is_range:
-                yield from retries.require(settings, source, "ranges")
             fields = Request(steps=[step]).SerializeToString()
             page = (yield from autocommit.read(settings, source, fields, self._fresh)).results[0]
         else:
-            if is_range:
-                yield from operations.require_feature(source, "ranges")
-            if self._fresh:
-                yield from operations.require_feature(source, "fresh")
             self._note_listing(source)
             page = yield from operations.read_step(source, step, bool(self._fresh))
             # The page may show what another call has written meanwhile.
