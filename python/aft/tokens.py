@@ -76,10 +76,7 @@ class Token:
     """The trace of the running transaction, as W3C's header of this name. Empty without a trace."""
 
     sealed: tuple[bytes, ...] = ()
-    """The reads and writes of the running transaction, encrypted. Opaque.
-
-    Empty if a step without a name has left the transaction on `node`, for release 0.5.0 or earlier.
-    """
+    """The reads and writes of the running transaction, encrypted. Opaque."""
 
     def __post_init__(self) -> None:
         if len(self.commits) > COMMITS_MAX:

@@ -34,7 +34,6 @@ def test_fields_are_those_of_the_library():
         encoding.BEGIN: Request(begin=v1.Begin()),
         encoding.COMMIT: Request(commit=v1.Commit()),
         encoding.HAND_ON: Request(hand_on=v1.Mark()),
-        encoding.BRANCH + (7).to_bytes(8, "little"): Request(branch=7),
         encoding.WANTS_ID: Request(wants_id=True),
         encoding.generated_once("x"): Request(once=v1.Once(id="x", is_generated=True)),
         encoding.field(encoding.ATTEMPT, b"x"): Request(attempt="x"),

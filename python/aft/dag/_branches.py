@@ -39,8 +39,6 @@ class Call:
     children: list[Call] = field(default_factory=list)
     #: Bit n is set if the plan has put call n before this call. A serial run adds no bits.
     ancestors: int = 0
-    #: The number of the first call in this call's chain. 0 if no later call may continue the chain.
-    chain: int = 0
     #: How often the function was started.
     runs: int = 0
     #: The arguments before the first run, if this call may be the only last one.

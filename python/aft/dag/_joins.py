@@ -10,7 +10,7 @@ from aft.client import Client
 from aft.dag._branches import Call
 from aft.dag._tasks import TOKEN_CHARS, in_trace
 from aft.errors import AftError
-from aft.tokens import Token, is_sealed
+from aft.tokens import Token
 
 JOINED_MAX = 16
 """The most tokens that a function gets. The plan merges more, so that events stay small."""
@@ -34,7 +34,7 @@ class Joins:
         # A call that has run serially contains all earlier calls.
         last_serial = max((one.number for one in calls if one.is_serial), default=0)
         given = tokens_of(one for one in calls if one.number >= last_serial)
-        if len(given) > JOINED_MAX and given != self._merged[0] and is_sealed(self._first):
+        if len(given) > JOINED_MAX and given != self._merged[0]:
             self._merged = given, self._merge(given)
         return self._merged[1] if given == self._merged[0] else given
 

@@ -15,7 +15,6 @@ from aft._flows.base.retries import needs_serial_run
 from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client
-from aft.dag import _on_nodes
 from aft.dag._branches import Branch
 from aft.dag._inputs import InputUsedUp
 from aft.dag._platforms import Local, OnExecutor, Platform
@@ -32,7 +31,7 @@ from aft.decorator import default_client
 from aft.errors import InvalidRequest, RetryableError, WrongType
 from aft.policy import Isolation, Level, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
-from aft.tokens import Token, Tokens, as_tuple, is_sealed
+from aft.tokens import Token, Tokens, as_tuple
 from aft.transaction import Transaction
 
 T = TypeVar("T")
@@ -178,8 +177,6 @@ def run(
         except BaseException as error:
             if reasons := schedule.reasons_of(error):
                 _confirm(chosen, reasons, error)
-            if not is_sealed(schedule.first):
-                _on_nodes.abort(chosen, schedule.first, error)
             raise
 
     result = chosen.run_dag(

@@ -57,7 +57,7 @@ class Local:
 
     def start(self, task: Task) -> Future[Reply]:
         future: Future[Reply] = Future()
-        future.set_result(task.run(next(self._clients), may_repeat=False))
+        future.set_result(task.run(next(self._clients)))
         return future
 
 
@@ -67,10 +67,9 @@ class OnExecutor:
     def __init__(self, executor: Executor, client: Client[Any]) -> None:
         self._executor = executor
         self._client = client if isinstance(executor, ThreadPoolExecutor) else None
-        self._may_repeat = not isinstance(executor, (ThreadPoolExecutor, ProcessPoolExecutor))
 
     def start(self, task: Task) -> Future[Reply]:
-        return self._executor.submit(task.run, self._client, may_repeat=self._may_repeat)
+        return self._executor.submit(task.run, self._client)
 
 
 class _RenewedPool:
@@ -84,11 +83,11 @@ class _RenewedPool:
     def submit(self, task: Task) -> Future[Reply]:
         with self._lock:
             try:
-                return self._pool.submit(task.run, may_repeat=False)
+                return self._pool.submit(task.run)
             except BrokenExecutor:
                 self._pool.shutdown(wait=False)
                 self._pool = self._new_pool()
-                return self._pool.submit(task.run, may_repeat=False)
+                return self._pool.submit(task.run)
 
     def close(self) -> None:
         self._pool.shutdown(cancel_futures=True)
@@ -239,12 +238,9 @@ class Handler:
                 "number": int(number),
                 **more,
             } if version == FORMAT and all(isinstance(text, str) for text in texts):
-                branch = more.get("branch", 0)
                 reads: Any = more.get("reads")
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
-        if not isinstance(branch, int) or not 0 <= branch <= max(number, 0) < 1 << 63:
-            raise InvalidRequest("the branch of the event is not the number of a call")
         if reads is not None and not (reads in get_args(Reads) and 0 < number < 1 << 32):
             raise InvalidRequest("the reads or the number of the event are not those of a call")
         after, fresh = _side_commits_in(more)
@@ -262,7 +258,6 @@ class Handler:
                     kwargs,
                     tokens,
                     number,
-                    branch=branch,
                     reads=reads,
                     after=after,
                     fresh=fresh,
@@ -286,7 +281,6 @@ class ThreadedPlatform:
             "arguments": _packed([list(task.args), task.kwargs], f"the arguments of {task.name}"),
             "tokens": [str(token) for token in task.tokens],
             "number": task.number,
-            "branch": task.branch,
             "reads": task.reads,
             **_side_commits(task.after, task.fresh),
             # Tells a rerun from a recorded request.

@@ -52,7 +52,7 @@ from aft.dag._tasks import (
 )
 from aft.errors import Conflict, InvalidRequest, quoted
 from aft.results import Uncommitted
-from aft.tokens import Token, is_sealed
+from aft.tokens import Token
 
 CALLS_MAX = 10_000
 """How many calls one try at a plan may make."""
@@ -88,7 +88,6 @@ class Schedule:
         #: Begins an attempt, and gives its token and the transaction id.
         self._begin = begin
         token, self._id = begin()
-        self._is_sealed = is_sealed(token)
         self._reads: Reads = reads
         self._input = SharedInput()
         self._plan_input: PlanInput | None = None
@@ -295,7 +294,6 @@ class Schedule:
             for parent in one.parents:
                 parent.children.append(one)
             one.is_replayed = True
-            one.chain = 1
             one.runs = 0
             one.token = None
 
@@ -322,7 +320,6 @@ class Schedule:
         added = Call(len(self._calls), function, arguments, parents, ancestors=history(parents))
         if self.is_serial:
             self._put_last(added)
-        added.chain = _chain_after(added.parents) or added.number
         self._without_siblings &= added.ancestors
         if self.is_serial or added.ancestors.bit_count() == added.number:
             self._without_siblings |= 1 << added.number
@@ -474,7 +471,6 @@ class Schedule:
             tokens,
             number,
             self._timeout_s,
-            waiting.chain,
             reads,
             self._commits.token(),
             self._commits.needs_fresh_reads,
@@ -556,7 +552,7 @@ class Schedule:
         ended.uses = reply._uses
         if self.is_serial:
             self._check_serial_run(ended)
-        elif self._is_sealed and reply.token is not None:
+        elif reply.token is not None:
             # Above read-atomic, the commit validates the reads instead.
             may_read_old = self._reads == "moment" and reply.token.isolation == "read-atomic"
             ended.rivals = self._rivals.add(ended, may_read_old)
@@ -594,7 +590,7 @@ class Schedule:
 
     def _run_again(self, failed: Call, error: Exception) -> None:
         """Start a call again with the same tokens, or raise its error."""
-        if not (self._is_sealed and self._reruns.wait_for_rerun(self._id, failed.runs, error)):
+        if not self._reruns.wait_for_rerun(self._id, failed.runs, error):
             raise error
         self._start_if_ready(failed)
 
@@ -623,11 +619,6 @@ def _label(call: Call) -> str:
     return f"{name_of(call.function)} (call {call.number})"
 
 
-def _chain_after(parents: list[Call]) -> int:
-    """Give the chain that a new call continues, or 0. A chain neither forks nor joins."""
-    return parents[0].chain if len(parents) == 1 and not parents[0].children else 0
-
-
 def _one_for_each_token(ended: list[Call]) -> list[Call]:
     """Let one call stand for all ended calls with its token, so that later calls have few parents."""
     kept: dict[Token | None, Call] = {}
@@ -635,5 +626,4 @@ def _one_for_each_token(ended: list[Call]) -> list[Call]:
         first = kept.setdefault(one.token, one)
         if first is not one:
             first.ancestors |= history([one])
-            first.chain = 0
     return list(kept.values())

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import functools
 import importlib
 import pickle
 import threading
@@ -23,12 +22,11 @@ from aft._flows.base.steps import PlannedTokens, Step, label_of
 from aft._flows.running import client_override
 from aft._functions import calls, defaults
 from aft.client import Client
-from aft.dag import _on_nodes
 from aft.dag._autonomous_commits import AutonomousCommits
 from aft.decorator import default_client
 from aft.errors import AftError, InvalidRequest, TransactionAborted, WrongType
 from aft.ids import id_of_attempt
-from aft.tokens import Token, is_sealed
+from aft.tokens import Token
 from aft.transaction import Transaction
 
 
@@ -262,12 +260,6 @@ class Task:
     timeout_s: float = 0.0
     """How long the plan waits for the reply, in seconds. Valid in the process of the plan."""
 
-    branch: int = 0
-    """The number of the first call in the chain of this call; 0 if the plan does not tell it.
-
-    It counts only while the transaction waits on nodes of 0.5.0, which take a chain for one branch.
-    """
-
     reads: Reads | None = None
     """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run serially."""
 
@@ -293,8 +285,7 @@ class Task:
         ``client`` names another sidecar than the function's own client. A task may run several
         times, and only the run whose reply the plan takes has an effect.
 
-        ``may_repeat`` says whether the platform can deliver a task twice. While a cluster has members of
-        0.5.0, the task then costs one more commit, and only its first delivery runs.
+        So ``may_repeat``, which says whether the platform can deliver a task twice, has no effect.
         """
         first, outer = self.tokens[0], is_in_function.set(True)
         runs_in_thread.count += 1
@@ -303,7 +294,7 @@ class Task:
             span = _telemetry.dag_span(self.name, first.traceparent)
             with span, _client_for(self.function, client) as own:
                 commits = AutonomousCommits(own)
-                value, token, uses = self._step(_seeing(self.after, own), may_repeat, commits)
+                value, token, uses = self._step(_seeing(self.after, own), commits)
         except Exception as error:
             reply = Reply.failed(error)
         else:
@@ -316,13 +307,8 @@ class Task:
         return replace(reply, _after=commits.token(), _fresh=commits.needs_fresh_reads)
 
     def _step(
-        self, client: Client[Any], may_repeat: bool, commits: AutonomousCommits
+        self, client: Client[Any], commits: AutonomousCommits
     ) -> tuple[Any, Token, KeyUses | None]:
-        call = functools.partial(self._call, commits)
-        if not is_sealed(self.tokens[0]):
-            if may_repeat:
-                _on_nodes.record_delivery(self, client)
-            return *_on_nodes.step(self, client, call), None
         tokens = PlannedTokens(self.tokens)
         if self.reads is not None:
             tokens.step = Step(
@@ -332,7 +318,7 @@ class Task:
             if self.fresh:
                 txn._attempt.read_fresh_from_now()
             uses = nested.record_uses(txn._attempt) if self.reads is not None else None
-            value = call(txn)
+            value = self._call(commits, txn)
         try:
             return value, txn.token, uses
         except InvalidRequest as error:

@@ -25,7 +25,7 @@ _LOST = (
 
 def _run(task: Task) -> Reply:
     # Without retries, Ray runs a task at most once. The plan starts a lost task again.
-    return task.run(may_repeat=False)
+    return task.run()
 
 
 _remote_run = ray.remote(max_retries=0)(_run)

@@ -157,7 +157,7 @@ def test_dags_of_any_shape_see_and_commit_all_writes(cluster: Cluster, prefix: s
 
     class Anywhere:
         def start(self, task: dag.Task) -> Future[dag.Reply]:
-            return threads.submit(task.run, dice.choice(clients), may_repeat=False)
+            return threads.submit(task.run, dice.choice(clients))
 
     def plan(keys: list[str]) -> list[dag.Branch[Any]]:
         branches: list[dag.Branch[Any]] = []

@@ -36,7 +36,6 @@ from aft._protocol.encoding import (
     AGE_MS,
     ATTEMPT,
     BEGIN,
-    BRANCH,
     FRESH,
     ISOLATIONS,
     ONCE,
@@ -303,8 +302,6 @@ class Attempt:
         if not self.name:
             return self.beginning(wait_s)
         fields = self.name_field + ISOLATIONS[self.isolation]
-        if self.chain is not None and self.chain.branch:
-            fields += BRANCH + self.chain.branch.to_bytes(8, "little")
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
         return fields

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -13,12 +12,12 @@ from aft._flows.attempts.autonomous_commits import StepCommits
 from aft._flows.attempts.phases import ENDING, Phase
 from aft._flows.base.dag_tries import DagTry
 from aft._flows.base.steps import Step
-from aft._protocol.encoding import HAND_ON
 from aft._protocol.flow import Flow, Reply
+from aft._protocol.sidecar import too_old
 from aft.errors import SidecarUnavailable
 from aft.ids import id_of_attempt
 from aft.policy import Level
-from aft.tokens import Token, is_sealed, token_of_sidecar
+from aft.tokens import Token, token_of_sidecar
 
 if TYPE_CHECKING:
     from aft._flows.attempts.attempt import Attempt
@@ -35,10 +34,8 @@ class ChainStep:
     """The function that the attempt runs."""
     commits: StepCommits | None = None
     """What the client has committed by itself during that function."""
-    branch = 0
-    """Tells parallel functions apart, if they share one attempt on the nodes of an older release."""
     sealed: Token | None = None
-    """The token in which the attempt has ended. ``None`` if the attempt waits on its node."""
+    """The token in which the attempt has ended."""
     dag: DagTry | None = None
     """The try of a `run_dag` in this process, if the block is one of its functions."""
 
@@ -82,9 +79,7 @@ def join(attempt: Attempt, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
     attempt.traceparent = _telemetry.traceparent_after(first.traceparent)
     attempt.isolation = strongest(attempt.isolation, tokens)
     attempt.sessions = tuple(Token(commits=token.commits) for token in tokens if token.commits)
-    reply = yield from (
-        _resume(attempt, tokens, step) if is_sealed(first) else _take_over(attempt, tokens)
-    )
+    reply = yield from _resume(attempt, tokens, step)
     attempt.node = reply.node
     # An earlier function may have used another way in, whose token does not tell the level.
     if reply.isolation > attempt.isolation:
@@ -112,14 +107,13 @@ def _resume(attempt: Attempt, tokens: tuple[Token, ...], step: Step) -> Flow[Rep
 
 
 def hand_on(attempt: Attempt) -> Flow[None]:
-    """End a step: seal the transaction into a token, or leave it on an older node."""
+    """End a step: seal the transaction into a token."""
     attempt.check_running()
     attempt.check_writes()
     # A write of another task would stay in the buffer.
     attempt.phase = ENDING
     try:
-        is_on_nodes = of(attempt).branch
-        yield from (_leave_on_node(attempt) if is_on_nodes else _seal(attempt))
+        yield from _seal(attempt)
     except BaseException:
         attempt.phase = Phase.ABORTED
         raise
@@ -133,16 +127,17 @@ def _seal(attempt: Attempt) -> Flow[None]:
     # Large writes go to the store, so the answer may take as long as that to a commit.
     wait_s = attempt.settings.outcome_s - attempt.settings.deadline_s
     reply = yield from attempt.send([b""], with_buffer=True, end=end, longer_s=wait_s, seals=True)
-    of(attempt).sealed = token_of_sidecar(reply.next_token) if reply.next_token else None
+    if not reply.next_token:
+        # A sidecar of 0.9.0 does this to a plan's first step while its cluster has a much older member.
+        raise too_old()
+    of(attempt).sealed = token_of_sidecar(reply.next_token)
 
 
 def token_to_hand_on(attempt: Attempt) -> Token:
     """Give the token of a step that has ended."""
     commits, trace = _commits_to_hand_on(attempt), attempt.traceparent
     sealed = of(attempt).sealed
-    if sealed is None:
-        untold_id = attempt.id if id_of_attempt(attempt.name) is None else ""
-        return Token(attempt.name, attempt.node, commits, untold_id, attempt.isolation.isolation, trace)
+    assert sealed is not None
     return replace(sealed, commits=commits, traceparent=trace) if commits or trace else sealed
 
 
@@ -161,21 +156,3 @@ def tell_dag(attempt: Attempt) -> None:
         return
     token = attempt.token if attempt.phase is Phase.HANDED_ON else None
     chain.dag.note_end(chain.first or attempt.name, chain.earlier, token)
-
-
-# A sidecar without tokens keeps the attempt on its node, and all functions share that attempt.
-
-
-def _take_over(attempt: Attempt, tokens: tuple[Token, ...]) -> Flow[Reply]:
-    attempt.note_name(attempt.first)
-    # The system's random bytes differ in forked processes, too.
-    of(attempt).branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
-    # All functions share the attempt, so nothing could take the writes of a failed one back.
-    attempt.keeps_open = False
-    return hand_over.take_from_nodes(attempt.settings, attempt.address(), tokens, attempt.id)
-
-
-def _leave_on_node(attempt: Attempt) -> Flow[Reply]:
-    # Without writes there is no request, unless the sidecar has to pass on more than the token.
-    remembers = attempt.once is not None and (attempt.once.remember_ms or attempt.once.fingerprint)
-    return attempt.send([b""] if remembers else [], with_buffer=True, end=HAND_ON)

@@ -28,7 +28,6 @@ from aft.tokens import (
     Tokens,
     as_tuple,
     attempt_of_commit,
-    is_sealed,
     session_of_commit,
     tokens_of_one_transaction,
 )
@@ -170,9 +169,7 @@ def _commit_request(
 ) -> Sendable:
     end = COMMIT
     if branches or result is not None:
-        nodes = dict.fromkeys(branch.node for branch in branches if not is_sealed(branch))
-        tokens = [str(branch) for branch in branches if is_sealed(branch)]
-        commit = v1.Commit(nodes=list(nodes), tokens=tokens, result=result)
+        commit = v1.Commit(tokens=[str(branch) for branch in branches], result=result)
         end = Request(commit=commit).SerializeToString()
     if not attempt.name:
         # The client must know the id to ask for a lost reply.

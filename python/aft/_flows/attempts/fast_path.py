@@ -35,7 +35,7 @@ def plain_read(attempt: Attempt, key: str) -> bytes | None:
         or attempt.pid != NOTED_PID[0]
     ):
         return None
-    is_bare = not (attempt.traceparent or (attempt.chain is not None and attempt.chain.branch))
+    is_bare = not attempt.traceparent
     return (attempt.name_field if is_bare else attempt.address()) + get_step(key)
 
 

@@ -6,10 +6,10 @@ import functools
 from collections.abc import Sequence
 
 from aft._flows.base import outcomes
-from aft._flows.base.settings import Settings, session_for
+from aft._flows.base.settings import Settings
 from aft._flows.base.steps import Step
 from aft._protocol.encoding import HAND_ON
-from aft._protocol.flow import Flow, Reply, Request
+from aft._protocol.flow import Reply, Request
 from aft._protocol.replies import error_of
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
@@ -72,7 +72,7 @@ def _sealing(chars_max: int) -> bytes:
 
 def resume_request(settings: Settings, sidecar: Sidecar, tokens: Sequence[Token], step: Step) -> Request:
     """Make the request that begins the attempt of a later function."""
-    # With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
+    # The attempt names the transaction in the errors of a request that gets no reply.
     request = Request(attempt=tokens[0].attempt)
     resume = request.resume
     resume.tokens.extend([str(token) for token in tokens])
@@ -100,20 +100,3 @@ def check_resumed(settings: Settings, reply: Reply, id: str, step: Step) -> None
         raise outcomes.with_result(used, reply)
     if reply.HasField("error"):
         raise error_of(reply, id, is_named=step.is_named)
-
-
-def take_from_nodes(
-    settings: Settings,
-    address: bytes,
-    tokens: Sequence[Token],
-    id: str,  # noqa: A002
-) -> Flow[Reply]:
-    """Continue an attempt that waits on the nodes of an older release. ``address`` names the attempt."""
-    after: Sequence[bytes] = commits_of(tokens) and session_for(settings, commits_of(tokens))
-    taken = Reply()
-    for node in dict.fromkeys([token.node for token in tokens]):
-        request = Request(from_node=node, after=after)
-        request.MergeFromString(address)
-        reply = yield from outcomes.continue_attempt(settings, request, id)
-        taken.node, taken.isolation, after = reply.node, max(taken.isolation, reply.isolation), ()
-    return taken

@@ -329,9 +329,7 @@ def buffers_all(attempt: Attempt, writes: Mapping[str, Any], codec: Codec[Any]) 
 def _known(attempt: Attempt, keys: Sequence[str]) -> dict[str, bytes | None]:
     """Give the values for which a read needs no request."""
     limits = attempt.sidecar.limits
-    # A parallel function may write any key, and the sidecar must see the reads to notice that.
-    shares_attempt = attempt.chain is not None and attempt.chain.branch
-    if shares_attempt or limits is None or limits.reads_newest or time.monotonic() >= attempt.send_at_s:
+    if limits is None or limits.reads_newest or time.monotonic() >= attempt.send_at_s:
         return {}
     own = attempt.writes.written.keys() & keys
     read = attempt.reads.values

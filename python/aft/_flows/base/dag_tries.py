@@ -26,7 +26,7 @@ class DagTry:
     attempt: str = ""
     """The attempt id. Empty if no step has run in this process."""
     tokens: dict[object, Token] = field(default_factory=dict)
-    """The tokens that no step has continued. For an attempt that waits on nodes: one for each node."""
+    """The tokens that no step has continued."""
     is_over: bool = False
     """Whether a step has ended the attempt, so that no reads are left to confirm."""
     last_error: BaseException | None = None
@@ -49,7 +49,7 @@ class DagTry:
         if token is None:
             self.is_over = True
             return
-        self.tokens[token.sealed or token.node] = token
+        self.tokens[token.sealed] = token
         for one in earlier:
             self.tokens.pop(one.sealed, None)
 

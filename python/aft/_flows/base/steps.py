@@ -88,7 +88,7 @@ def _checked_token(given: object, name: str) -> Token:
     if not token.attempt:
         raise _invalid(name, "a session token, which holds no running transaction")
     if not is_sealed(token):
-        raise _invalid(name, "a transaction that waits on its node: give the first step a name, too")
+        raise _invalid(name, "a token without the transaction's reads and writes")
     return token
 
 
