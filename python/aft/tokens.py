@@ -38,7 +38,7 @@ _TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _LENGTH = struct.Struct(">H")
 
 _SEALED = b"\x0a\x010\x7a"
-"""Begins each field of the sealed part. Older clients take such a field for a commit."""
+"""Begins each field of the sealed part. All other fields after the texts are commits."""
 
 _HEAD_BYTES = 120
 """The texts of most tokens fit into this many bytes, which are decoded at once."""
@@ -132,7 +132,7 @@ class Token:
         return token
 
     def __getstate__(self) -> dict[str, Any]:
-        """Pickle the fields and not the text, so that workers of release 0.6.0 can read the token."""
+        """Pickle the fields, also of a token that has only its text so far."""
         return {field.name: getattr(self, field.name) for field in fields(self)}
 
     @classmethod

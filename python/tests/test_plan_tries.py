@@ -1,6 +1,5 @@
 """How `aft.dag` tries again: with its functions in a row, or with its last function alone."""
 
-import dataclasses
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -84,16 +83,6 @@ def test_a_row_joins_no_branch_that_the_plan_has_dropped():
     with pytest.raises(dag.UnjoinedBranch):
         dag.run(plan, client=fake.client())
     assert fake.values == {}
-
-
-def test_the_task_of_an_older_plan_asks_for_no_row(caplog):
-    class Older(dag.Local):
-        def start(self, task):
-            return super().start(dataclasses.replace(task, reads=None))
-
-    client = FakeAft().client()
-    assert dag.run(three_updates, client=client, on=Older(client)).attempts == 1
-    assert "total" in caplog.text
 
 
 class Busy:

@@ -81,10 +81,10 @@ def test_an_abort_in_a_plan_names_its_function(client):
         dag.run(lambda: dag.call(decline), client=client)
 
 
-def test_a_row_that_an_older_worker_cannot_check_gets_a_warning(client, caplog, monkeypatch):
+def test_a_serial_run_whose_replies_lack_the_keys_gets_a_warning(client, caplog, monkeypatch):
     monkeypatch.setattr("aft._flows.attempts.nested.record_uses", lambda attempt: None)
     dag.run(lambda: [dag.call(book, 1), dag.call(book, 2)], client=client)
-    assert caplog.text.count("older worker") == 1
+    assert caplog.text.count("lacks its keys") == 1
 
 
 def step_after(client, token, name, work):

@@ -55,7 +55,7 @@ class Call:
     is_serial: bool = False
     #: Whether a serial rerun has discarded the call's run, and the next run has not ended.
     is_replayed: bool = False
-    #: The keys that the function has used. ``None`` if its worker has not told them.
+    #: The keys that the function has used. ``None`` if its reply had no room for them.
     uses: KeyUses | None = None
     #: The calls with which this one may overlap, as far as they had ended before it.
     rivals: list[Call] = field(default_factory=list)

@@ -241,7 +241,7 @@ class Handler:
                 reads: Any = more.get("reads")
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
-        if reads is not None and not (reads in get_args(Reads) and 0 < number < 1 << 32):
+        if not (reads in get_args(Reads) and 0 < number < 1 << 32):
             raise InvalidRequest("the reads or the number of the event are not those of a call")
         after, fresh = _side_commits_in(more)
         if name not in self._functions:

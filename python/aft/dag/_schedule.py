@@ -569,7 +569,7 @@ class Schedule:
         if ended.uses is None:
             if not self._has_unchecked_call:
                 _telemetry.logger().warning(
-                    "the calls of a plan overlap and may lose an update: %s has run on an older worker",
+                    "the calls of a plan overlap and may lose an update: the reply of %s lacks its keys",
                     name_of(ended.function),
                 )
             self._has_unchecked_call = True

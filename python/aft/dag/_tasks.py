@@ -70,7 +70,7 @@ Reads: TypeAlias = Literal["moment", "newest", "alone", "row"]
 """The versions that a call prefers: those on which its siblings agree, or the newest ones.
 
 ``"alone"`` takes the newest ones, too, and says that no call runs in parallel. So does ``"row"``, in a
-serial run. Workers before release 0.9.0 list the keys that the call has used only with ``"row"``.
+serial run.
 """
 
 _CLIENT = "_aft_dag_client"
@@ -239,10 +239,15 @@ class Reply:
 
     def __reduce__(self) -> tuple[Any, ...]:
         error = None if self.error is None else _picklable(self.error)
-        # A plan of 0.6.0 knows four fields, and its tasks leave the others empty.
-        newer = (self._uses, self._after, self._fresh)
-        is_needed = newer != (None, None, False)
-        return Reply, (self.value, self.token, error, self.traceback, *(newer if is_needed else ()))
+        return Reply, (
+            self.value,
+            self.token,
+            error,
+            self.traceback,
+            self._uses,
+            self._after,
+            self._fresh,
+        )
 
 
 @dataclass(frozen=True)
@@ -260,8 +265,8 @@ class Task:
     timeout_s: float = 0.0
     """How long the plan waits for the reply, in seconds. Valid in the process of the plan."""
 
-    reads: Reads | None = None
-    """The versions that the call prefers. ``None`` from a plan of 0.6.0, which cannot run serially."""
+    reads: Reads = "moment"
+    """The versions that the call prefers."""
 
     after: Token | None = None
     """What the plan and its ended calls have committed by themselves. The function sees that."""
@@ -301,23 +306,19 @@ class Task:
             reply = Reply(value, in_trace(token, first.traceparent), _uses=uses)
         finally:
             is_in_function.reset(outer)
-        # A plan of 0.6.0 could not unpickle the further fields.
-        if self.reads is None or commits is None:
+        if commits is None:
             return reply
         return replace(reply, _after=commits.token(), _fresh=commits.needs_fresh_reads)
 
-    def _step(
-        self, client: Client[Any], commits: AutonomousCommits
-    ) -> tuple[Any, Token, KeyUses | None]:
+    def _step(self, client: Client[Any], commits: AutonomousCommits) -> tuple[Any, Token, KeyUses]:
         tokens = PlannedTokens(self.tokens)
-        if self.reads is not None:
-            tokens.step = Step(
-                label_of(self.name), self.number, self.reads == "moment", self.reads in ("alone", "row")
-            )
+        tokens.step = Step(
+            label_of(self.name), self.number, self.reads == "moment", self.reads in ("alone", "row")
+        )
         with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
             if self.fresh:
                 txn._attempt.read_fresh_from_now()
-            uses = nested.record_uses(txn._attempt) if self.reads is not None else None
+            uses = nested.record_uses(txn._attempt)
             value = self._call(commits, txn)
         try:
             return value, txn.token, uses
