@@ -142,7 +142,7 @@ class Token:
         for token in given:
             if token.attempt:
                 raise InvalidRequest(
-                    "a transaction that still runs cannot be merged into a session: join() its tokens",
+                    "a transaction that still runs cannot be merged into a session: finish it first",
                     token.id or ids.id_of_attempt(token.attempt),
                 )
         return cls(commits=commits_of(given))
@@ -206,7 +206,7 @@ Tokens: TypeAlias = Token | Iterable[Token] | None
 """One token, several, or ``None``: a `Result` can be without a token."""
 
 TokensOrTexts: TypeAlias = Token | str | bytes | Iterable[Token | str | bytes] | None
-"""What a named step takes: each token can also be its text, or its bytes."""
+"""What a step takes: each token can also be its text, or its bytes."""
 
 
 def token_of_sidecar(text: str) -> Token:
@@ -257,9 +257,7 @@ def tokens_of_one_transaction(tokens: Tokens) -> tuple[Token, ...]:
     """Return the tokens if all name the same running transaction; raise otherwise."""
     given = as_tuple(tokens)
     if not given:
-        raise InvalidRequest(
-            "there is no token to continue from; to begin a transaction, give none at all"
-        )
+        raise InvalidRequest("there is no token to continue from")
     for token in given:
         if not token.attempt:
             raise InvalidRequest(

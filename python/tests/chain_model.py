@@ -151,7 +151,7 @@ class Read(NamedTuple):
 
 
 class Judge:
-    """Asserts the rule for one try. Without names, the exceptions for released programs apply."""
+    """Asserts the rule for one try. Without ``is_named``, the exceptions for plans apply."""
 
     def __init__(self, record, level, *, is_named, is_retry, warnings):
         self.record = record
@@ -286,9 +286,7 @@ class Judge:
         if not self.may_use_moment or not read.run.parents:
             return True
         began = min(run.began for run in lineage(read.run))
-        # Branches without names that have disagreed may put the moment above their sessions.
-        has_session = self.is_named or not self.is_retry
-        return version < began or (has_session and self.commits[version].client == read.run.client)
+        return version < began or self.commits[version].client == read.run.client
 
     def guarded_keys(self):
         written = {key for key in KEYS for run in self.runs if writes(run, key)}
@@ -325,8 +323,8 @@ class Judge:
         for (left, right), key in itertools.product(parallel_pairs(self.runs), KEYS):
             is_in_cycle = has_cycle and (reads(left, key) or writes(left, key))
             is_read = any(key in answer.values for run in self.runs for answer in run.answers)
-            is_released_refusal = not self.is_named and writes(left, key) and is_read
-            if writes(right, key) and (is_in_cycle or is_released_refusal):
+            is_refusal_of_plan = not self.is_named and writes(left, key) and is_read
+            if writes(right, key) and (is_in_cycle or is_refusal_of_plan):
                 found.append((key, left, right))
         return found
 

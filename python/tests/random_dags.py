@@ -251,14 +251,11 @@ class NamedSteps(Platform):
                 runs.append(run)
         return runs
 
-    def options(self, run):
-        return {"name": run.name}
-
     def step(self, run):
         client = self.clients[run.client]
         if run.parents:
-            return client.step([parent.token for parent in run.parents], **self.options(run))
-        return client.step(id=self.prefix, isolation=self.program.level, **self.options(run))
+            return client.step([parent.token for parent in run.parents], name=run.name)
+        return client.step(id=self.prefix, isolation=self.program.level, name=run.name)
 
     def finish(self, function, run):
         def last(txn):
@@ -274,19 +271,6 @@ class NamedSteps(Platform):
         if self.mishap_chance:
             result = self.clients[1 - run.client].finish(tokens, duplicate, name=run.name)
             assert (result.value, result.replayed) == ("receipt", True)
-
-
-class UnnamedSteps(NamedSteps):
-    def deliver(self, record, function, parents):
-        # Without names, a platform must go on with one run of each function.
-        return super().deliver(record, function, parents)[-1:]
-
-    def options(self, run):
-        return {"abort_on_error": False}
-
-    def finish(self, function, run):
-        with self.clients[run.client].join([parent.token for parent in run.parents]) as txn:
-            self.work(txn, function, run)
 
 
 @dag.function

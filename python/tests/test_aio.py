@@ -332,10 +332,11 @@ def test_a_dag_is_run_again_as_a_whole() -> None:
     fake.fail_next("continue", Fault.ABORT)
 
     async def dag(id: str) -> aft.Token:  # noqa: A002
-        async with fake.async_client().step(id=id) as first:
+        async with fake.async_client().step(id=id, name="first") as first:
             await first.put("a", b"1")
-        async with fake.async_client(1).join(first.token) as last:
+        async with fake.async_client(1).step(first.token, name="last") as last:
             await last.put("b", await last.get("a") or b"")
+            await last.commit()
         return last.token
 
     async def work() -> None:
@@ -352,9 +353,9 @@ def test_a_dag_is_run_again_as_a_whole() -> None:
 def test_ending_joining_and_handing_on() -> None:
     async def work(fake: FakeAft) -> None:
         client = fake.async_client()
-        async with client.step() as first:
+        async with client.step(id=aft.new_id(), name="first") as first:
             await first.put("a", b"1")
-        async with client.join(first.token) as second:
+        async with client.step(first.token, name="last") as second:
             assert (second.id, second.attempt, second.node) == (first.id, first.attempt, first.node)
             session = await second.commit()
         async with client.transaction(after=session) as reader:

@@ -129,13 +129,14 @@ def test_a_whole_is_one_id_in_all_its_functions(clients: Both) -> None:
     for one in ODD:
 
         def dag(id: str, one: str = one) -> str:  # noqa: A002
-            with client.step(id=id) as first:
+            with client.step(id=id, name="first") as first:
                 first.put(f"k/{one}", b"1")
             token = aft.Token.parse(str(first.token))
             assert token == first.token
             assert aft.Token.parse(bytes(token)) == token
-            with client.join(token) as last:
+            with client.step(token, name="last") as last:
                 assert last.id == id
+                last.commit()
             return last.id
 
         assert client.run_dag(dag, id=one).value == one
@@ -150,7 +151,7 @@ def test_what_is_no_id_is_refused_before_anything_is_asked(bad: str) -> None:
     calls = (
         lambda: client.run(lambda txn: None, id=bad),
         lambda: client.transaction(bad).__enter__(),
-        lambda: client.step(id=bad).__enter__(),
+        lambda: client.step(id=bad, name="first").__enter__(),
         lambda: client.resolve(bad),
     )
     for call in calls:

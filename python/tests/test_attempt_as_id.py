@@ -60,11 +60,11 @@ def test_the_check_bits_are_those_of_the_sidecar():
 
 def test_a_join_after_the_commit_is_both_an_invalid_request_and_a_replay(world):
     client = world.client
-    with client.step() as first:
+    with client.step(id=aft.new_id(), name="first") as first:
         first.put("k", b"1")
-    with client.join(first.token) as last:
-        pass
-    with pytest.raises(aft.InvalidRequest) as caught, client.join(first.token):
+    with client.step(first.token, name="last") as last:
+        last.commit()
+    with pytest.raises(aft.InvalidRequest) as caught, client.step(first.token, name="last"):
         pytest.fail("the block must not run")
     assert isinstance(caught.value, aft.AlreadyCommitted)
     assert (caught.value.code, caught.value.token) == ("ALREADY_COMMITTED", last.token)

@@ -146,12 +146,17 @@ def test_writes_that_a_signal_interrupts_do_not_commit_in_part(start, monkeypatc
 
 
 def test_a_write_of_another_task_is_refused_while_the_step_hands_on(start, ipc_dir):
+    async def write_late(txn):
+        # In the loop's first turn after the block, a write would still fail the step.
+        await asyncio.sleep(0)
+        await txn.put("late", b"1")
+
     async def main():
         async with aft.aio.AsyncClient(ipc_dir) as client:
             await client.info()
-            async with client.step() as txn:
+            async with client.step(id=aft.new_id(), name="first") as txn:
                 await txn.put("early", b"1")
-                late = asyncio.create_task(txn.put("late", b"1"))
+                late = asyncio.create_task(write_late(txn))
             with pytest.raises(aft.InvalidRequest):
                 await late
 

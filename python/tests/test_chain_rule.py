@@ -10,7 +10,7 @@ import pytest
 
 from aft.testing import FakeAft
 from tests.chain_model import Judge
-from tests.random_dags import START, TRIES, NamedSteps, Plan, UnnamedSteps, draw
+from tests.random_dags import START, TRIES, NamedSteps, Plan, draw
 from tests.world import ON_ONE_WAY
 
 USUAL_DAGS = 300
@@ -77,19 +77,13 @@ def test_named_steps_keep_the_rule(get_clients, caplog):
 
 
 @ON_ONE_WAY
-def test_steps_without_names_keep_the_rule_or_warn(get_clients, caplog):
-    platforms = (UnnamedSteps(get_clients(), draw(seed), seed) for seed in SEEDS[::3])
-    assert_rule(platforms, caplog, {"warned", "conflict"})
-
-
-@ON_ONE_WAY
 def test_plans_keep_the_rule_or_warn(get_clients, caplog):
     platforms = (Plan(get_clients(), draw(seed), seed, is_calm=True) for seed in SEEDS[::5])
     assert_rule(platforms, caplog, ())
 
 
 @pytest.mark.parametrize("world", ["call"], indirect=True)
-@pytest.mark.parametrize("kind", [NamedSteps, UnnamedSteps, Plan])
+@pytest.mark.parametrize("kind", [NamedSteps, Plan])
 def test_the_fake_picks_the_winners_of_the_sidecar(get_clients, kind):
     def seen(clients, program, seed, order_seed):
         platform = kind(clients, program, seed, is_calm=True)
@@ -104,23 +98,6 @@ def test_the_fake_picks_the_winners_of_the_sidecar(get_clients, kind):
         # The tokens come in another order. The keys stay, since their names take part in the choice.
         of_fake = seen(fake_clients(), program, seed, seed + 1)
         assert of_fake == seen(get_clients(), program, seed, seed), seed
-
-
-@pytest.mark.parametrize("world", ["call"], indirect=True)
-def test_the_fake_picks_the_same_among_values_that_begin_alike(world):
-    def winner(client, key):
-        with client.step() as first:
-            pass
-        tokens = []
-        for number in range(4):
-            with client.step(first.token) as txn:
-                txn.put(key, b'{"state": %d}' % number)
-            tokens.append(txn.token)
-        with client.join(tokens) as txn:
-            return txn.get(key)
-
-    for key in ("order", "cart", "café"):
-        assert winner(FakeAft().client(), key) == winner(world.client, key)
 
 
 @ON_ONE_WAY

@@ -138,7 +138,7 @@ def test_the_error_of_a_dag_is_confirmed(world, raiser):
         return found
 
     def steps(id):  # noqa: A002
-        with client.step(id=id, isolation="update-atomic") as txn:
+        with client.step(id=id, isolation="update-atomic", name="first") as txn:
             found = sell(txn)
         return aft.Uncommitted(found, txn.token)
 

@@ -17,14 +17,15 @@ def fake() -> FakeAft:
 
 
 def test_a_chain_over_three_nodes(fake: FakeAft) -> None:
-    with fake.client(0).step() as first:
+    with fake.client(0).step(id=aft.new_id(), name="first") as first:
         first.put("a", b"1")
-    with fake.client(1).step(first.token) as second:
+    with fake.client(1).step(first.token, name="second") as second:
         assert second.get("a") == b"1"
         second.put("b", b"2")
-    with fake.client(2).join(pickle.loads(pickle.dumps(second.token))) as last:
+    with fake.client(2).step(pickle.loads(pickle.dumps(second.token)), name="last") as last:
         assert last.get_many(["a", "b"]) == {"a": b"1", "b": b"2"}
         assert fake.client(0).get("a") is None
+        last.commit()
     assert [first.node, second.node, last.node] == ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
     assert fake.values | {"stock": b"", "price": b""} == {
         "a": b"1",
@@ -37,87 +38,85 @@ def test_a_chain_over_three_nodes(fake: FakeAft) -> None:
 
 
 def test_there_and_back(fake: FakeAft) -> None:
-    with fake.client(0).step() as first:
+    with fake.client(0).step(id=aft.new_id(), name="first") as first:
         first.put("a", b"1")
-    with fake.client(1).step(first.token) as second:
+    with fake.client(1).step(first.token, name="second") as second:
         second.put("a", b"2")
-    with fake.client(0).join(second.token) as last:
+    with fake.client(0).step(second.token, name="last") as last:
         assert last.get("a") == b"2"
         last.put("c", b"3")
+        last.commit()
     assert (fake.values["a"], fake.values["c"]) == (b"2", b"3")
 
 
 def test_branches_come_together(fake: FakeAft) -> None:
-    with fake.client(0).step() as source:
+    with fake.client(0).step(id=aft.new_id(), name="source") as source:
         source.put("both", b"source")
-    with fake.client(1).step(source.token) as left:
+    with fake.client(1).step(source.token, name="left") as left:
         left.put_many({"left": b"1", "both": b"left"})
-    with fake.client(2).step(source.token) as right:
+    with fake.client(2).step(source.token, name="right") as right:
         assert right.get("left") is None, "parallel branches do not see each other"
         right.put("right", b"1")
-    with fake.client(0).join([left.token, right.token]) as last:
+    with fake.client(0).step([left.token, right.token], name="last") as last:
         assert last.get_many(["left", "right", "both"]) == {"left": b"1", "right": b"1", "both": b"left"}
+        last.commit()
 
 
-def test_of_two_values_that_of_the_greater_node_counts(fake: FakeAft) -> None:
-    with fake.client(0).step() as source:
+def test_of_two_values_that_of_the_greater_name_counts(fake: FakeAft) -> None:
+    with fake.client(0).step(id=aft.new_id(), name="source") as source:
         source.put("k", b"source")
     branches = []
     for node in (2, 1):
-        with fake.client(node).step(source.token) as branch:
+        with fake.client(node).step(source.token, name=f"branch/{node}") as branch:
             branch.put("k", f"node {node}".encode())
         branches.append(branch.token)
-    with fake.client(0).join(branches):
-        pass
+    with fake.client(0).step(branches, name="last") as last:
+        last.commit()
     assert fake.values["k"] == b"node 2"
 
 
 def test_sinks_are_named_when_it_commits(fake: FakeAft) -> None:
-    with fake.client(0).step() as source:
+    with fake.client(0).step(id=aft.new_id(), name="source") as source:
         source.put("source", b"1")
-    with fake.client(1).step(source.token) as sink:
+    with fake.client(1).step(source.token, name="sink") as sink:
         sink.put("sink", b"1")
-    with fake.client(2).join(source.token) as last:
+    with fake.client(2).step(source.token, name="last") as last:
         last.put("last", b"1")
         last.commit(also=[sink.token])
     assert {"source", "sink", "last"} <= set(fake.values)
 
 
-def test_branches_agree_unless_one_of_them_asks_for_fresh_reads(fake: FakeAft) -> None:
-    with fake.client(0).step() as source:
+def test_branches_that_show_a_fraction_of_a_commit_do_not_join(fake: FakeAft) -> None:
+    with fake.client(0).step(id="order", name="source") as source:
         pass
-    with fake.client(1).step(source.token) as left:
+    with fake.client(1).step(source.token, name="left") as left:
         assert left.get("stock") == b"1"
     fake.client().put_many({"stock": b"2", "price": b"2"})
-    with fake.client(2).step(source.token) as right:
-        assert right.get("stock") == b"1"
-    with fake.client(2).step(source.token) as fresh:
-        assert fresh.get("price", fresh=True) == b"2"
+    with fake.client(2).step(source.token, name="right") as right:
+        assert right.get("price") == b"2"
     with pytest.raises(aft.TransactionAborted, match="fraction"):
-        fake.client(0).join([left.token, fresh.token]).__enter__()
-    with fake.client(0).join([left.token, right.token]):
-        pass
+        fake.client(0).finish([left.token, right.token], lambda txn: None)
 
 
 def test_a_branch_that_no_token_names_has_no_effect(fake: FakeAft) -> None:
-    with fake.client(0).step() as first:
+    with fake.client(0).step(id=aft.new_id(), name="first") as first:
         pass
-    with fake.client(1).step(first.token) as second:
+    with fake.client(1).step(first.token, name="second") as second:
         second.put("b", b"1")
-    with fake.client(0).step(first.token) as late:
+    with fake.client(0).step(first.token, name="late") as late:
         late.put("late", b"1")
-    with fake.client(2).join(second.token):
-        pass
+    with fake.client(2).step(second.token, name="last") as last:
+        last.commit()
     assert ("b" in fake.values, "late" in fake.values) == (True, False)
 
 
-def test_a_step_that_raises_aborts_all_of_it(fake: FakeAft) -> None:
-    with fake.client(0).step() as first:
+def test_a_step_that_aborts_on_errors_aborts_all_of_it(fake: FakeAft) -> None:
+    with fake.client(0).step(id=aft.new_id(), name="first") as first:
         first.put("a", b"1")
-    with pytest.raises(KeyError), fake.client(1).step(first.token):
+    with pytest.raises(KeyError), fake.client(1).step(first.token, abort_on_error=True, name="next"):
         raise KeyError
     assert fake.running == []
-    with pytest.raises(aft.TransactionAborted), fake.client(2).join(first.token):
+    with pytest.raises(aft.TransactionAborted), fake.client(2).step(first.token, name="last"):
         pytest.fail("the block must not run")
 
 
@@ -125,14 +124,15 @@ def test_a_lost_attempt_is_a_retry_of_the_whole(fake: FakeAft) -> None:
     tries = []
 
     def dag(id: str) -> aft.Token:  # noqa: A002
-        with fake.client(0).step(id=id) as first:
+        with fake.client(0).step(id=id, name="first") as first:
             first.put("a", b"1")
         tries.append(first.attempt)
         fake.restart(0)
-        with fake.client(1).join(first.token) as last:
+        with fake.client(1).step(first.token, name="last") as last:
             if len(tries) == 1:
                 fake.restart(1)
             last.put("b", b"1")
+            last.commit()
         return last.token
 
     result = fake.client(2).run_dag(dag, id="order-17")
@@ -151,10 +151,10 @@ def test_not_knowing_how_it_ended_is_a_retry_under_the_same_id(fake: FakeAft) ->
     fake.fail_next("commit", Fault.LOSE_ANSWER, times=20)
 
     def dag(id: str) -> None:  # noqa: A002
-        with fake.client(0).step(id=id) as first:
+        with fake.client(0).step(id=id, name="first") as first:
             first.put("a", b"1")
-        with fake.client(1).join(first.token):
-            pass
+        with fake.client(1).step(first.token, name="last") as last:
+            last.commit()
 
     result = fake.client().run_dag(dag, deadline=1000)
     assert (result.replayed, fake.values["a"]) == (True, b"1")
@@ -180,11 +180,12 @@ def test_errors_of_a_task_group_are_looked_into(fake: FakeAft) -> None:
 
 def test_a_last_function_that_is_run_again_is_a_replay(fake: FakeAft) -> None:
     def dag(id: str) -> aft.Token:  # noqa: A002
-        with fake.client(0).step(id=id) as first:
+        with fake.client(0).step(id=id, name="first") as first:
             first.put("a", b"1")
         for _ in range(2):
-            with fake.client(1).join(first.token) as last:
+            with fake.client(1).step(first.token, name="last") as last:
                 last.put("b", b"1")
+                last.commit()
         return last.token
 
     result = fake.client().run_dag(dag, id="order-17")
@@ -216,11 +217,12 @@ def test_a_session_goes_on_elsewhere(fake: FakeAft) -> None:
     second = fake.client(1).run(lambda txn: txn.put("b", txn.get("a") or b""), after=first.token)
     assert second.token is not None
     assert len(second.token.commits) == 2, "tokens carry the session along"
-    with fake.client(2).step(after=second.token) as step:
+    with fake.client(2).step(after=second.token, id=aft.new_id(), name="first") as step:
         assert step.get_many(["a", "b"]) == {"a": b"1", "b": b"1"}
     assert step.token.commits == second.token.commits
-    with fake.client(0).join(step.token) as last:
+    with fake.client(0).step(step.token, name="last") as last:
         last.put("c", b"1")
+        last.commit()
     assert len(last.token.commits) == 3
     assert fake.running == []
 
@@ -235,7 +237,7 @@ def test_a_transaction_without_writes_adds_nothing_to_a_session(fake: FakeAft) -
 
 
 def test_a_token_is_there_after_the_block(fake: FakeAft) -> None:
-    with pytest.raises(KeyError), fake.client().step() as txn:
+    with pytest.raises(KeyError), fake.client().step(id=aft.new_id(), name="first") as txn:
         with pytest.raises(aft.InvalidRequest, match="after the `with` block"):
             _ = txn.token
         raise KeyError
@@ -244,7 +246,7 @@ def test_a_token_is_there_after_the_block(fake: FakeAft) -> None:
 
 
 def test_after_it_was_handed_on_nothing_is_done_here(fake: FakeAft) -> None:
-    with fake.client().step() as txn:
+    with fake.client().step(id=aft.new_id(), name="first") as txn:
         pass
     for call in (lambda: txn.put("a", b"1"), lambda: txn.get("a"), txn.commit, txn.abort):
         with pytest.raises(aft.InvalidRequest, match="was handed on"):
@@ -255,41 +257,42 @@ def test_half_of_the_writes_are_not_handed_on(fake: FakeAft) -> None:
     fake.fail_next("put", Fault.LOSE_REQUEST)
     refused = pytest.raises(aft.InvalidRequest, match="a write failed")
     unanswered = pytest.raises(aft.SidecarUnavailable)
-    with refused, fake.client().step() as txn, unanswered:
+    with refused, fake.client().step(id=aft.new_id(), name="first") as txn, unanswered:
         txn.put("a", b"1")
     assert fake.running == []
 
 
 def test_wrong_tokens_are_refused_here(fake: FakeAft) -> None:
     client = fake.client()
-    with client.step() as one:
+    with client.step(id=aft.new_id(), name="one") as one:
         pass
-    with client.step() as other:
+    with client.step(id=aft.new_id(), name="other") as other:
         pass
     session = aft.Token()
     for tokens, why in (
         ([one.token, other.token], "two transactions"),
-        ([], "no token"),
-        (session, "give it as `after`"),
+        ([], "an empty list"),
+        (session, "a session token"),
     ):
         with pytest.raises(aft.InvalidRequest, match=why):
-            client.join(tokens).__enter__()
+            client.step(tokens, name="last").__enter__()
     with pytest.raises(aft.InvalidRequest, match="first step"):
-        client.step(one.token, id="x").__enter__()
+        client.step(one.token, id="x", name="next").__enter__()
     with pytest.raises(aft.InvalidRequest, match="still runs"):
         client.transaction(after=one.token).__enter__()
-    with pytest.raises(TypeError, match=r"Token\.parse"):
-        client.join([str(one.token)]).__enter__()  # type: ignore[list-item]
-    with pytest.raises(aft.InvalidRequest, match="two transactions"), client.join(one.token) as txn:
+    with (
+        pytest.raises(aft.InvalidRequest, match="two transactions"),
+        client.step(one.token, name="last") as txn,
+    ):
         txn.commit(also=other.token)
 
 
 def test_a_dag_that_may_have_committed_is_not_told_to_have_had_no_effect(fake: FakeAft) -> None:
     def count(event: str) -> None:
-        with fake.client(0).step(id=event) as first:
+        with fake.client(0).step(id=event, name="first") as first:
             first.put("n", b"%d" % (int(fake.values.get("n", b"0")) + 1))
-        with fake.client(1).join(first.token):
-            pass
+        with fake.client(1).step(first.token, name="last") as last:
+            last.commit()
 
     client = fake.client(0)
     fake.fail_next("commit", Fault.LOSE_ANSWER, times=3)
@@ -306,10 +309,10 @@ def test_an_error_behind_a_try_that_may_have_committed_does_not_hide_that(fake: 
         tries.append(event)
         if len(tries) > 1:
             raise ValueError("no other try")
-        with fake.client(0).step(id=event) as first:
+        with fake.client(0).step(id=event, name="first") as first:
             first.put("n", b"1")
-        with fake.client(1).join(first.token):
-            pass
+        with fake.client(1).step(first.token, name="last") as last:
+            last.commit()
 
     fake.fail_next("commit", Fault.LOSE_ANSWER, times=3)
     with pytest.raises(aft.OutcomeUnknown, match=r"may have committed.*no other try"):
@@ -319,12 +322,15 @@ def test_an_error_behind_a_try_that_may_have_committed_does_not_hide_that(fake: 
 
 def test_to_ask_how_a_commit_of_branches_ended_commits_no_part_of_it(fake: FakeAft) -> None:
     for node in (2, 1):
-        with fake.client(0).step() as source:
+        with fake.client(0).step(id=aft.new_id(), name="source") as source:
             source.put("source", b"1")
-        with fake.client(1).step(source.token) as right:
+        with fake.client(1).step(source.token, name="right") as right:
             right.put("right", b"1")
         fake.fail_next("commit", Fault.LOSE_REQUEST, times=3)
-        with pytest.raises(aft.OutcomeUnknown) as raised, fake.client(2).join(source.token) as left:
+        with (
+            pytest.raises(aft.OutcomeUnknown) as raised,
+            fake.client(2).step(source.token, name="last") as left,
+        ):
             left.put("left", b"1")
             left.commit(also=[right.token])
         unknown = pickle.loads(pickle.dumps(raised.value))

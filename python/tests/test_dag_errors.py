@@ -27,10 +27,10 @@ def test_the_level_of_run_dag_confirms_the_error_of_a_step(world, place):
     client, (sell, runs) = world.client, selling(world.client_with())
 
     def steps(given):
-        with client.step(id=given) as txn:
+        with client.step(id=given, name="first") as txn:
             found = sell(txn) if place == "first" else None
         where = elsewhere() if place == "later elsewhere" else contextlib.nullcontext()
-        with where, client.step(txn.token) as txn:
+        with where, client.step(txn.token, name="next") as txn:
             found = found or sell(txn)
         return aft.Uncommitted(found, txn.token)
 
@@ -42,9 +42,9 @@ def test_an_error_between_steps_is_confirmed(world, named_by):
     client, restock, level = world.client, world.client_with(), {named_by: "serializable"}
 
     def read(given):
-        with client.step(id=given, isolation=level.get("step")) as txn:
+        with client.step(id=given, name="first", isolation=level.get("step")) as txn:
             pass
-        with client.step(txn.token) as txn:
+        with client.step(txn.token, name="next") as txn:
             stock = txn.get("stock")
         return aft.Uncommitted(stock, txn.token)
 
@@ -63,7 +63,7 @@ def test_an_error_between_steps_is_confirmed(world, named_by):
 def test_an_error_between_asyncio_steps_is_the_cause_of_the_last_conflict(world):
     async def use(client):
         async def steps(given):
-            async with client.step(id=given) as txn:
+            async with client.step(id=given, name="first") as txn:
                 await txn.get("stock")
             await client.put("stock", b"5")
             raise SoldOut
@@ -85,7 +85,10 @@ def test_a_dag_that_fails_beside_its_duplicate_gets_the_replay(raiser):
         raise SoldOut
 
     def steps(given):
-        with contextlib.nullcontext() if raiser == "body" else elsewhere(), client.step(id=given):
+        with (
+            contextlib.nullcontext() if raiser == "body" else elsewhere(),
+            client.step(id=given, name="first"),
+        ):
             pass
         too_late()
 
@@ -101,7 +104,7 @@ def test_an_error_with_current_reasons_stands_at_once(world, isolation):
     client = world.client
 
     def in_step(token):
-        with client.step(token):
+        with client.step(token, name="next"):
             raise SoldOut
 
     def in_step_elsewhere(token):
@@ -114,7 +117,7 @@ def test_an_error_with_current_reasons_stands_at_once(world, isolation):
     for fail in (in_step, in_step_elsewhere, between_steps):
 
         def steps(given, fail=fail):
-            with client.step(id=given) as txn:
+            with client.step(id=given, name="first") as txn:
                 txn.get("stock")
             fail(txn.token)
 
@@ -129,10 +132,10 @@ def test_the_own_commit_of_a_dag_hides_no_later_error(world, where, writes):
     client = world.client
 
     def steps(given):
-        with client.step(id=given, isolation="serializable") as txn:
+        with client.step(id=given, isolation="serializable", name="first") as txn:
             txn.put_many(writes)
-        with where(), client.join(txn.token):
-            pass
+        with where(), client.step(txn.token, name="last") as last:
+            last.commit()
         raise SoldOut
 
     with pytest.raises(SoldOut):
@@ -144,7 +147,7 @@ def test_a_store_that_cannot_tell_gives_a_retryable_error():
     client = fake.client()
 
     def steps(given):
-        with client.step(id=given):
+        with client.step(id=given, name="first"):
             fake.fail_next("abort", Fault.STORE_DOWN)
         raise SoldOut
 
@@ -157,9 +160,9 @@ def test_an_error_stands_beside_a_duplicate_that_has_not_committed(world):
     client = world.client
 
     def steps(given):
-        with client.step(id=given) as txn:
+        with client.step(id=given, name="first") as txn:
             txn.get("stock")
-        with elsewhere(), client.step(id=given):
+        with elsewhere(), client.step(id=given, name="first"):
             pass
         raise SoldOut
 

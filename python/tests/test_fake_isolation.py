@@ -26,12 +26,13 @@ def test_a_second_read_keeps_the_guard_of_a_missing_key(isolation, first, second
 
 def test_a_key_that_appeared_is_guarded_after_a_migration():
     fake = FakeAft(nodes=2)
-    with fake.client(0).step(isolation="serializable") as txn:
+    with fake.client(0).step(isolation="serializable", id=aft.new_id(), name="first") as txn:
         assert txn.get("seat") is None
         fake.client(0).put("seat", b"bob")
         assert txn.get("seat") == b"bob"
-    with pytest.raises(aft.Conflict), fake.client(1).join(txn.token) as last:
+    with pytest.raises(aft.Conflict), fake.client(1).step(txn.token, name="last") as last:
         last.put("other", b"1")
+        last.commit()
 
 
 def test_a_scan_of_own_writes_does_not_conflict():

@@ -30,10 +30,10 @@ def in_plan(client, **options):
 
 def in_steps(client, **options):
     try:
-        with client.step(**options) as first:
+        with client.step(name="first", **options) as first:
             count(first)
-        with client.join(first.token):
-            pass
+        with client.step(first.token, name="last") as last:
+            last.commit()
     except aft.AlreadyCommitted:
         pass
 

@@ -12,6 +12,7 @@ import pytest
 import aft
 import aft.aio
 from aft._flows.attempts import endings
+from aft._flows.base.steps import Step
 from aft._flows.running.nesting import Block
 from tests.responder import Responder
 
@@ -68,14 +69,14 @@ def test_nothing_else_of_it_works_in_a_child(client: aft.Client, responder: Resp
         ]
         for use in uses:
             assert ended_well(child_of(use))
-        with client.step() as step:
+        with client.step(id=aft.new_id(), name="first") as step:
             step.put("c", b"1")
             assert ended_well(child_of(lambda: scope_of(step).__exit__(None, None, None)))
     assert client.get_many(["a", "b"]) == {"a": b"half", "b": None}
 
 
 def scope_of(txn: aft.Transaction) -> aft.transaction.TransactionScope:
-    scope = aft.transaction.TransactionScope(txn._driver, txn._attempt.settings, None, hands_on=True)
+    scope = aft.transaction.TransactionScope(txn._driver, txn._attempt.settings, None, step=Step("step"))
     scope._block = Block(txn._attempt, None)
     assert scope._is_open.acquire()
     return scope

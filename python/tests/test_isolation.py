@@ -205,17 +205,17 @@ def test_tasks_lose_nothing(world: World) -> None:
 @pytest.mark.parametrize("isolation", ["update-atomic", "read-atomic"])
 def test_a_guard_of_one_function_holds_for_the_whole_dag(isolation: aft.Isolation) -> None:
     fake = FakeAft({"n": b"1"}, nodes=2)
-    with fake.client(0).step(isolation=isolation) as first:
+    with fake.client(0).step(isolation=isolation, id=aft.new_id(), name="first") as first:
         first.get("n")
     fake.client().put("n", b"2")
     token = aft.Token.parse(str(first.token))
     assert token.isolation == isolation
-    with fake.client(1).step(token) as second:
+    with fake.client(1).step(token, name="second") as second:
         second.put("n", b"3")
     is_guarded = isolation == "update-atomic"
     expected = pytest.raises(aft.Conflict) if is_guarded else contextlib.nullcontext()
-    with expected, fake.client(0).join(second.token):
-        pass
+    with expected, fake.client(0).step(second.token, name="last") as last:
+        last.commit()
     assert fake.values["n"] == (b"2" if is_guarded else b"3")
 
 
@@ -239,8 +239,7 @@ def test_unknown_levels_are_refused() -> None:
     wrong: Any = "snapshot"
     for use in (
         lambda: client.transaction(isolation=wrong),
-        lambda: client.step(isolation=wrong),
-        lambda: client.join([], isolation=wrong),
+        lambda: client.step(isolation=wrong, id=aft.new_id(), name="first"),
         lambda: client.run(lambda txn: None, isolation=wrong),
         lambda: client.run_dag(lambda _: None, isolation=wrong),
         lambda: aft.Client("/tmp/aft", isolation=wrong),

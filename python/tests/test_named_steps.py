@@ -86,9 +86,6 @@ def test_a_lost_or_damaged_token_begins_nothing(world):
             step(client, bad, "charge", charge)
         with pytest.raises(aft.InvalidToken):
             client.finish(bad, charge)
-    with pytest.raises(aft.InvalidRequest) as raised, client.join(aft.Token.parse(changed)):
-        pass
-    assert type(raised.value) is aft.InvalidRequest
 
 
 @pytest.mark.parametrize("name", ["", "é" * 101, 7])
@@ -125,9 +122,6 @@ def test_a_join_names_the_step_that_ran_twice(world):
     with pytest.raises(aft.DuplicateStep, match="charge") as raised:
         client.finish(tokens, nothing)
     assert raised.value.attempts == 1
-    with pytest.raises(aft.Conflict) as raised, client.join(tokens):
-        pass
-    assert (type(raised.value), raised.value.reason) == (aft.Conflict, "duplicate_step")
     with pytest.raises(aft.DuplicateStep, match="reserve"):
         client.finish([tokens[0], first(client)], nothing)
     client.finish(step(client, tokens[0], "charge", charge), nothing)
@@ -135,7 +129,7 @@ def test_a_join_names_the_step_that_ran_twice(world):
 
 
 @ON_ONE_WAY
-def test_parallel_increments_are_refused_with_names_and_logged_without(world, caplog):
+def test_parallel_increments_are_refused(world):
     client = world.client
 
     def branches(*names):
@@ -145,22 +139,16 @@ def test_parallel_increments_are_refused_with_names_and_logged_without(world, ca
     with pytest.raises(aft.ParallelWrites, match=r"left.*right.*txn\.add") as raised:
         client.finish(branches("left", "right"), nothing)
     assert pickle.loads(pickle.dumps(raised.value)).key == "number"
-    with client.join(branches(None, None)):
-        pass
-    (warning,) = caplog.messages
-    assert "parallel_writes" in warning
-    assert "number" in warning
-    assert client.get("number") == b"2"
+    assert client.get("number") is None
 
 
 @ON_ONE_WAY
-@pytest.mark.parametrize("name", ["charge", None])
-def test_a_later_step_sees_the_commits_of_its_client(world, name):
+def test_a_later_step_sees_the_commits_of_its_client(world):
     client = world.client
     client.put("wallet", b"100")
     start = first(client)
     client.increment("wallet", 50)
-    with client.step(start, name=name) as txn:
+    with client.step(start, name="charge") as txn:
         assert txn.get("wallet") == b"150"
 
 
@@ -245,9 +233,9 @@ def test_each_kind_of_abort_stops_a_function_that_was_stuck(world):
     def in_finish(order):
         assert client.finish(first(client, id=order), lambda txn: txn.abort()).token is None
 
-    def in_step_without_name(order):
+    def in_step_that_aborts_on_errors(order):
         with pytest.raises(Declined):
-            step(client, None, None, decline, id=order)
+            first(client, decline, id=order, abort_on_error=True)
 
     def in_run_dag(order):
         def steps(given):
@@ -257,7 +245,7 @@ def test_each_kind_of_abort_stops_a_function_that_was_stuck(world):
         with pytest.raises(Declined):
             client.run_dag(steps, id=order)
 
-    for abort in (in_first_step, in_later_step, in_finish, in_step_without_name, in_run_dag):
+    for abort in (in_first_step, in_later_step, in_finish, in_step_that_aborts_on_errors, in_run_dag):
         stuck = first(client, charge, id=abort.__name__)
         abort(abort.__name__)
         with pytest.raises(aft.TransactionAborted) as raised:
@@ -271,13 +259,12 @@ def abort_chain(client, order="order"):
         txn.abort()
 
 
-@pytest.mark.parametrize("name", ["cancel", None])
 @pytest.mark.parametrize(
     "order", ["order", "order/17 é", "long " * 40], ids=["plain", "escaped", "hashed"]
 )
-def test_an_abort_in_an_earlier_attempt_stops_the_retries_that_have_begun(world, name, order):
+def test_an_abort_in_an_earlier_attempt_stops_the_retries_that_have_begun(world, order):
     client = world.client
-    with client.step(first(client, id=order), name=name) as straggler:
+    with client.step(first(client, id=order), name="cancel") as straggler:
         abort_chain(client, order)
         abort_chain(client, order)
         retry = first(client, charge, id=order)
@@ -299,11 +286,10 @@ def test_an_abort_in_an_earlier_attempt_raises_if_the_retry_has_committed(world)
 
 
 @ON_ONE_WAY
-@pytest.mark.parametrize("name", ["charge", None])
 @pytest.mark.parametrize("error", [Declined, KeyboardInterrupt])
-def test_a_failure_in_an_earlier_attempt_leaves_the_retry_alone(world, name, error):
+def test_a_failure_in_an_earlier_attempt_leaves_the_retry_alone(world, error):
     client = world.client
-    with pytest.raises(error), client.step(first(client), name=name, abort_on_error=True):
+    with pytest.raises(error), client.step(first(client), name="charge", abort_on_error=True):
         abort_chain(client)
         retry = first(client, charge)
         raise error
@@ -343,9 +329,6 @@ def test_a_token_that_has_outlived_its_id_is_not_retried():
     with pytest.raises(aft.TokenExpired, match="may have taken effect") as raised:
         client.run_dag(lambda _: client.finish(token, nothing), id="order")
     assert raised.value.attempts == 1
-    with pytest.raises(aft.InvalidRequest, match="may have taken effect") as raised, client.join(token):
-        pass
-    assert type(raised.value) is aft.InvalidRequest
 
 
 def test_finish_under_a_lock_keeps_the_update_of_an_earlier_holder(world):

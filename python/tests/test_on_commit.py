@@ -132,11 +132,17 @@ def test_a_callback_that_could_never_run_is_refused():
         pass
 
     client, calls = FakeAft().client(), []
-    with client.step() as first, pytest.raises(aft.InvalidRequest, match="use emit"):
+    with (
+        client.step(id=aft.new_id(), name="first") as first,
+        pytest.raises(aft.InvalidRequest, match="use emit"),
+    ):
         first.on_commit(list)
-    with client.join(first.token) as last:
-        last.on_commit(lambda: calls.append("last"))
+
+    def last(txn):
+        txn.on_commit(lambda: calls.append("last"))
         for wrong in (notify, "text"):
             with pytest.raises(aft.WrongType):
-                last.on_commit(wrong)
+                txn.on_commit(wrong)
+
+    client.finish(first.token, last)
     assert calls == ["last"]

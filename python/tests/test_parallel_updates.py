@@ -1,6 +1,7 @@
 """Parallel functions update the same key: each update counts, or the transaction fails."""
 
 import contextlib
+import functools
 import threading
 
 import pytest
@@ -29,54 +30,46 @@ def in_thread(function):
     return results[0]
 
 
-def take_one(client, token):
-    with client.step(token) as txn:
+def take_one(client, token, name):
+    with client.step(token, name=name) as txn:
         txn.put("stock", b"%d" % (READS["get"](txn) - 1))
     return txn.token
 
 
 @pytest.mark.parametrize("read", READS)
-def test_interleaved_steps_fail_unless_they_are_read_atomic(client, read):
-    def interleave(isolation):
-        with client.step(isolation=isolation) as first:
+def test_interleaved_steps_fail_at_each_level(client, read):
+    for isolation in ("read-atomic", "update-atomic", "serializable"):
+        with client.step(id=isolation, name="first", isolation=isolation) as first:
             pass
-        with client.step(first.token) as slow:
+        with client.step(first.token, name="slow") as slow:
             stock = READS[read](slow)
-            quick = in_thread(lambda: take_one(client, first.token))
+            quick = in_thread(functools.partial(take_one, client, first.token, "quick"))
             slow.put("stock", b"%d" % (stock - 1))
-        with client.join([slow.token, quick]):
-            pass
-
-    for isolation in ("update-atomic", "serializable"):
-        with pytest.raises(aft.Conflict, match=r"parallel.*stock"):
-            interleave(isolation)
+        with pytest.raises(aft.ParallelWrites, match="stock"):
+            client.finish([slow.token, quick], lambda txn: None)
     assert client.get("stock") == b"10"
-    interleave("read-atomic")
-    assert client.get("stock") == b"9"
 
 
 def test_steps_that_do_not_overlap_fail_too(client):
-    with client.step(isolation="serializable") as first:
+    with client.step(id="order", name="first", isolation="serializable") as first:
         READS["get"](first)
-    tokens = [take_one(client, first.token), take_one(client, first.token)]
-    with pytest.raises(aft.Conflict, match=r"parallel.*stock"), client.join(tokens):
-        pass
-    with client.join(tokens[1]):
-        pass
+    tokens = [take_one(client, first.token, name) for name in ("left", "right")]
+    with pytest.raises(aft.ParallelWrites, match="stock"):
+        client.finish(tokens, lambda txn: None)
+    client.finish(tokens[1], lambda txn: None)
     assert client.get("stock") == b"9"
 
 
-def test_increments_of_parallel_steps_all_count(client):
-    def add(token, amount):
-        with client.step(token) as txn:
-            txn.increment("stock", amount)
+def test_additions_of_parallel_steps_all_count(client):
+    def add(token, amount, **options):
+        with client.step(token, name=f"add/{amount}", **options) as txn:
+            txn.add("stock", amount)
         return txn.token
 
-    first = add(None, 1)
+    first = add(None, 1, id="order")
     left, right = add(first, 10), add(first, 100)
-    with client.join([add([left, right], 1000), add(left, 10_000)]) as txn:
-        assert txn.get("stock") == b"11121"
-    assert client.get("stock") == b"11121"
+    result = client.finish([add([left, right], 1000), add(left, 10_000)], lambda txn: txn.get("stock"))
+    assert result.value == client.get("stock") == b"11121"
 
 
 @dag.function
@@ -114,23 +107,23 @@ def test_a_call_behind_a_join_may_update_what_the_other_branch_has_updated(clien
 
 
 def test_parallel_acknowledgements_of_one_message_fail_in_the_words_of_the_queue(client):
-    def acknowledge(token):
-        with client.step(token) as txn:
+    def acknowledge(token, name):
+        with client.step(token, name=name) as txn:
             txn.ack(message)
         return txn.token
 
     client.run(lambda txn: txn.emit("orders", b"lamp"))
     with contextlib.closing(client.consume("orders", "mail")) as messages:
         message = next(messages)
-        with client.step() as first:
+        with client.step(id=aft.new_id(), name="first") as first:
             pass
-        left, right = acknowledge(first.token), acknowledge(first.token)
+        left, right = acknowledge(first.token, "left"), acknowledge(first.token, "right")
         with (
             pytest.raises(aft.Conflict, match="each acknowledged") as raised,
-            client.join([left, right]),
+            client.step([left, right], name="last") as last,
         ):
-            pass
+            last.commit()
         assert (raised.value.reason, raised.value.key) == ("parallel_writes", None)
         assert "_aft" not in str(raised.value)
-        with client.join([left, acknowledge(left)]):
-            pass
+        with client.step([left, acknowledge(left, "again")], name="last") as last:
+            last.commit()

@@ -151,7 +151,7 @@ def test_none_is_no_session(ipc_dir: Path, responder: Responder) -> None:
     client = fake.client()
     with client.transaction(after=None) as txn:
         txn.put("a", b"1")
-    with client.step(after=None) as txn:
+    with client.step(after=None, id=aft.new_id(), name="first") as txn:
         txn.put("a", b"1")
     assert client.run(lambda txn: txn.get("a"), after=None).value == b"1"
     for wrong in ("token", b"token", 7, [None]):

@@ -105,7 +105,7 @@ def test_the_hook_and_the_log_report_retries(caplog: pytest.LogCaptureFixture) -
     assert "try 1 of transaction 'event' has failed" in caplog.text
 
     def dag(id: str) -> aft.Uncommitted[None]:  # noqa: A002
-        with client.step(id=id) as txn:
+        with client.step(id=id, name="first") as txn:
             write(txn)
         return aft.Uncommitted(None, txn.token)
 

@@ -70,15 +70,16 @@ def test_the_round_trips_of_the_blocking_client(sidecar):
         txn.abort()
 
     def two_functions(client):
-        with client.step() as first:
+        with client.step(id=aft.new_id(), name="first") as first:
             first.put("g", first.get("b"))
-        with client.join(first.token) as second:
+        with client.step(first.token, name="last") as second:
             second.put("h", second.get("g"))
+            second.commit()
 
     calls = [
         (1, block),
         (4, lambda client: client.run(read_again)),
-        (5, two_functions),
+        (6, two_functions),
         (1, lambda client: client.run(write)),
         (1, lambda client: client.get("a")),
         (1, lambda client: client.put("e", b"1")),

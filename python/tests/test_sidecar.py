@@ -103,27 +103,28 @@ def test_an_abort_leaves_nothing(sidecar: Sidecar, client: aft.Client) -> None:
 
 
 def test_another_function_goes_on(sidecar: Sidecar, client: aft.Client) -> None:
-    with client.step() as first:
+    with client.step(id=aft.new_id(), name="first") as first:
         first.put("a", b"1")
     assert client.get("a") is None
-    with client.join(first.token) as second:
+    with client.step(first.token, name="last") as second:
         assert second.get("a") == b"1"
         assert second.node == first.node
+        second.commit()
     assert client.get("a") == b"1"
     over = pytest.raises(aft.AlreadyCommitted)
-    with over, client.join(first.token):
+    with over, client.step(first.token, name="last"):
         pytest.fail("the block must not run")
     with client.transaction(after=second.token) as third:
         assert third.get("a") == b"1"
 
 
 def test_who_goes_on_after_the_commit_is_told_of_it(sidecar: Sidecar, client: aft.Client) -> None:
-    with client.step(id="order-17") as first:
+    with client.step(id="order-17", name="first") as first:
         first.put("a", b"1")
-    with client.join(first.token):
-        pass
+    with client.step(first.token, name="last") as last:
+        last.commit()
     with pytest.raises(aft.AlreadyCommitted) as caught:
-        client.join(first.token).__enter__()
+        client.step(first.token, name="last").__enter__()
     assert caught.value.id == "order-17"
     assert client.run(lambda txn: txn.get("a"), after=caught.value.token).value == b"1"
 

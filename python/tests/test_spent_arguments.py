@@ -151,7 +151,7 @@ def test_the_arguments_of_a_partial_count_in_run_dag(fake):
     client = fake.client()
 
     def store(rows, id):  # noqa: A002
-        with client.step(id=id) as txn:
+        with client.step(id=id, name="first") as txn:
             txn.put("rows", b"%d" % len(list(rows)))
         return aft.Uncommitted(None, txn.token)
 

@@ -199,9 +199,9 @@ def test_a_dag_that_run_dag_commits_has_a_value_too(world: World) -> None:
 
     def dag(id: str) -> aft.Uncommitted[str]:  # noqa: A002
         runs.append(id)
-        with client.step(id=id) as first:
+        with client.step(id=id, name="first") as first:
             count = int(first.get("n") or b"0")
-        with client.step(first.token) as second:
+        with client.step(first.token, name="second") as second:
             if len(runs) == 1:
                 client.put("n", b"5")
             second.put("n", b"%d" % (count + 1))
@@ -220,7 +220,7 @@ def test_what_run_dag_cannot_commit_is_named() -> None:
     client = fake.client()
 
     def other(id: str) -> aft.Uncommitted[None]:  # noqa: A002
-        with client.step() as txn:
+        with client.step(id=aft.new_id(), name="first") as txn:
             txn.put("a", b"1")
         return aft.Uncommitted(None, txn.token)
 
@@ -228,7 +228,7 @@ def test_what_run_dag_cannot_commit_is_named() -> None:
         client.run_dag(other, id="event")
 
     def wrong(id: str) -> aft.Uncommitted[object]:  # noqa: A002
-        with client.step(id=id) as txn:
+        with client.step(id=id, name="first") as txn:
             txn.put("a", b"1")
         return aft.Uncommitted(object(), txn.token)
 

@@ -42,9 +42,9 @@ def test_a_dag_without_a_commit_is_no_success() -> None:
     fake = FakeAft(nodes=2)
 
     def dag(id: str) -> None:  # noqa: A002
-        with fake.client(0).step(id=id) as first:
+        with fake.client(0).step(id=id, name="first") as first:
             first.put("a", b"1")
-        with fake.client(1).step(first.token) as last:
+        with fake.client(1).step(first.token, name="last") as last:
             last.put("b", b"1")
 
     with pytest.raises(aft.InvalidRequest, match="none of them has committed"):
@@ -59,10 +59,11 @@ def test_a_dag_names_the_id_under_which_it_took_effect() -> None:
     assert client.resolve("order-17") is aft.Outcome.ABORTED
 
     def dag(id: str) -> str:  # noqa: A002
-        with fake.client(1).step(id=id) as first:
+        with fake.client(1).step(id=id, name="first") as first:
             first.put("a", b"1")
-        with fake.client(0).join(first.token):
-            return "ordered"
+        with fake.client(0).step(first.token, name="last") as last:
+            last.commit()
+        return "ordered"
 
     done = client.run_dag(dag, id="order-17")
     assert (done.value, done.replayed) == ("ordered", False)

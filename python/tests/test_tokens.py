@@ -116,7 +116,10 @@ def test_a_session_may_come_from_an_iterator() -> None:
     session = elsewhere.run(lambda txn: txn.put("k", b"v")).token
     assert session is not None
     client = FakeAft().client()
-    with client.transaction(after=iter([session])) as txn, client.step(after=iter([session])) as step:
+    with (
+        client.transaction(after=iter([session])) as txn,
+        client.step(after=iter([session]), id=aft.new_id(), name="first") as step,
+    ):
         pass
     result = client.run(lambda txn: txn.get("k"), after=iter([session]))
     assert txn.token == result.token == aft.Token(commits=step.token.commits) == session

@@ -122,11 +122,12 @@ def _parameter(module: str, parameter: ast.arg, default: ast.expr | None) -> str
 
 
 def _constant(module: str, default: ast.expr) -> str:
-    """Write a default. A named deadline becomes its number."""
+    """Write a default. A named deadline or length becomes its number."""
     text = ast.unparse(default)
-    if not text.endswith("_S"):
+    if not text.endswith(("_S", "_CHARS")):
         return text
-    found = definition(module, text) or definition("aft.policy", text.rpartition(".")[2])
+    homes = (module, "aft.policy", "aft._flows.attempts.hand_over")
+    found = next(filter(None, (definition(home, text.rpartition(".")[2]) for home in homes)), None)
     return ast.unparse(found[1].value) if found and isinstance(found[1], ast.Assign) else text
 
 

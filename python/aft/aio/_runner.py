@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, TypeVar, overload
 
 from aft import _telemetry
 from aft._flows.attempts import committing, endings, fast_path
 from aft._flows.attempts.attempt import Attempt
-from aft._flows.attempts.hand_over import NAMED_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
+from aft._flows.attempts.hand_over import PLAN_TOKEN_CHARS, TOKEN_CHARS, checked_token_chars
 from aft._flows.base import steps
 from aft._flows.base.options import Options
 from aft._flows.base.outcomes import outcome_wait_s
@@ -41,7 +41,7 @@ from aft.policy import (
     RetryPolicy,
 )
 from aft.results import Outcome, Result, Serializer, Uncommitted
-from aft.tokens import Tokens, TokensOrTexts, as_tuple
+from aft.tokens import Token, Tokens, TokensOrTexts, as_tuple
 
 T = TypeVar("T")
 
@@ -131,7 +131,7 @@ class AsyncRunner(Generic[V]):
         self,
         tokens: TokensOrTexts = None,
         *,
-        name: str | None = None,
+        name: str,
         id: str | None = None,  # noqa: A002
         after: Tokens = (),
         isolation: Isolation | None = None,
@@ -139,8 +139,8 @@ class AsyncRunner(Generic[V]):
         fresh: bool | None = None,
         remember: float | timedelta | None = None,
         fingerprint: str | bytes | None = None,
-        abort_on_error: bool | None = None,
-        token_chars_max: int | None = None,
+        abort_on_error: bool = False,
+        token_chars_max: int = TOKEN_CHARS,
     ) -> AsyncTransactionScope[V]:
         """Run one function of a chain: ``async with client.step(token, name="charge") as txn``.
 
@@ -163,34 +163,34 @@ class AsyncRunner(Generic[V]):
 
         The text of the token has at most ``token_chars_max`` characters, from 2,000, the default, to
         4,194,304. Writes that do not fit wait in the store, which costs a commit and a read.
-
-        A step without a name takes no text, and begins a transaction whenever it has no token. It
-        prefers the versions from the end of the first step. Its defaults are ``abort_on_error=True``
-        and 6,000 characters.
         """
-        if name is None:
-            step = tokens.step if isinstance(tokens, steps.PlannedTokens) else steps.UNNAMED
-            given = None if tokens is None else as_tuple(cast("Tokens", tokens))
-        else:
-            step = steps.Step(steps.checked_step_name(name))
-            is_first = tokens is None and id is not None
-            given = None if is_first else steps.checked_tokens(tokens, name)
-        if abort_on_error is None:
-            abort_on_error = name is None
-        if token_chars_max is None:
-            token_chars_max = TOKEN_CHARS if name is None else NAMED_TOKEN_CHARS
+        step = steps.Step(steps.checked_step_name(name))
+        is_first = tokens is None and id is not None
+        given = None if is_first else steps.checked_tokens(tokens, name)
         options = Options(id, scope, as_tuple(after), wait=0.0, fresh=fresh, remember=remember)
         options.fingerprint = fingerprint
+        chars_max = checked_token_chars(token_chars_max)
+        return self._step(step, given, options, isolation, abort_on_error, chars_max)
+
+    def _step(
+        self,
+        step: steps.Step,
+        tokens: tuple[Token, ...] | None,
+        options: Options | None = None,
+        isolation: Isolation | None = None,
+        abort_on_error: bool = False,
+        token_chars_max: int = PLAN_TOKEN_CHARS,
+    ) -> AsyncTransactionScope[V]:
+        """Run a step whose arguments are checked. The defaults are those of a plan's steps."""
         return AsyncTransactionScope(
             self._driver,
             self._settings,
             isolation,
             options,
-            given,
-            hands_on=True,
+            tokens,
+            step=step,
             keeps_open=not abort_on_error,
-            token_chars_max=checked_token_chars(token_chars_max),
-            _step=step,
+            token_chars_max=token_chars_max,
         )
 
     async def finish(
@@ -210,7 +210,7 @@ class AsyncRunner(Generic[V]):
     ) -> Result[T]:
         """Run the last function of a chain, and commit the writes of all its steps.
 
-        ``tokens`` are those of a named `step`. The transaction stores the function's value. If the chain
+        ``tokens`` are those of `step`. The transaction stores the function's value. If the chain
         has committed before, the result has that value, and ``replayed`` is set.
 
         If only the function's own reads conflict, only the function runs again. If an earlier step is
@@ -250,24 +250,6 @@ class AsyncRunner(Generic[V]):
         if last is not None and last.callbacks is not None:
             await driver.call_back(last.callbacks.take())
         return result
-
-    def join(
-        self, tokens: Tokens, *, isolation: Isolation | None = None, abort_on_error: bool = True
-    ) -> AsyncTransactionScope[V]:
-        """Run the last function of a DAG: ``async with client.join(tokens) as txn``.
-
-        The transaction continues as in `step`, and commits at the end of the block. If it has committed
-        before, entering or leaving the block raises ``AlreadyCommitted``. Prefer `finish`, which
-        retries, and gives a duplicate the first result.
-        """
-        return AsyncTransactionScope(
-            self._driver,
-            self._settings,
-            isolation,
-            None,
-            as_tuple(tokens),
-            keeps_open=not abort_on_error,
-        )
 
     async def run(
         self,
@@ -420,7 +402,7 @@ class AsyncRunner(Generic[V]):
         Either the last function commits, or ``dag`` returns ``Uncommitted(value, tokens)`` and this
         method commits. Only then, ``isolation`` is allowed, and the value is stored as `run` does.
         The other options are those of `run`. The first step needs ``remember``, too. If the last
-        function commits, ``name`` is not stored, and ``fingerprint`` reaches only a named first step in
+        function commits, ``name`` is not stored, and ``fingerprint`` reaches only a first step in
         this process: give any other first step the ``fingerprint`` itself. If `finish` runs in another
         process, only its own `Result` tells whether a duplicate came first.
 

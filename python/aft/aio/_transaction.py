@@ -19,7 +19,7 @@ from aft._flows.attempts.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_ste
 from aft._flows.base.counters import check_addition, check_increment
 from aft._flows.base.options import Options
 from aft._flows.base.settings import Settings, checked_fresh
-from aft._flows.base.steps import UNNAMED, Step
+from aft._flows.base.steps import Step
 from aft._flows.queue import messages
 from aft._flows.queue.messages import Message
 from aft._flows.running import blocks
@@ -496,27 +496,26 @@ class AsyncTransactionScope(Generic[V]):
         options: Options | None = None,
         tokens: Tokens = None,
         *,
-        hands_on: bool = False,
+        step: Step | None = None,
         keeps_open: bool = False,
         token_chars_max: int = hand_over.TOKEN_CHARS,
-        _step: Step = UNNAMED,
     ) -> None:
         self._driver = driver
         self._settings = settings
         self._level = settings.level(isolation)
         self._options = options
         self._tokens = tokens
-        self._hands_on = hands_on
-        self._step = _step if hands_on else None
+        self._hands_on = step is not None
+        self._step = step
         self._keeps_open = keeps_open
-        self._ending = of_step(token_chars_max) if hands_on else OF_BLOCK
+        self._ending = of_step(token_chars_max) if self._hands_on else OF_BLOCK
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
 
     async def __aenter__(self) -> AsyncTransaction[V]:
         if not self._is_open.acquire(False):
             raise InvalidRequest(
-                "this transaction is open already: call `transaction`, `step` or `join` once for each "
+                "this transaction is open already: call `transaction` or `step` once for each "
                 "`with` block that runs at the same time"
             )
         span, driver = None, self._driver
@@ -553,11 +552,10 @@ class AsyncTransactionScope(Generic[V]):
     def _without_request(self, span: Any) -> Attempt | None:
         """Make an attempt whose beginning waits for the first read, if nothing needs an answer now."""
         options = self._options
-        if self._tokens is not None or (options is not None and not options.needs_no_answer):
+        if self._hands_on or (options is not None and not options.needs_no_answer):
             return None
         after = () if options is None else options.session()
-        ending = self._ending if self._hands_on else OF_LOCAL_BLOCK
-        attempt = Attempt(self._settings, self._driver.transport, self._level, ending, after)
+        attempt = Attempt(self._settings, self._driver.transport, self._level, OF_LOCAL_BLOCK, after)
         attempt.is_fresh = (
             self._settings.fresh if options is None else self._settings.is_fresh(options.fresh)
         )
@@ -580,9 +578,7 @@ class AsyncTransactionScope(Generic[V]):
         is_abandoned = isinstance(error, GeneratorExit) and entry is not None
         block.close(has_failed=error is not None and not is_abandoned)
         try:
-            # Released programs may begin a task in a step, and expect that only its calls are refused.
-            is_unnamed_step = self._hands_on and not (self._step and self._step.is_named)
-            if self._driver.has_tasks and error is None and not is_unnamed_step:
+            if self._driver.has_tasks and error is None:
                 await self._driver.drive(endings.leave_tasks(block.attempt))
             request = (
                 committing.plain_commit(block.attempt) if error is None and not self._hands_on else None

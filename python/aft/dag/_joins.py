@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from aft._flows.base.retries import needs_serial_run
+from aft._flows.base.steps import UNNAMED
 from aft.client import Client
 from aft.dag._branches import Call
-from aft.dag._tasks import TOKEN_CHARS, in_trace
+from aft.dag._tasks import in_trace
 from aft.errors import AftError
 from aft.tokens import Token
 
@@ -59,7 +60,7 @@ class Joins:
         return tokens
 
     def _join(self, tokens: tuple[Token, ...]) -> Token:
-        with self._client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+        with self._client._step(UNNAMED, tokens) as txn:
             pass
         return in_trace(txn.token, tokens[0].traceparent)
 

@@ -11,7 +11,9 @@ from typing import Any, Concatenate, TypeVar
 from aft import _telemetry
 from aft._flows.attempts import endings
 from aft._flows.base import dag_tries
+from aft._flows.base.options import Options
 from aft._flows.base.retries import needs_serial_run
+from aft._flows.base.steps import UNNAMED
 from aft._functions import calls
 from aft._functions.streams import renewing
 from aft.client import Client
@@ -21,7 +23,6 @@ from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._reruns import Reruns
 from aft.dag._schedule import Schedule
 from aft.dag._tasks import (
-    TOKEN_CHARS,
     Reads,
     check_is_function,
     in_trace,
@@ -121,7 +122,6 @@ def run(
     run_plan: Callable[[tuple[Schedule, int]], Uncommitted[Any]] = renewing(
         lambda given: given[0].run(plan, args, calls_min=given[1]), args, {}, plan
     )
-    first_step = calls.given(fresh=fresh, remember=remember)
     reruns = Reruns(chosen, retries, deadline)
     reads: Reads = "moment"
     schedule: Schedule | None = None
@@ -165,7 +165,8 @@ def run(
 
     def begin(id: str) -> tuple[Token, str]:  # noqa: A002
         # The transaction begins here, so that a DAG can have several sources.
-        with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
+        options = Options(id, after=session, wait=0.0, fresh=fresh, remember=remember)
+        with chosen._step(UNNAMED, None, options, isolation, abort_on_error=True) as txn:
             pass
         return in_trace(txn.token, _telemetry.traceparent()), txn.id
 
@@ -207,7 +208,7 @@ def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platfor
 def _confirm(client: Client[Any], tokens: tuple[Token, ...], error: BaseException) -> None:
     """Raise in place of a plan's error that does not stand."""
     try:
-        with client.step(tokens, token_chars_max=TOKEN_CHARS) as txn:
+        with client._step(UNNAMED, tokens, abort_on_error=True) as txn:
             txn._driver.drive(endings.check_failure(txn._attempt, error, aborts=False))
     except RetryableError as objection:
         raise objection from error

@@ -18,7 +18,7 @@ from aft._flows.attempts import nested
 from aft._flows.attempts.key_uses import KeyUses
 from aft._flows.base.session import Session, telling
 from aft._flows.base.settings import Settings
-from aft._flows.base.steps import PlannedTokens, Step, label_of
+from aft._flows.base.steps import Step, label_of
 from aft._flows.running import client_override
 from aft._functions import calls, defaults
 from aft.client import Client
@@ -197,9 +197,6 @@ def _functions_in(source: Source) -> list[AnyFunction]:
 TRACEBACK_LENGTH_MAX = 20_000
 """How many characters of a traceback travel to the plan. The end is kept."""
 
-TOKEN_CHARS = 8000
-"""The longest token of a function. Each branch gets a copy, so larger writes wait in the store, once."""
-
 is_in_function = contextvars.ContextVar("aft.dag.is_in_function", default=False)
 """Whether a function of a DAG runs. It can run in the thread of its plan."""
 
@@ -311,11 +308,10 @@ class Task:
         return replace(reply, _after=commits.token(), _fresh=commits.needs_fresh_reads)
 
     def _step(self, client: Client[Any], commits: AutonomousCommits) -> tuple[Any, Token, KeyUses]:
-        tokens = PlannedTokens(self.tokens)
-        tokens.step = Step(
+        step = Step(
             label_of(self.name), self.number, self.reads == "moment", self.reads in ("alone", "row")
         )
-        with client.step(tokens, abort_on_error=False, token_chars_max=TOKEN_CHARS) as txn:
+        with client._step(step, self.tokens) as txn:
             if self.fresh:
                 txn._attempt.read_fresh_from_now()
             uses = nested.record_uses(txn._attempt)

@@ -273,8 +273,6 @@ class Way(enum.Enum):
     USUAL = enum.auto()
     NEWEST = enum.auto()
     AT_MOMENT = enum.auto()
-    WITHOUT_SESSIONS = enum.auto()
-    """At the moment, which steps without names keep even against the commits of their own clients."""
 
 
 @dataclass

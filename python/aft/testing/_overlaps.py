@@ -19,7 +19,7 @@ _CURE = "write the key in one function, even if all would write the same value, 
 
 class _Verdict(enum.Enum):
     WARN = enum.auto()
-    """Released programs rely on the commit."""
+    """The stored sum of a plan's increments is right, and most plans ignore the returned one."""
 
     SERIAL = enum.auto()
     """The plan runs again, with one function after the other."""
@@ -67,8 +67,8 @@ def duplicate_step(run: Run) -> Refusal:
     return Refusal("CONFLICT", "duplicate_step", why, state=v1.STATE_ABORTED).caused_by(run.function)
 
 
-def _by_kind(kind: Kind, unnamed: _Verdict) -> _Verdict:
-    return {Kind.NAMED: _Verdict.REFUSE, Kind.PLANNED: _Verdict.SERIAL, Kind.UNNAMED: unnamed}[kind]
+def _by_kind(kind: Kind) -> _Verdict:
+    return _Verdict.SERIAL if kind is Kind.PLANNED else _Verdict.REFUSE
 
 
 class _Graph:
@@ -146,7 +146,7 @@ class _Graph:
         if additions == 2 and not readers & (self._beside(left) ^ self._beside(right)):
             return None
         if additions:
-            return _by_kind(kind, _Verdict.REFUSE)
+            return _by_kind(kind)
         if increments == 1:
             return _Verdict.REFUSE
         if increments == 2:
@@ -157,18 +157,18 @@ class _Graph:
         since_fork = (self._up_to[left] ^ self._up_to[right]) & ~(self._bit[left] | self._bit[right])
         # One function has checked the stock, and the next one takes from it.
         if getters & since_fork:
-            return _by_kind(kind, _Verdict.REFUSE)
+            return _by_kind(kind)
         if kind is Kind.PLANNED and self._level < Level.SERIALIZABLE:
             return _Verdict.WARN
-        return _by_kind(kind, _Verdict.WARN)
+        return _by_kind(kind)
 
     def _verdict_on_puts(self, kind: Kind, left: Run, right: Run, readers: int) -> _Verdict | None:
         is_guarded = self._level > Level.READ_ATOMIC
         if readers & (self._up_to[left] | self._up_to[right]):
-            return _Verdict.REFUSE if is_guarded else _by_kind(kind, _Verdict.WARN)
-        # Without names, each read before the join counts, as in release 0.6.0.
+            return _Verdict.REFUSE if is_guarded else _by_kind(kind)
+        # Above read-atomic, a plan is refused whichever of its calls has read the key.
         is_read_before_join = readers & ~(self._from[left] & self._from[right])
-        return _Verdict.REFUSE if is_guarded and is_read_before_join and kind < Kind.NAMED else None
+        return _Verdict.REFUSE if is_guarded and is_read_before_join and kind is Kind.PLANNED else None
 
     def _cycle(self) -> Iterator[_Overlap]:
         """Find runs whose answers no order of the functions explains."""
@@ -181,7 +181,7 @@ class _Graph:
         except graphlib.CycleError as error:
             pairs = (pair for pair in itertools.pairwise(error.args[1]) if pair in keys)
             earlier, later = max(pairs, key=lambda pair: max(run.kind for run in pair))
-            verdict = _by_kind(max(earlier.kind, later.kind), _Verdict.WARN)
+            verdict = _by_kind(max(earlier.kind, later.kind))
             yield _Overlap(verdict, keys[earlier, later], earlier, later)
 
     def _demands(self, key: str) -> Iterator[tuple[Run, Run]]:

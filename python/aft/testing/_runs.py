@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import hashlib
 import itertools
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -22,6 +21,8 @@ class Kind(enum.IntEnum):
     """Who runs a function. Of two overlapping runs, the greater kind decides what happens."""
 
     UNNAMED = 0
+    """A plain transaction, or a run that only begins, merges or commits."""
+
     PLANNED = 1
     NAMED = 2
 
@@ -59,8 +60,6 @@ class Run:
     receipts: set[str] = field(default_factory=set)
     #: The keys with a newer version than the moment has shown.
     passed_over: set[str] = field(default_factory=set)
-    #: Whether a run without a name has left the moment for the commits of its client.
-    has_later_session: bool = False
 
     def __str__(self) -> str:
         return (
@@ -121,15 +120,6 @@ def in_order(last: Iterable[Run]) -> list[Run]:
     return ordered
 
 
-def _rank(run: Run) -> tuple[int, str, bytes]:
-    """Order siblings by what is the same in each try. Without names, that is only their writes."""
-    if run.kind is not Kind.UNNAMED:
-        return run.function.call, run.function.name, b""
-    digest = hashlib.sha256()
-    values = []
-    for key, effect in sorted(run.effects.items()):
-        if effect.stored and not is_reserved(key):
-            values.append(effect.stored.value or b"")
-            head = f"{len(key.encode())} {len(values[-1])} {effect.stored.value is None:d} {key}"
-            digest.update(head.encode() + values[-1])
-    return 0, "", values[0][:8].ljust(8, b"\0") + digest.digest() if values else b""
+def _rank(run: Run) -> tuple[int, str]:
+    """Order siblings by what is the same in each try."""
+    return run.function.call, run.function.name

@@ -16,8 +16,6 @@ from aft.testing._checks import Refusal
 from aft.testing._cluster import FIRST_TIMESTAMP, Cluster, View, Way
 from aft.testing._runs import Kind, Run, in_order
 
-_AFTER_DISAGREEMENT = (Way.AT_MOMENT, Way.WITHOUT_SESSIONS)
-
 
 def choose_versions(cluster: Cluster, view: View, resume: v1.Resume) -> None:
     """Decide which keys a later function reads at the moment, on which its siblings can agree."""
@@ -26,10 +24,7 @@ def choose_versions(cluster: Cluster, view: View, resume: v1.Resume) -> None:
     if not view.reads_at_moment:
         return
     moment = view.moment or 0
-    is_unnamed = view.run.kind is Kind.UNNAMED
-    ignores_session = is_unnamed and view.way is Way.WITHOUT_SESSIONS
-    own = set[str]() if ignores_session else _keys_of_session(cluster, moment, resume)
-    view.run.has_later_session = is_unnamed and bool(own)
+    own = _keys_of_session(cluster, moment, resume)
     view.newest = own | view.updated | view.side_keys | _keys_of_commits(cluster, moment, view.after)
 
 
@@ -44,7 +39,7 @@ def _prefers_moment(view: View) -> bool:
         return False
     if view.run.kind is Kind.UNNAMED:
         return view.way is not Way.NEWEST
-    return view.run.function.has_siblings or view.way in _AFTER_DISAGREEMENT
+    return view.run.function.has_siblings or view.way is Way.AT_MOMENT
 
 
 def _keys_of_session(cluster: Cluster, moment: int, told: v1.Resume | v1.SideCommits) -> set[str]:
@@ -120,10 +115,7 @@ def disagreement(cluster: Cluster, view: View, runs: list[Run]) -> Refusal:
     """Refuse branches whose reads do not fit together."""
     has_names = any(run.kind is Kind.NAMED for run in runs)
     has_read_newest = view.way is Way.NEWEST or (has_names and view.way is Way.USUAL)
-    # Released branches agree beside a writer that shares their client.
-    if any(run.has_later_session for run in runs):
-        _change_way(cluster, view, runs, Way.WITHOUT_SESSIONS)
-    elif has_read_newest and view.isolation is not Level.SERIALIZABLE:
+    if has_read_newest and view.isolation is not Level.SERIALIZABLE:
         _change_way(cluster, view, runs, Way.AT_MOMENT)
     why = "the branches of this transaction show a fraction of another one"
     return Refusal("ABORTED", "fractured", why, state=v1.STATE_ABORTED).caused_by(None)
@@ -147,11 +139,11 @@ def conflict(cluster: Cluster, view: View, changed: list[str]) -> Refusal:
         behind = _behind_branches(view, runs)
         last_steps = {run.function.name for run in behind if run.kind is Kind.NAMED}
         last_steps -= {run.function.name for run in runs[: len(runs) - len(behind)]}
-        last_steps |= view.last_steps | _names_of_lone_updaters(view, runs)
-        if view.way in _AFTER_DISAGREEMENT and reader.function.name in last_steps:
+        last_steps |= view.last_steps | _names_of_lone_updaters(runs)
+        if view.way is Way.AT_MOMENT and reader.function.name in last_steps:
             _change_way(cluster, view, runs, view.way, view.updated, last_steps)
-        elif view.way in _AFTER_DISAGREEMENT and key not in view.updated:
-            updated = (outdated for outdated, _ in _outdated_updates(view, runs))
+        elif view.way is Way.AT_MOMENT and key not in view.updated:
+            updated = (outdated for outdated, _ in _outdated_updates(runs))
             _change_way(cluster, view, runs, view.way, {key, *view.updated, *updated}, last_steps)
         else:
             _change_way(cluster, view, runs, Way.NEWEST)
@@ -188,13 +180,11 @@ def _bounds(run: Run, key: str) -> bool:
     return addition is not None and (addition.at_least, addition.at_most) != (-math.inf, math.inf)
 
 
-def _outdated_updates(view: View, runs: list[Run]) -> Iterator[tuple[str, Run]]:
+def _outdated_updates(runs: list[Run]) -> Iterator[tuple[str, Run]]:
     """List the written keys whose newest version a run has passed over, each with that run."""
     readers: dict[str, Run] = {}
     for run in runs:
-        # Released programs update keys from the moment.
-        if run.kind is not Kind.UNNAMED or view.way is Way.WITHOUT_SESSIONS:
-            readers = dict.fromkeys(run.passed_over, run) | readers
+        readers = dict.fromkeys(run.passed_over, run) | readers
         yield from ((key, readers.pop(key)) for key in sorted(readers.keys() & run.effects.keys()))
 
 
@@ -206,9 +196,9 @@ def _has_siblings(run: Run, runs: list[Run]) -> bool:
     return len(descendants.union(in_order([run]))) < len(runs)
 
 
-def _names_of_lone_updaters(view: View, runs: list[Run]) -> set[str]:
+def _names_of_lone_updaters(runs: list[Run]) -> set[str]:
     """Name the steps without siblings that have updated a key from an old version."""
-    readers = {run for _, run in _outdated_updates(view, runs) if run.kind is Kind.NAMED}
+    readers = {run for _, run in _outdated_updates(runs) if run.kind is Kind.NAMED}
     return {run.function.name for run in readers if not _has_siblings(run, runs)}
 
 
@@ -230,7 +220,7 @@ def check_outdated_updates(cluster: Cluster, view: View, *, only_of_plans: bool 
     if view.isolation > Level.READ_ATOMIC or not view.run.parents:
         return
     runs = in_order([view.run, *view.joined_runs])
-    for key, reader in _outdated_updates(view, runs):
+    for key, reader in _outdated_updates(runs):
         if reader.kind is Kind.PLANNED:
             why = f"the plan has written {quoted(key)}, whose newest value {reader} has not read"
             raise Refusal("CONFLICT", "needs_row", why, key).caused_by(reader.function)

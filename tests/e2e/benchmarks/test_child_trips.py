@@ -188,7 +188,7 @@ def test_the_waiter_for_a_lock_reads_the_record_once_before_its_grant(stores):
 
 
 @pytest.mark.parametrize("isolation", ["read-atomic", "serializable"])
-def test_a_chain_takes_no_more_trips_than_one_function(distant, isolation):
+def test_a_chain_takes_at_most_one_trip_more_than_one_function(distant, isolation):
     url, trips = distant
     with (
         aft.start(url, program=BINARY) as first,
@@ -201,20 +201,22 @@ def test_a_chain_takes_no_more_trips_than_one_function(distant, isolation):
             txn.put(f"{key}/note", b"n" * 1000)
 
         def alone():
-            with first.transaction(isolation=isolation) as txn:
+            with first.transaction(aft.new_id(), isolation=isolation) as txn:
                 work(txn, "a")
                 work(txn, "b")
 
         def chain():
-            with first.step(isolation=isolation) as txn:
+            with first.step(isolation=isolation, id=aft.new_id(), name="first") as txn:
                 work(txn, "a")
-            with last.step(txn.token) as txn:
+            with last.step(txn.token, name="next") as txn:
                 pass
-            with last.join(txn.token) as txn:
+            with last.step(txn.token, name="last") as txn:
                 work(txn, "b")
+                txn.commit()
 
+        # Without guards, the commit of a chain first checks that the store has lost none of its reads.
+        allowed = trips(alone) + (isolation == "read-atomic")
         # Two sidecars check in twice as often.
-        allowed = trips(alone)
         until(lambda: trips(chain, 1) <= allowed, 60)
 
 

@@ -91,8 +91,8 @@ def test_the_second_node_of_a_chain_sends_nothing_to_the_first(traced, start, st
     second = traced(*of_second)
     with aft.Client(start(*of_first, name="first").ipc) as first:
         messages, _ = second.costs(lambda: chain(first, second.client))
-    # Three replies and one commit.
-    assert 3 < messages <= 3 + 1 + BACKGROUND
+    # Three replies, and two requests to the store, of which one is the commit.
+    assert 3 < messages <= 3 + 2 + BACKGROUND
 
 
 def test_the_usual_requests_of_a_run_need_no_flow(start, monkeypatch):

@@ -65,12 +65,12 @@ def test_branches_see_their_own_commits_and_agree_beside_a_writer(daemon, write,
         assert (client.get("left/bill"), client.get("right/bill")) == (b"30", b"30")
 
 
-def test_a_step_without_a_name_sees_its_own_commit(daemon):
+def test_a_step_sees_its_own_commit(daemon):
     with aft.Client(daemon.ipc) as client:
         client.put("price", b"10")
-        with client.step() as first:
+        with client.step(id=aft.new_id(), name="first") as first:
             pass
-        with client.step(first.token) as txn:
+        with client.step(first.token, name="next") as txn:
             client.put("price", b"30")
             assert txn.get("price") == b"30"
 
@@ -80,27 +80,26 @@ def clients(cluster_of):
     """Two clients on nodes that hardly gossip, and a further one on the first node."""
     near, far = cluster_of(2, "--gossip-interval", "60s", "--anna-isolation")
     # For its first token, a node looks for the secret in the store, and learns all commits on the way.
-    with near.client.step() as first:
+    with near.client.step(id=aft.new_id(), name="first") as first:
         pass
-    with far.client.join(first.token):
-        pass
+    with far.client.step(first.token, name="last") as last:
+        last.commit()
     with aft.Client(near.daemon.ipc) as writer:
         yield near.client, far.client, writer
 
 
-@pytest.mark.parametrize("name", ["upload", None])
 @pytest.mark.parametrize("is_first", [True, False])
-def test_the_next_step_sees_a_side_commit_on_another_node(clients, name, is_first):
+def test_the_next_step_sees_a_side_commit_on_another_node(clients, is_first):
     client, later, _ = clients
 
     def chain(order):
-        with client.step(id=order, name=name and "begin") as txn:
+        with client.step(id=order, name="begin") as txn:
             if is_first:
                 client.put("price", b"30")
         if not is_first:
-            with client.step(txn.token, name=name) as txn:
+            with client.step(txn.token, name="upload") as txn:
                 client.put("price", b"30")
-        with later.step(txn.token, name=name and "bill") as txn:
+        with later.step(txn.token, name="bill") as txn:
             assert txn.get("price") == b"30"
         return aft.Uncommitted(None, txn.token)
 

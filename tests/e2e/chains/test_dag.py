@@ -312,13 +312,14 @@ def test_many_at_once(cluster: Cluster) -> None:
     def chains(number: int) -> None:
         nodes = [cluster[(number + step) % 3] for step in range(3)]
         for round_ in range(5):
-            with nodes[0].client.step() as txn:
+            with nodes[0].client.step(id=aft.new_id(), name="first") as txn:
                 txn.put(f"{number}/{round_}/0", b"v")
             for step in (1, 2):
-                with nodes[step].client.step(txn.token) as txn:
+                with nodes[step].client.step(txn.token, name="next") as txn:
                     txn.put(f"{number}/{round_}/{step}", b"v")
-            with nodes[0].client.join(txn.token) as txn:
+            with nodes[0].client.step(txn.token, name="last") as txn:
                 assert None not in txn.get_many(f"{number}/{round_}/{s}" for s in range(3)).values()
+                txn.commit()
 
     for node in cluster:
         assert node.client
@@ -341,14 +342,18 @@ def test_a_dag_of_the_python_client(cluster: Cluster) -> None:
 
     def dag(order: str) -> aft.Token:
         tries.append(order)
-        with a.client.step(id=order) as source:
+        with a.client.step(id=order, name="source") as source:
             source.put("stock", b"1")
         a.restart()
-        with b.client.step(source.token) as left, c.client.step(source.token) as right:
+        with (
+            b.client.step(source.token, name="left") as left,
+            c.client.step(source.token, name="right") as right,
+        ):
             left.put("left", left.get("stock") or b"")
             right.put("right", b"1")
-        with a.client.join([left.token, right.token]) as last:
+        with a.client.step([left.token, right.token], name="last") as last:
             assert (last.get("left"), last.get("right")) == (b"1", b"1")
+            last.commit()
         return last.token
 
     result = b.client.run_dag(dag, id="order-17")

@@ -69,28 +69,31 @@ class Session:
     def chain(self, seen: Transaction) -> aft.Token:
         token = None
         for _ in range(self.dice.randrange(3)):
-            with self.node().client.step(token, after=() if token else self.seen) as txn:
+            first = {} if token else {"id": aft.new_id(), "after": self.seen}
+            with self.node().client.step(token, name="link", **first) as txn:
                 self.work(txn, seen, seen.writes)
             token = txn.token
         client = self.node().client
-        with client.join(token) if token else client.transaction(after=self.seen) as txn:
+        with client.step(token, name="last") if token else client.transaction(after=self.seen) as txn:
             self.work(txn, seen, seen.writes)
+            txn.commit()
         return txn.token
 
     def diamond(self, seen: Transaction) -> aft.Token:
         nodes = self.dice.sample(self.cluster.nodes, 3)
-        with nodes[0].client.step(after=self.seen) as source:
+        with nodes[0].client.step(after=self.seen, id=aft.new_id(), name="source") as source:
             self.work(source, seen, seen.writes)
         branches = []
         before = dict(seen.writes)
         for node in nodes[1:]:
-            with node.client.step(source.token) as branch:
+            with node.client.step(source.token, name=f"branch/{len(branches)}") as branch:
                 own = dict(before)
                 self.work(branch, seen, own)
             branches.append(branch.token)
-        with self.node().client.join(branches) as last:
+        with self.node().client.step(branches, name="last") as last:
             self.settle(last, seen)
             self.work(last, seen, seen.writes)
+            last.commit()
         return last.token
 
     def settle(self, txn: aft.Transaction, seen: Transaction) -> None:

@@ -106,13 +106,12 @@ def test_a_block_is_told_not_to_run_again(cluster):
 
 
 def test_a_join_on_a_third_node_learns_of_the_commit(cluster):
-    with cluster[0].client.step() as first:
+    with cluster[0].client.step(id=aft.new_id(), name="first") as first:
         first.put("k", b"1")
-    with cluster[0].client.join(first.token):
-        pass
-    # The node may not have heard of the commit yet. Then the store tells it at the end of the block.
-    with pytest.raises(aft.AlreadyCommitted), cluster[2].client.join(first.token) as again:
-        again.put("k", b"2")
+    with cluster[0].client.step(first.token, name="last") as last:
+        last.commit()
+    # The node may not have heard of the commit yet. Then the store tells it at the commit.
+    assert cluster[2].client.finish(first.token, lambda txn: txn.put("k", b"2")).replayed
     assert cluster[2].client.get("k", fresh=True) == b"1"
 
 

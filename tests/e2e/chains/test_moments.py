@@ -2,6 +2,7 @@
 
 import aft
 import pytest
+from aft import dag
 
 
 @pytest.fixture
@@ -16,10 +17,10 @@ def step(client, tokens, name, work=lambda txn: None, **options):
     return txn.token
 
 
-def branches_around(client, first, between, names=("left", "right")):
-    left = step(client, first, names[0], lambda txn: txn.get("hot"))
+def branches_around(client, first, between):
+    left = step(client, first, "left", lambda txn: txn.get("hot"))
     between()
-    return [left, step(client, first, names[1], lambda txn: txn.get("hot"))]
+    return [left, step(client, first, "right", lambda txn: txn.get("hot"))]
 
 
 @pytest.mark.parametrize("isolation", ["read-atomic", "update-atomic"])
@@ -39,8 +40,7 @@ def test_a_step_behind_agreeing_branches_erases_no_deposit(clients, isolation):
     assert own.get("wallet") == deposits[-1] - 30
 
 
-@pytest.mark.parametrize("names", [("left", "right"), (None, None)])
-def test_branches_agree_although_their_client_commits_other_keys(clients, names):
+def test_branches_agree_although_their_client_commits_other_keys(clients):
     own, other = clients
     other.put("hot", 0)
 
@@ -50,7 +50,7 @@ def test_branches_agree_although_their_client_commits_other_keys(clients, names)
             own.put("unrelated", number)
 
     def report(name):
-        return aft.Uncommitted(None, branches_around(own, step(own, None, None, id=name), work, names))
+        return aft.Uncommitted(None, branches_around(own, step(own, None, "first", id=name), work))
 
     assert own.run_dag(report, id="report").attempts <= 3
 
@@ -58,11 +58,18 @@ def test_branches_agree_although_their_client_commits_other_keys(clients, names)
 def test_a_scan_of_several_pages_sees_its_own_client_and_one_state(clients):
     own, other = clients
     other.put_many({f"row/{number:04}": 0 for number in range(1100)})
-    first = step(own, None, None)
-    other.put("row/0001", 1)
-    own.put("row/1099", 1)
-    with own.step(first) as txn:
-        assert sum(value for _, value in txn.items("row/")) == 2
+
+    @dag.function
+    def total(txn):
+        return sum(value for _, value in txn.items("row/"))
+
+    def plan():
+        # The call of a plan prefers the moment, which lies before these commits.
+        other.put("row/0001", 1)
+        own.put("row/1099", 1)
+        return dag.call(total)
+
+    assert dag.run(plan, client=own).value == 2
 
 
 def test_finish_gives_up_if_an_earlier_read_binds_it_to_an_old_version(clients):

@@ -44,12 +44,12 @@ def test_the_confirmed_error_of_a_step_in_another_process_stands(clients, known_
     def steps(given):
         token = None
         for client in clients[:known_steps]:
-            with client.step(token, id=None if token else given) as txn:
+            with client.step(token, id=None if token else given, name="next") as txn:
                 txn.get("stock")
             token = txn.token
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(dag_tries, "of_dags", {})
-            with clients[known_steps % 2].step(token):
+            with clients[known_steps % 2].step(token, name="next"):
                 raise SoldOut
 
     with pytest.raises(SoldOut):

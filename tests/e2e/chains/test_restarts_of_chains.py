@@ -19,9 +19,8 @@ def test_a_function_in_the_gap_keeps_its_token(start, caplog, end):
         with client.step(id="order", name="reserve") as txn:
             txn.add("sold")
         getattr(daemon, end)()
-        for name in "charge", None:
-            with pytest.raises(aft.SidecarAway), client.step(txn.token, name=name):
-                pytest.fail("the step has begun without a sidecar")
+        with pytest.raises(aft.SidecarAway), client.step(txn.token, name="charge"):
+            pytest.fail("the step has begun without a sidecar")
         finished = pool.submit(client.finish, txn.token, lambda txn: txn.increment("sold"))
         until(lambda: "restarts" in caplog.text)
         start()

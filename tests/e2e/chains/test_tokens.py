@@ -31,16 +31,17 @@ def clients(request, stores, start):
     return [stores.stack.enter_context(aft.Client(one, deadline=PATIENCE_S)) for one in directories]
 
 
-def step(client, tokens, work=lambda txn: None, **options):
-    with client.step(tokens, **options) as txn:
+def step(client, tokens, work=lambda txn: None, name="step", **options):
+    if tokens is None:
+        options.setdefault("id", aft.new_id())
+    with client.step(tokens, name=name, **options) as txn:
         work(txn)
     return aft.Token.parse(str(txn.token))
 
 
 def commit(client, tokens):
-    with client.join(tokens) as txn:
-        pass
-    return txn.token
+    with client.step(tokens, name="last") as txn:
+        return txn.commit()
 
 
 def charge(txn):
@@ -51,7 +52,7 @@ def test_only_the_run_whose_token_goes_on_counts(clients):
     one, two, three = clients
     first = step(one, None, lambda txn: txn.put("order", b"lamp"), id="17", isolation="serializable")
     step(two, first, lambda txn: (charge(txn), txn.put("lost", b"1"), txn.emit("mail", b"lost")))
-    with pytest.raises(KeyError), two.step(first, abort_on_error=False) as txn:
+    with pytest.raises(KeyError), two.step(first, name="next") as txn:
         txn[f"missing {charge(txn)}"]
     taken = step(two, first, lambda txn: (charge(txn), txn.emit("mail", b"sent")))
     assert three.get("order", fresh=True) is None
@@ -63,12 +64,12 @@ def test_only_the_run_whose_token_goes_on_counts(clients):
     assert [message.payload for message in three.consume("mail", "readers")] == [b"sent"]
 
 
-def test_a_step_that_raises_aborts_all_functions(clients):
+def test_a_step_that_aborts_on_errors_aborts_all_functions(clients):
     one, two, three = clients
     first = step(one, None, lambda txn: txn.put("order", b"lamp"))
     with pytest.raises(KeyError):
-        step(two, first, lambda txn: txn["missing"])
-    with pytest.raises(aft.TransactionAborted, match="by a step that failed"):
+        step(two, first, lambda txn: txn["missing"], "look", abort_on_error=True)
+    with pytest.raises(aft.TransactionAborted, match="look"):
         commit(three, first)
     assert three.get("order", fresh=True) is None
 
@@ -87,8 +88,9 @@ def test_a_second_join_does_not_conflict_with_the_first_one(start, place, work):
     """A new sidecar sees what the commit has changed before it asks for the id."""
 
     def end(client):
-        with client.join(token) as txn:
+        with client.step(token, name="last") as txn:
             txn.increment("orders") if work == "increment" else txn.ack(message)
+            txn.commit()
 
     daemon = start(data=place / "data")
     with aft.Client(daemon.ipc, deadline=PATIENCE_S) as client:
@@ -106,12 +108,15 @@ def test_a_second_join_does_not_conflict_with_the_first_one(start, place, work):
 def test_parallel_additions_count_and_parallel_updates_are_not_retried(clients, isolation):
     one, two, three = clients
     first = step(one, None, isolation=isolation)
-    commit(three, [step(client, first, lambda txn: txn.increment("sum", 10)) for client in (one, two)])
+    names = {one: "left", two: "right"}
+    commit(
+        three, [step(client, first, lambda txn: txn.add("sum", 10), names[client]) for client in names]
+    )
     assert three.get("sum") == b"20"
 
     def dag(name):
         first = step(one, None, id=name, isolation=isolation)
-        return aft.Uncommitted(None, [step(client, first, charge) for client in (two, two)])
+        return aft.Uncommitted(None, [step(two, first, charge, side) for side in names.values()])
 
     with pytest.raises(aft.Conflict, match="charged") as raised:
         three.run_dag(dag)
@@ -136,19 +141,21 @@ def test_guards_and_ranges_hold_across_functions(clients):
     assert three.get("booking", fresh=True) is None
 
 
-def test_branches_agree_beside_a_writer(clients):
+def test_branches_agree_beside_a_writer(clients, stores):
     one, two, three = clients
+    # A step sees the commits of its own client, so the writer needs another one.
+    writer = stores.stack.enter_context(aft.Client(two._driver.transport.address, deadline=PATIENCE_S))
     one.put_many({"x": b"0", "y": b"0"})
     numbers, seen = itertools.count(1), []
 
     def read(key):
-        two.put_many(dict.fromkeys("xy", b"%d" % next(numbers)))
+        writer.put_many(dict.fromkeys("xy", b"%d" % next(numbers)))
         return lambda txn: seen.append(txn.get(key))
 
     def dag(name):
         seen.clear()
         first = step(one, None, id=name)
-        branches = [step(client, first, read(key)) for client, key in zip(clients, "xyx", strict=True)]
+        branches = [step(clients[at], first, read(key), f"read/{at}") for at, key in enumerate("xyx")]
         return aft.Uncommitted(None, branches)
 
     assert three.run_dag(dag, retries=2).attempts <= 2
@@ -160,7 +167,7 @@ def test_large_writes_wait_in_the_store(clients):
     values = {"large": bytes(range(256)) * 2000, **{f"many/{n}": b"%d" % n for n in range(2000)}}
     first = step(one, None, lambda txn: txn.put_many(values))
     second = step(two, first, lambda txn: txn.put("size", b"%d" % len(txn["large"])))
-    assert max(len(str(first)), len(str(second))) <= 6000
+    assert max(len(str(first)), len(str(second))) <= 2000
     assert list(three.scan(fresh=True)) == []
     commit(three, second)
     assert dict(three.items()) == {**values, "size": b"512000"}
@@ -221,10 +228,10 @@ def test_a_slow_chain_beside_a_writer_commits_in_two_tries(start):
             client.put_many(dict.fromkeys("xy", b"%d" % number))
 
     def dag(name):
-        with client.step(id=name) as txn:
+        with client.step(id=name, name="first") as txn:
             seen = txn.get("x")
         time.sleep(5)
-        with client.step(txn.token) as txn:
+        with client.step(txn.token, name="next") as txn:
             return_value = seen == txn.get("y")
         return aft.Uncommitted(return_value, txn.token)
 

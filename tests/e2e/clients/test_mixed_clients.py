@@ -7,11 +7,9 @@ import itertools
 import random
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from unittest import mock
 
 import aft
 import pytest
-from aft._transport.directory import CALL, IpcDir
 
 from cluster import Cluster
 from daemon import Daemon
@@ -23,24 +21,14 @@ TRANSACTIONS = 25
 TRIES_MAX = 1000
 
 
-class WithoutCall(IpcDir):
-    """A client takes the ZeroMQ sockets if it does not see the socket `call`."""
-
-    def path_of(self, name: str) -> str:
-        return super().path_of("missing" if name == CALL else name)
-
-
 @pytest.fixture
 def clients_of() -> Iterator[Callable[[Daemon], list[aft.Client]]]:
-    """Make a client for each way into a sidecar: ZeroMQ, the socket `call`, gRPC and HTTP."""
+    """Make a client for each way into a sidecar: the socket `call`, gRPC and HTTP."""
     with contextlib.ExitStack() as clients:
 
         def clients_of(daemon: Daemon) -> list[aft.Client]:
             urls = (daemon.ipc, daemon.url("grpc"), daemon.url("http"))
-            with mock.patch("aft._transport.targets.IpcDir", WithoutCall):
-                made: list[aft.Client] = [aft.Client(daemon.ipc, deadline=60)]
-            made += [aft.Client(url, deadline=60) for url in urls]
-            return [clients.enter_context(client) for client in made]
+            return [clients.enter_context(aft.Client(url, deadline=60)) for url in urls]
 
         yield clients_of
 
@@ -54,10 +42,11 @@ def session(
     for tries in range(1, TRIES_MAX):
         seen, value = Transaction(number), number * 1_000_000 + tries
         try:
-            with own.step(after=after) as first:
+            with own.step(after=after, id=aft.new_id(), name="first") as first:
                 function(first, dice, seen, value)
-            with dice.choice(others).join(first.token) as second:
+            with dice.choice(others).step(first.token, name="last") as second:
                 function(second, dice, seen, value)
+                second.commit()
         except aft.RetryableError:
             continue
         after = second.token
@@ -80,7 +69,7 @@ def function(txn: aft.Transaction, dice: random.Random, seen: Transaction, value
 
 
 def history(clients: list[aft.Client]) -> dict[int, Transaction]:
-    with clients[1].transaction() as first:
+    with clients[0].transaction() as first:
         first.put_many({f"k{key}": b"%d" % INITIAL for key in range(KEYS)})
     with ThreadPoolExecutor(len(clients)) as threads:
         numbers = range(len(clients))
@@ -108,12 +97,12 @@ def test_over_nodes(
     cluster.wait_until_grown_up()
     clients = [client for node in cluster for client in clients_of(node.daemon)]
     check(clients)
-    for number, committing in enumerate(clients[2:4]):
-        with committing.step() as root:
+    for number, committing in enumerate(clients[1:3]):
+        with committing.step(id=aft.new_id(), name="root") as root:
             pass
-        with clients[-1 - number].step(root.token) as branch:
+        with clients[-1 - number].step(root.token, name="branch") as branch:
             branch.put(f"branch/{number}", b"1")
-        with committing.join(root.token) as last:
+        with committing.step(root.token, name="last") as last:
             last.commit(also=[branch.token])
         assert committing.get(f"branch/{number}") == b"1"
 

@@ -87,7 +87,7 @@ def test_fresh_reads_and_decisions_see_the_latest_commit(nodes):
             ),
             "setdefault": lambda key: client.map("").setdefault(key, b"default"),
             # The first step of a DAG whose `run_dag` runs in another process.
-            "step": lambda key: in_block(client.step(id=key), lambda txn: txn.get(key)),
+            "step": lambda key: in_block(client.step(id=key, name="first"), lambda txn: txn.get(key)),
         }
         seen = {
             name: way(key) for (name, way), key in zip(ways.items(), outdated_keys(nodes), strict=False)

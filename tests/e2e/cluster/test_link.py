@@ -89,10 +89,11 @@ def test_all_daemons_work_together_on_one_port(
     with aft.Client(first.ipc) as here, aft.Client(second.ipc) as there:
 
         def dag(name: str) -> None:
-            with here.step(id=name) as source:
+            with here.step(id=name, name="source") as source:
                 source.put("large", large)
-            with there.join(source.token) as sink:
+            with there.step(source.token, name="last") as sink:
                 assert sink.get("large") == large
+                sink.commit()
 
         there.run_dag(dag)
         until(lambda: here.get("large") == large)

@@ -153,10 +153,10 @@ class Load:
         with self._client(number) as here, self._client(number % len(NODES) + 1) as there:
 
             def dag(name: str) -> aft.Uncommitted[None]:
-                with here.step(id=name) as first:
+                with here.step(id=name, name="first") as first:
                     count = int(first.get(f"{number}/first") or 0) + 1
                     first.put(f"{number}/first", b"%d" % count)
-                with there.step(first.token) as second:
+                with there.step(first.token, name="second") as second:
                     assert second.get(f"{number}/first") == b"%d" % count
                     count = int(second.get(f"{number}/second") or 0) + 1
                     second.put(f"{number}/second", b"%d" % count)

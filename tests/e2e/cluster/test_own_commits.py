@@ -67,19 +67,20 @@ def test_steps_read_the_commits_of_the_client_that_began(cluster):
     async def begin():
         async with aft.aio.AsyncClient(cluster[0].daemon.ipc) as client:
             await client.put("k", b"v")
-            async with client.step() as first:
+            async with client.step(id=aft.new_id(), name="first") as first:
                 pass
             return first.token
 
     token = asyncio.run(begin())
-    with cluster[1].client.join(token) as last:
+    with cluster[1].client.step(token, name="last") as last:
         assert last.get("k") == b"v"
+        last.commit()
     assert token.commits == (), "the nodes pass the session on, so tokens stay short"
 
 
 def test_run_dag_brings_the_session_to_the_client_of_the_first_step(cluster):
     def functions(id_):
-        with cluster[1].client.step(id=pickle.loads(pickle.dumps(id_))) as first:
+        with cluster[1].client.step(id=pickle.loads(pickle.dumps(id_)), name="first") as first:
             value = first.get("k").decode()
         return aft.Uncommitted(value, first.token)
 

@@ -74,10 +74,11 @@ def test_it_is_read_with_all_of_its_writes(cluster_of: Callable[..., Cluster]) -
 def test_the_token_of_a_transaction_over_several_nodes(cluster_of: Callable[..., Cluster]) -> None:
     cluster = cluster_of(3, *QUIET)
     a, b, c = cluster
-    with a.client.step() as first:
+    with a.client.step(id=aft.new_id(), name="first") as first:
         first.put("a", b"1")
-    with b.client.join(first.token) as last:
+    with b.client.step(first.token, name="last") as last:
         last.put("b", b"1")
+        last.commit()
     with c.client.transaction(after=last.token) as reader:
         assert reader.get_many(["a", "b"]) == {"a": b"1", "b": b"1"}
 
@@ -86,10 +87,11 @@ def test_a_session_goes_along_with_a_transaction(cluster_of: Callable[..., Clust
     a, b, c = cluster_of(3, *QUIET)
     wrote = a.client.run(lambda txn: txn.put("k", b"1")).token
     assert wrote
-    with b.client.step(after=wrote) as first:
+    with b.client.step(after=wrote, id=aft.new_id(), name="first") as first:
         first.put("other", b"1")
-    with c.client.join(first.token) as last:
+    with c.client.step(first.token, name="last") as last:
         assert last.get("k") == b"1", "although the first node never read it"
+        last.commit()
 
 
 def test_after_the_node_that_committed_has_died(cluster_of: Callable[..., Cluster]) -> None:
@@ -126,10 +128,10 @@ def test_the_token_of_a_commit_that_the_store_lacks_is_dropped(cluster: Cluster)
     for token in tokens:
         tag = cluster[1].raw.start(None, token)
         assert (bool(tag.id), tag.status, tag.error) == (True, RUNNING, anna.NO_ERROR)
-    with cluster[2].client.step(after=aft.Token(commits=tokens)) as first:
+    with cluster[2].client.step(after=aft.Token(commits=tokens), id=aft.new_id(), name="first") as first:
         first.put("k", b"v")
-    with cluster[0].client.join(first.token):
-        pass
+    with cluster[0].client.step(first.token, name="last") as last:
+        last.commit()
     assert cluster[0].client.get("k") == b"v"
 
 

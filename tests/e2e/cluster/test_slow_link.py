@@ -61,9 +61,9 @@ def test_a_large_value_is_read_and_committed_on_another_node(
     with aft.Client(one.ipc, deadline=60) as here, aft.Client(two.ipc, deadline=60) as there:
 
         def plan(name: str) -> aft.Uncommitted[None]:
-            with here.step(id=name) as first:
+            with here.step(id=name, name="first") as first:
                 first.put("model", value)
-            with there.step(first.token) as second:
+            with there.step(first.token, name="second") as second:
                 transfers.extend(["read", "commit"])
                 assert second.get("model") == value
             return aft.Uncommitted(None, second.token)

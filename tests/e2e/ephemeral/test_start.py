@@ -137,7 +137,7 @@ def test_a_request_that_a_dying_child_has_not_read_goes_to_the_next(place: Path,
         async with await aft.aio.start(place / "data") as client:
             await client.put("key", b"value")
             doom(client)
-            async with client.step() as txn:
+            async with client.step(id=aft.new_id(), name="first") as txn:
                 assert await txn.get("key") == b"value"
 
     if is_async:
@@ -146,7 +146,7 @@ def test_a_request_that_a_dying_child_has_not_read_goes_to_the_next(place: Path,
     with aft.start(place / "data") as client:
         client.put("key", b"value")
         doom(client)
-        with client.step() as txn:
+        with client.step(id=aft.new_id(), name="first") as txn:
             assert txn.get("key") == b"value"
 
 

@@ -48,14 +48,19 @@ class Table:
     def step(self, node, *before):
         """Begin a function of a DAG, after these functions."""
         client = self.clients[node % len(self.clients)]
+        name = str(uuid.uuid4())
         if not before:
-            return Session(self, client.step(after=self.tokens, isolation=self.level))
-        return Session(self, client.step([one.end() for one in before]), before)
+            return Session(
+                self, client.step(id=name, name=name, after=self.tokens, isolation=self.level)
+            )
+        return Session(self, client.step([one.end() for one in before], name=name), before)
 
     def join(self, node, *before):
         """Begin the last function of a DAG."""
         client = self.clients[node % len(self.clients)]
-        return Session(self, client.join([one.end() for one in before]), before)
+        return Session(
+            self, client.step([one.end() for one in before], name="last"), before, is_last=True
+        )
 
     def spread(self):
         """Let every node know all commits so far. Returns the rows."""
@@ -72,8 +77,9 @@ def rows(txn, prefix):
 class Session:
     """An open transaction, or an open function of a DAG."""
 
-    def __init__(self, table, scope, before=()):
+    def __init__(self, table, scope, before=(), is_last=False):
         self.table = table
+        self.is_last = is_last
         self.block = contextlib.ExitStack()
         self.txn = self.block.enter_context(scope)
         self.has_scanned = any(one.has_scanned for one in before)
@@ -101,7 +107,9 @@ class Session:
         self.txn.delete(self.table.prefix + key)
 
     def end(self):
-        self.block.close()
+        with self.block:
+            if self.is_last:
+                self.txn.commit()
         return self.txn.token
 
     def abort(self):
@@ -310,8 +318,8 @@ SCHEDULES = {
     "G2-item": (write_skew, BELOW_SERIALIZABLE),
     "G2": (write_skew_on_a_predicate, BELOW_SERIALIZABLE),
     "G2 through a reader": (cycle_through_a_reader, BELOW_SERIALIZABLE),
-    "branches: lost update": (partial(branches_lose_an_update, "x"), READ_ATOMIC_ONLY),
-    "branches: lost update of a missing key": (partial(branches_lose_an_update, "z"), READ_ATOMIC_ONLY),
+    "branches: lost update": (partial(branches_lose_an_update, "x"), NEVER),
+    "branches: lost update of a missing key": (partial(branches_lose_an_update, "z"), NEVER),
     "branches: blind writes conflict": (blind_writes_of_branches_conflict, NEVER),
 }
 for looks in itertools.product(("get", "scan"), repeat=2):

@@ -58,10 +58,11 @@ def chain(first, second):
 
     def has_committed():
         try:
-            with first.step() as one:
+            with first.step(id=aft.new_id(), name="first", token_chars_max=6000) as one:
                 one.put("e", VALUE)
-            with second.join(one.token) as two:
+            with second.step(one.token, name="last") as two:
                 two.put("f", two.get("e"))
+                two.commit()
         except aft.RetryableError:
             return False
         return True

@@ -11,7 +11,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import aft
 import aft.aio
@@ -25,10 +25,9 @@ from redis_server import Redis
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-C = TypeVar("C", aft.Client, aft.aio.AsyncClient)
 
 PATIENCE_S = 180
-WAYS = ("call", "zeromq", "grpc", "http")
+WAYS = ("call", "grpc", "http")
 KINDS = ("run", "once", "decorator", "run_dag", "put and get")
 PAGE_KEYS = 200
 #: The pauses of all workers together allow at most this many calls per second.
@@ -48,10 +47,10 @@ class Site:
         self._urls = {way: f"{way}://{port}" for way, port in ports.items()}
 
     def client(self, way: str = "call") -> aft.Client:
-        return _over(way, aft.Client(self._urls.get(way, self.daemon.ipc)))
+        return aft.Client(self._urls.get(way, self.daemon.ipc))
 
     def async_client(self, way: str) -> aft.aio.AsyncClient:
-        return _over(way, aft.aio.AsyncClient(self._urls.get(way, self.daemon.ipc)))
+        return aft.aio.AsyncClient(self._urls.get(way, self.daemon.ipc))
 
     def start(self, program: str = BINARY) -> None:
         self.daemon = self._launch(*self._options, name=self.name, program=program).wait_until_ready()
@@ -59,16 +58,6 @@ class Site:
     def restart(self, program: str = BINARY) -> None:
         assert self.daemon.terminate(PATIENCE_S) == 0
         self.start(program)
-
-
-def _over(way: str, client: C) -> C:
-    """A client takes the ZeroMQ sockets only if it finds no socket `call`, so hide that socket."""
-    if way == "zeromq":
-        pool: Any = client._driver.transport
-        directory = pool.directory
-        find = directory._find
-        directory._find = lambda name: None if name == "call" else find(name)
-    return client
 
 
 def sites_on(
@@ -114,10 +103,11 @@ def blocking_calls(client: aft.Client, other: aft.Client) -> dict[str, Make]:
     decorated = aft.transactional(client=client)(mark)
 
     def dag(name: str, call: Call) -> None:
-        with client.step(id=name) as first:
+        with client.step(id=name, name="first") as first:
             mark(first, call)
-        with other.join(first.token) as last:
+        with other.step(first.token, name="last") as last:
             assert last.get(call.keys[-1]) == b"done"
+            last.commit()
 
     def put_and_get(call: Call) -> None:
         client.put(call.new_key(), b"done")
@@ -144,10 +134,11 @@ def asyncio_calls(client: aft.aio.AsyncClient, other: aft.aio.AsyncClient) -> di
 
     async def run_dag(call: Call) -> None:
         async def dag(name: str) -> None:
-            async with client.step(id=name) as first:
+            async with client.step(id=name, name="first") as first:
                 await mark_soon(first, call)
-            async with other.join(first.token) as last:
+            async with other.step(first.token, name="last") as last:
                 assert await last.get(call.keys[-1]) == b"done"
+                await last.commit()
 
         await client.run_dag(dag)
 

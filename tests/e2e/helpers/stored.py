@@ -121,10 +121,11 @@ def check_chains_and_jobs(client: aft.Client) -> None:
     assert dict(client.items("chain/")) == {"chain/committed": staged}
     assert client.run(lambda _: pytest.fail("ran again"), id="fixture-chain-committed").replayed
     # A new token needs the secret that the release has stored.
-    with client.step(token_chars_max=2000) as first:
+    with client.step(token_chars_max=2000, id=aft.new_id(), name="first") as first:
         first.put("staged again", staged)
-    with client.join(first.token) as last:
+    with client.step(first.token, name="last") as last:
         assert last.get("staged again") == staged
+        last.commit()
     (message,) = client.peek("bills", "printers")
     # Without isolation levels, a history has a lifetime, and the fixtures are years old.
     errors = [] if client.info().isolation == "read-atomic" else ["out of paper"]

@@ -96,10 +96,11 @@ def test_the_token_carries_the_trace_to_a_function_on_another_node(
     cluster = cluster_of(2, "--otlp-endpoint", collector.url)
     cluster.wait_until_grown_up()
     code = """
-        with aft.Client(sys.argv[1], deadline=60).step() as txn:
+        with aft.Client(sys.argv[1], deadline=60).step(id="order", name="first") as txn:
             txn.put("a", b"1")
-        with aft.Client(sys.argv[2], deadline=60).join(aft.Token.parse(str(txn.token))) as txn:
+        with aft.Client(sys.argv[2], deadline=60).step(str(txn.token), name="last") as txn:
             txn.put("b", b"2")
+            txn.commit()
     """
     (name, trace, step), _ = spans_of_program(code, *(node.daemon.ipc for node in cluster))
     assert name == "aft.step"

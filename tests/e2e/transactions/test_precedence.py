@@ -46,10 +46,10 @@ def test_an_increment_in_a_read_atomic_transaction_gets_precedence(client, meet_
 @pytest.mark.parametrize("isolation", ["read-atomic", "serializable"])
 def test_precedence_lasts_from_the_first_function_to_the_last(client, meet_rival, isolation):
     def chain(name):
-        with client.step(id=name, isolation=isolation) as first:
+        with client.step(id=name, isolation=isolation, name="first") as first:
             first.increment("hot", 1000)
         meet_rival()
-        with client.step(first.token) as second:
+        with client.step(first.token, name="second") as second:
             second.put("done", b"1")
         return aft.Uncommitted(None, second.token)
 

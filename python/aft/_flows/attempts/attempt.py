@@ -392,11 +392,9 @@ class Attempt:
             return
         # Fresh reads can keep branches from agreeing. Only a plan cures that, by running serially.
         needs_fresh_reads = chain.function.call > 0
-        if session is self.settings.session:
-            if commit:
-                chain.commits.note_commit(commit)
-            elif checked_key and not chain.commits.note_check(checked_key):
-                needs_fresh_reads = True
+        has_failed_check = session is self.settings.session and checked_key and not commit
+        if has_failed_check and not chain.commits.note_check(checked_key):
+            needs_fresh_reads = True
         if needs_fresh_reads:
             self.read_fresh_from_now()
 

@@ -16,19 +16,12 @@ class StepCommits:
     def __init__(self, session: Session, step: Step, is_first: bool) -> None:
         #: Other steps read the newest versions of their node anyway.
         self._may_read_old = not (is_first or step.is_alone)
-        # Programs of 0.6.0 rely on branches that pass over the commits of their client's other threads.
-        self._is_of_context = self._may_read_old and not step.name
-        self._session = Session() if self._is_of_context else session
+        self._session = session
         self._version = self._session.version
         self._checked_keys: set[str] = set()
 
-    def note_commit(self, commit: bytes) -> None:
-        """Take a commit that the client has made or found in the context of the step."""
-        if self._is_of_context:
-            self._session.add_quietly(commit, False)
-
     def note_check(self, key: str) -> bool:
-        """Take the key of a condition that has failed there. Returns whether it has room."""
+        """Take the key of a condition that has failed beside the step. Returns whether it has room."""
         has_room = len(self._checked_keys) < CHECKED_KEYS_MAX
         if has_room and self._may_read_old:
             self._checked_keys.add(key)

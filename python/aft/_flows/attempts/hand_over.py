@@ -21,11 +21,11 @@ from aft.errors import (
 )
 from aft.tokens import Token, commits_of
 
-TOKEN_CHARS = 6000
-"""A token of this length fits into a URL or a header."""
+TOKEN_CHARS = 2000
+"""The default length of a token. A hundred such tokens fit into one state of AWS Step Functions."""
 
-NAMED_TOKEN_CHARS = 2000
-"""The default of named steps. A hundred such tokens fit into one state of AWS Step Functions."""
+PLAN_TOKEN_CHARS = 8000
+"""The longest token in a plan. Each branch gets a copy, so larger writes wait in the store, once."""
 
 TOKEN_CHARS_RANGE = range(2000, (4 << 20) + 1)
 """The sidecar needs half of the shortest token. The rest is for the session and the trace."""

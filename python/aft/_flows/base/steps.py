@@ -37,13 +37,10 @@ class Step(NamedTuple):
 
 
 UNNAMED = Step()
+"""A step that runs no function of the user: the beginning of a plan, or a merge of its branches."""
+
 JOIN = Step(is_alone=True)
-
-
-class PlannedTokens(tuple[Token, ...]):
-    """The tokens of a plan's call. They bring `step` through a subclass that overrides `Client.step`."""
-
-    step = UNNAMED
+"""The step in which `run_dag` commits, or confirms an error."""
 
 
 def checked_step_name(name: str) -> str:

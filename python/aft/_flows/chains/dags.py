@@ -180,7 +180,7 @@ def _check_is_of(dag: Uncommitted[Any], id: str) -> None:  # noqa: A002
         of = token.id or id_of_attempt(token.attempt)
         if token.attempt and not _is_successor(of, id):
             raise InvalidRequest(
-                "the functions began another transaction: begin it with step(id=id)", id
+                "the functions began another transaction: begin it with step(id=id, name=...)", id
             )
 
 

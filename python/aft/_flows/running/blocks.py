@@ -71,13 +71,13 @@ def enter(
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
     options = options or _DEFAULTS
-    if tokens is None:
+    if step is None or tokens is None:
         return (yield from begin(settings, sidecar, level, options, step, ending))
     if options.id is not None or options.scope is not None or options.after:
         raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
     # This refuses the other options that need an id.
     options.once()
-    attempt = yield from join(settings, sidecar, level, tokens, step or JOIN, keeps_open, ending)
+    attempt = yield from join(settings, sidecar, level, tokens, step, keeps_open, ending)
     adopt_dag(attempt)
     if settings.is_fresh(options.fresh):
         attempt.read_fresh_from_now()
