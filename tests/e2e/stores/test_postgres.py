@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 import shutil
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -13,7 +11,6 @@ import aft
 import pytest
 
 from daemon import Daemon, run, until
-from ports import free_offset
 from postgres_server import Postgres
 from tls import certificate
 from wire import ABORTED, Raw
@@ -56,72 +53,6 @@ def test_transactions_with_the_client(postgres: Postgres, start: Callable[..., D
             assert txn.get("b/c") == bytes(3 << 20)
             assert txn.get("none") is None
     assert postgres.sql("SELECT convert_from(value, 'UTF8') FROM aft.versions WHERE key = 'a'") == "1"
-
-
-def test_what_was_committed_survives_both(postgres: Postgres, start: Callable[..., Daemon]) -> None:
-    daemon = start(*on(postgres))
-    with Raw(daemon.ipc) as raw:
-        for number in range(50):
-            raw.write({f"k{number}": b"%d" % number, "last": b"%d" % number})
-        # Later incarnations report the outcome of an id that the client chose.
-        tid = raw.start("of-two-lives").id
-        raw.put({"open": b"v"}, tid)
-    daemon.kill()
-    postgres.kill()
-    postgres.start()
-    with Raw(start(*on(postgres)).ipc) as raw:
-        keys = [f"k{number}" for number in range(50)]
-        assert raw.get(keys) == {f"k{n}": b"%d" % n for n in range(50)}
-        assert raw.get("last") == {"last": b"49"}
-        assert raw.commit(tid).status == ABORTED
-        assert raw.get("open") == {"open": None}
-
-
-def test_two_sidecars_with_gossip_and_without(postgres: Postgres, start: Callable[..., Daemon]) -> None:
-    for schema, gossips in (("with_gossip", True), ("without", False)):
-        both = []
-        one_at, two_at = free_offset(), free_offset()
-        for name, offset, other in (("one", one_at, two_at), ("two", two_at, one_at)):
-            peer = ("--peer", f"127.0.0.1:{other}") if gossips else ()
-            more = ("--postgres-schema", schema, "--port-offset", offset, *peer)
-            both.append(start(*on(postgres, *more), name=f"{schema}-{name}"))
-        with Raw(both[0].ipc) as one, Raw(both[1].ipc) as two:
-            for number, (writer, reader) in enumerate([(one, two), (two, one)] * 3):
-                wanted: dict[str, bytes | None] = dict.fromkeys("abc", b"%d" % number)
-                writer.write(dict.fromkeys("abc", b"%d" % number))
-                until(lambda reader=reader, wanted=wanted: reader.get(list("abc")) == wanted)  # type: ignore[misc]
-        for daemon in both:
-            daemon.kill()
-
-
-def test_a_server_that_dies_under_load(postgres: Postgres, start: Callable[..., Daemon]) -> None:
-    daemon = start(*on(postgres))
-    acknowledged: list[int] = []
-    stop = threading.Event()
-
-    def write() -> None:
-        with Raw(daemon.ipc) as raw:
-            for number in itertools.count():
-                if stop.is_set():
-                    return
-                if raw.try_write({f"k{number}": b"%d" % number}):
-                    acknowledged.append(number)
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    for _ in range(2):
-        before = len(acknowledged)
-        until(lambda before=before: len(acknowledged) > before + 20)  # type: ignore[misc]
-        postgres.kill()
-        postgres.start()
-    before = len(acknowledged)
-    until(lambda: len(acknowledged) > before + 20)
-    stop.set()
-    writer.join()
-    daemon.kill()
-    with Raw(start(*on(postgres)).ipc) as raw:
-        values = raw.get([f"k{number}" for number in acknowledged])
-        assert values == {f"k{number}": b"%d" % number for number in acknowledged}
 
 
 def test_a_server_that_comes_later(

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 import socket
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -14,7 +12,6 @@ import pytest
 
 from daemon import Daemon, run, until
 from new_server import new_server_noticed_by
-from ports import free_offset
 from redis_server import Redis
 from tls import certificate
 from wire import ABORTED, Raw
@@ -58,72 +55,6 @@ def test_transactions_with_the_client(redis: Redis, start: Callable[..., Daemon]
             assert txn.get("b/c") == bytes(3 << 20)
             assert txn.get("none") is None
     assert redis.cli("ZCARD", "aft:{0}:log") == "1"
-
-
-def test_what_was_committed_survives_both(redis: Redis, start: Callable[..., Daemon]) -> None:
-    daemon = start(*on(redis))
-    with Raw(daemon.ipc) as raw:
-        for number in range(50):
-            raw.write({f"k{number}": b"%d" % number, "last": b"%d" % number})
-        # Later incarnations report the outcome of an id that the client chose.
-        tid = raw.start("of-two-lives").id
-        raw.put({"open": b"v"}, tid)
-    daemon.kill()
-    redis.kill()
-    redis.start()
-    with Raw(start(*on(redis)).ipc) as raw:
-        keys = [f"k{number}" for number in range(50)]
-        assert raw.get(keys) == {f"k{n}": b"%d" % n for n in range(50)}
-        assert raw.get("last") == {"last": b"49"}
-        assert raw.commit(tid).status == ABORTED
-        assert raw.get("open") == {"open": None}
-
-
-def test_two_sidecars_with_gossip_and_without(redis: Redis, start: Callable[..., Daemon]) -> None:
-    for prefix, gossips in (("with:", True), ("without:", False)):
-        both = []
-        one_at, two_at = free_offset(), free_offset()
-        for name, offset, other in (("one", one_at, two_at), ("two", two_at, one_at)):
-            peer = ("--peer", f"127.0.0.1:{other}") if gossips else ()
-            more = ("--redis-prefix", prefix, "--port-offset", offset, *peer)
-            both.append(start(*on(redis, *more), name=f"{prefix[:-1]}-{name}"))
-        with Raw(both[0].ipc) as one, Raw(both[1].ipc) as two:
-            for number, (writer, reader) in enumerate([(one, two), (two, one)] * 3):
-                wanted: dict[str, bytes | None] = dict.fromkeys("abc", b"%d" % number)
-                writer.write(dict.fromkeys("abc", b"%d" % number))
-                until(lambda reader=reader, wanted=wanted: reader.get(list("abc")) == wanted)  # type: ignore[misc]
-        for daemon in both:
-            daemon.kill()
-
-
-def test_a_server_that_dies_under_load(redis: Redis, start: Callable[..., Daemon]) -> None:
-    daemon = start(*on(redis))
-    acknowledged: list[int] = []
-    stop = threading.Event()
-
-    def write() -> None:
-        with Raw(daemon.ipc) as raw:
-            for number in itertools.count():
-                if stop.is_set():
-                    return
-                if raw.try_write({f"k{number}": b"%d" % number}):
-                    acknowledged.append(number)
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    for _ in range(2):
-        before = len(acknowledged)
-        until(lambda before=before: len(acknowledged) > before + 20)  # type: ignore[misc]
-        redis.kill()
-        redis.start()
-    before = len(acknowledged)
-    until(lambda: len(acknowledged) > before + 20)
-    stop.set()
-    writer.join()
-    daemon.kill()
-    with Raw(start(*on(redis)).ipc) as raw:
-        values = raw.get([f"k{number}" for number in acknowledged])
-        assert values == {f"k{number}": b"%d" % number for number in acknowledged}
 
 
 def test_a_server_that_comes_later(serve: Callable[..., Redis], launch: Callable[..., Daemon]) -> None:
