@@ -113,14 +113,15 @@ def chain(rig: Rig) -> list[Figure]:
 
     def two_functions() -> None:
         written = next(keys)
-        with here.step() as first:
+        with here.step(id=aft.new_id(), name="first", token_chars_max=6000) as first:
             first.put(written, work.VALUE)
             first.get(next(keys))
             first.get(next(keys))
-        with there.join(first.token) as second:
+        with there.step(first.token, name="last") as second:
             second.put(next(keys), work.VALUE)
             second.get(written)
             second.get(next(keys))
+            second.commit()
 
     own, peer = medians_us(
         rig.effort, two_functions, partial(_plain_commands, Redis.from_url(url), keys)
@@ -134,12 +135,13 @@ def chain_session(rig: Rig) -> list[Figure]:
 
     def commit_and_chain(committer: aft.Client, here: aft.Client, there: aft.Client) -> None:
         committer.run(lambda txn: txn.put("visits", b"1"))
-        # Without a name, the token has room for the value.
-        with here.step() as first:
+        # A token of this length has room for the value.
+        with here.step(id=aft.new_id(), name="first", token_chars_max=6000) as first:
             first.put("cart", work.VALUE)
         time.sleep(0.02)
-        with there.join(first.token) as second:
+        with there.step(first.token, name="last") as second:
             second.put("receipt", b"1")
+            second.commit()
 
     busy, quiet, there = (rig.on_redis(url) for _ in range(3))
     own, peer = medians_us(

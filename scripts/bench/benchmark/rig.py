@@ -62,10 +62,10 @@ class Rig(contextlib.ExitStack):
             clients.append(self.on_redis(url, f"--ip={own}", f"--peer={peers}", *shared))
 
         def visit_all(id: str) -> aft.Uncommitted[None]:  # noqa: A002
-            with clients[0].step(id=id) as txn:
+            with clients[0].step(id=id, name="first") as txn:
                 txn.put("visited", b"")
             for client in clients[1:]:
-                with client.step(txn.token) as txn:
+                with client.step(txn.token, name="next") as txn:
                     txn.get("visited")
             return aft.Uncommitted(None, txn.token)
 

@@ -84,10 +84,11 @@ def _on_two_nodes(rig: Rig) -> None:
     keys = work.popular_keys()
     for _ in range(ROUNDS * 4):
         with contextlib.suppress(aft.RetryableError):
-            with first.step() as txn:
+            with first.step(id=aft.new_id(), name="first", token_chars_max=6000) as txn:
                 work.paper_function(txn, keys)
-            with second.join(txn.token) as txn:
+            with second.step(txn.token, name="last") as txn:
                 work.paper_function(txn, keys)
+                txn.commit()
 
 
 def _end_sidecars(rig: Rig) -> None:

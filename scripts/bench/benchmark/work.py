@@ -48,12 +48,13 @@ def paper_in_batches(client: aft.Client, keys: Iterator[str]) -> None:
 
 def paper_as_chain(here: aft.Client, there: aft.Client, keys: Iterator[str]) -> None:
     """Run each of these functions on a sidecar of its own. The token travels as text."""
-    with here.step() as first:
+    with here.step(id=aft.new_id(), name="first", token_chars_max=6000) as first:
         first.put(next(keys), VALUE)
         first.get_many((next(keys), next(keys)))
-    with there.join(aft.Token.parse(str(first.token))) as second:
+    with there.step(str(first.token), name="last") as second:
         second.put(next(keys), VALUE)
         second.get_many((next(keys), next(keys)))
+        second.commit()
 
 
 def two_accounts() -> list[str]:
