@@ -119,16 +119,15 @@ export class Attempt {
     this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
     // The name in an attempt id is the escaped id. Only a long id is in the token.
     this.once.id = id || unescape(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
-    return sealed?.length ? this.#resume(attempt, tokens, get) : this.#takeFromNodes(attempt, tokens);
+    return sealed?.length ? this.#resume(tokens, get) : this.#takeFromNodes(attempt, tokens);
   }
 
-  async #resume(first: string, tokens: Token[], get?: Step): Promise<Reply> {
+  async #resume(tokens: Token[], get?: Step): Promise<Reply> {
     const fresh = this.sidecar.freshIn(this.call);
     // A fresh function reads the newest versions, as the last one does.
     const resume = { tokens: tokens.map((token) => writeToken([], token)), isAlone: !this.chainStep?.handsOn || fresh };
     const steps = [this.#fence, get].filter((step) => step !== undefined);
-    // With the attempt, an older sidecar refuses the request, whose `resume` it cannot read.
-    const request = { attempt: first, resume, steps, fresh, isolation: this.#isolation, function: this.#function() };
+    const request = { resume, steps, fresh, isolation: this.#isolation, function: this.#function() };
     return this.#noted(await this.sidecar.ask(request, this.call));
   }
 
@@ -347,7 +346,7 @@ export class Attempt {
 
   #sideCommits(): Request["sideCommits"] {
     // A beginning names the whole session anyway.
-    return this.#attempt && this.sidecar.limits?.features?.includes("steps") ? this.#beside?.field() : undefined;
+    return this.#attempt ? this.#beside?.field() : undefined;
   }
 
   /** The size of the buffer with a further step. `undefined` if one request should not take both. */

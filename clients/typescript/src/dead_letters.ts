@@ -6,8 +6,6 @@ import type { Delivery, GroupName } from "./outbox.js";
 
 /** As many as one pool can hold. */
 const REMEMBERED_MAX = 1000;
-/** The receipt of a dead letter, with the parts of its stored id from which sidecars make its key. */
-const RECEIPT = /^\w+\.\d+\.([\d-]+)~.*~n\d+~i[^~]+~(\w+)$/;
 
 /** The ids of the last dead letters in this process. A handler may use another client than its loop. */
 const delivered = new Set<string>();
@@ -15,8 +13,7 @@ const delivered = new Set<string>();
 /** Gives a message as the program gets it, and remembers a dead letter. */
 export function deliveryOf(group: GroupName, message: NonNullable<StepResult["messages"]>[number]): Delivery {
   const { id = "", payload = Buffer.of(), key, deliveries = 0, receipt = "" } = message;
-  // A sidecar of 0.6.0 sends no key.
-  const idempotencyKey = message.idempotencyKey ?? RECEIPT.exec(receipt)?.slice(1).join("-") ?? id;
+  const idempotencyKey = message.idempotencyKey ?? id;
   // After a redrive, a replay under the id is right again.
   delivered.delete(id);
   if (idempotencyKey !== id) delivered.add(id);

@@ -4,7 +4,7 @@ import { hostname } from "node:os";
 import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
 import { deliveryOf } from "./dead_letters.js";
-import { AftError, InvalidRequestError, invalid, warn } from "./errors.js";
+import { InvalidRequestError, invalid, warn } from "./errors.js";
 import { randomId } from "./ids.js";
 import type { Step, StepResult } from "./messages.js";
 import { whole } from "./options.js";
@@ -22,8 +22,6 @@ const PENDING_REPLIES_MAX = 20;
 const RENEWAL_PAUSE_MIN_MS = 1000;
 /** How often a worker asks again after a late reply. Other jobs may block the event loop during each request. */
 const WORKER_REPEATS_MAX = 5;
-
-const isOldSidecar = (error: unknown): boolean => error instanceof AftError && error.reason === "old_sidecar";
 
 export class Deliveries {
   /** Whether the message of the body may have killed its last worker. */
@@ -51,7 +49,7 @@ export class Deliveries {
   constructor(
     private readonly sidecar: Sidecar,
     private readonly group: GroupName,
-    private readonly options: MessagesOptions,
+    options: MessagesOptions,
     private readonly worker?: { isDraining: boolean },
   ) {
     const limit = whole("limit", options.limit, 1) ?? 1;
@@ -70,12 +68,7 @@ export class Deliveries {
 
   async *run(): AsyncGenerator<Delivery, void> {
     try {
-      try {
-        yield* this.#withLease();
-      } catch (error) {
-        if (!isOldSidecar(error) || (this.options.leaseMs ?? this.#jobTimeoutMs) !== undefined) throw error;
-        yield* this.#withoutLease();
-      }
+      yield* this.#withLease();
     } catch (error) {
       if (!this.#activity.isClosed) throw error;
     } finally {
@@ -216,26 +209,5 @@ export class Deliveries {
     const failed = this.#activity.isBusy ? [this.#held[0]!.receipt] : [];
     const consequence = this.#handled.length > 0 ? "the group may get its last message again" : undefined;
     await this.#activity.takeLast(this.#step({ closes: true, failed, holding: [] }), consequence);
-  }
-
-  /** The loop for a sidecar before 0.4.0. Each loop begins at the oldest message. */
-  async *#withoutLease(): AsyncGenerator<Delivery, void> {
-    let startAfter: string | undefined;
-    let until = performance.now() + this.#waitMs;
-    const limit = this.options.limit === undefined ? 100 : this.#limit;
-    const step = (): Step => ({ receive: { ...this.group, limit, startAfter, waitMs: waitUntil(until) } });
-    for (;;) {
-      const { entries = [], next } = await this.#activity.take(step, this.#waitMs);
-      if (entries.length === 0 && !next && performance.now() >= until) return;
-      startAfter = next;
-      for (const { key: id = "", value: payload = Buffer.of() } of entries) {
-        yield { ...this.group, id, idempotencyKey: id, payload, key: undefined, deliveries: 0, receipt: "" };
-        // The message is handled, also if the signal has come meanwhile.
-        const receive = { ...this.group, acknowledge: [id] };
-        await this.sidecar.take({ receive }, { deadlineMs: this.options.deadlineMs });
-        this.#activity.throwIfStopped();
-        until = performance.now() + this.#waitMs;
-      }
-    }
   }
 }

@@ -165,16 +165,10 @@ export function lost(reason: "no_reply" | "not_sent", message: string, cause?: u
 }
 
 /** @internal */
-export function tooOld(address: string): AftError {
-  const why = `the sidecar at ${address} is older than 0.3.0, which this client needs: upgrade the sidecar first`;
+export function tooOld(version?: string): AftError {
+  const cause = version ? `has version ${version}, but` : "is too old, because";
+  const why = `the sidecar ${cause} this client needs 0.9.0 or newer: upgrade the sidecar`;
   return new InvalidRequestError("UNSUPPORTED", "old_sidecar", why);
-}
-
-/** @internal The reply that stands for a request which an older sidecar would misread. */
-export function unsupported(feature: string): Reply {
-  const release = { steps: "0.7.0", additions: "0.7.0", jobs: "0.6.0", workers: "0.5.0" }[feature] ?? "0.4.0";
-  const detail = `the sidecar is older than ${release}, and lacks the feature "${feature}": upgrade the sidecar first`;
-  return { error: { code: "UNSUPPORTED", reason: "old_sidecar", detail } };
 }
 
 /** @internal */

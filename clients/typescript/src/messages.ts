@@ -88,7 +88,7 @@ export const TransactResponse = {
   attempt: [4, "string"], id: [5, "string"], node: [6, "string"], token: [7, "bytes"], replayed: [9, "bool"],
   result: [10, StoredResult], isolation: [11, "uint"],
   limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"],
-    features: [14, "string", "repeated"] }],
+    version: [7, "string"], features: [14, "string", "repeated"] }],
   nextId: [13, "string"], nextToken: [15, "string"], warnings: [16, { reason: [1, "string"], detail: [2, "string"] }, "repeated"],
 } as const;
 

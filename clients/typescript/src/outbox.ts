@@ -28,7 +28,7 @@ export interface Delivery extends Message, GroupName {
   idempotencyKey?: string;
   /** The `key` of the emit. */
   key: string | undefined;
-  /** How often the group has got the message, including this time. 0 with a sidecar before 0.4.0. */
+  /** How often the group has got the message, including this time. */
   deliveries: number;
   /** Names this delivery in `Transaction.ack`, `Client.ack` and `Client.fail`. */
   receipt: string;
@@ -72,7 +72,7 @@ export interface MessagesOptions extends CallOptions {
 export interface FailOptions extends CallOptions {
   /** The message comes again after this number of milliseconds, up to a day. The default is the pause of its group. */
   delayMs?: number;
-  /** The cause, for the message's history: a text or an `Error`. A sidecar before 0.6.0 keeps no history. */
+  /** The cause, for the message's history: a text or an `Error`. */
   error?: unknown;
 }
 

@@ -95,8 +95,7 @@ class Run<T> {
       return new Failed((this.#unconfirmed = doubt), ifRetryable(doubt));
     }
     if (!this.#hasId || !reply?.replayed) return new Failed(error);
-    // An older sidecar tells the result only to a beginning.
-    return reply.result ? this.#done(reply, id) : new Failed(alreadyCommitted(id), true);
+    return this.#done(reply, id);
   }
 
   async #done(reply: Reply | undefined, id = ""): Promise<Result<T>> {

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Activity } from "./activity.js";
 import { noteReplay } from "./dead_letters.js";
 import { AftError, ConflictError, InvalidRequestError, OutOfRange, OutcomeUnknownError } from "./errors.js";
-import { errorIn, invalid, isRetryable, lost, unsupported, warn } from "./errors.js";
+import { errorIn, invalid, isRetryable, lost, tooOld, warn } from "./errors.js";
 import { randomId, timedId } from "./ids.js";
 import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.js";
 import { type ReadOptions, type RunOptions, whole } from "./options.js";
@@ -26,6 +26,9 @@ const [FIRST_PAUSE_MS, PAUSE_MAX_MS, CONFLICT_PAUSE_MAX_MS] = [5, 2000, 200];
 /** The codes that say how a commit has ended. Other codes refuse one copy of it, and say nothing about an earlier copy. */
 const FINAL = new Set(["ABORTED", "CONFLICT", "ID_REUSED", "ALREADY_COMMITTED", "INVALID", "TOO_LARGE", "UNSUPPORTED"]);
 
+/** Release 0.9.0 is the first one that names this feature. */
+const REQUIRED_FEATURE = "lag";
+
 /** A UUID of version 7 tells its age. */
 const hasAge = (id = ""): boolean => id[14] === "7";
 const adviceIn = (error: unknown) => (error instanceof AftError ? error.advice : undefined);
@@ -33,25 +36,6 @@ export const ifRetryable = (error: unknown): unknown => (isRetryable(error) ? er
 /** A step outside of a transaction may be repeated, also if its outcome is not known. */
 export const ifRepeatable = (error: unknown): unknown =>
   error instanceof OutcomeUnknownError ? error : ifRetryable(error);
-
-/** The feature without which a sidecar would misread a step. */
-function featureOf(step: Step): string | undefined {
-  const { scan, emit, declare, consume } = step;
-  if (step.accumulate) return "additions";
-  if (step.manage || declare?.limit || step.peek?.messageId) return "jobs";
-  if (step.locks || consume?.heldMax || consume?.jobTimeoutMs || (consume && !consume.consumer)) return "workers";
-  if (scan?.endBefore || scan?.reverse) return "ranges";
-  if (emit?.key || emit?.delayMs || emit?.atMs) return "queue";
-  if (declare?.shared || declare?.pauseMs || declare?.pauseMaxMs) return "queue";
-  if (step.consume || step.ack || step.cancel || step.groups || step.peek || step.redrive) return "queue";
-  if (step.acquire || step.release || step.fence) return "locks";
-  return step.watch && "watch";
-}
-
-function featuresOf({ fresh, once, function: named, steps = [] }: Request): string[] {
-  const features = [fresh && "fresh", once?.rememberMs && "remember", named?.name && "steps", ...steps.map(featureOf)];
-  return features.filter((feature) => typeof feature === "string");
-}
 
 /** How long the sidecar may take for its reply, in milliseconds. */
 function replyWithinMs({ begin, steps, commit, abort, seal }: Request): number {
@@ -131,6 +115,7 @@ export class Call {
 }
 
 export class Sidecar {
+  /** From the reply to the greeting. */
   limits: Reply["limits"];
   /** The loops and locks that `close` ends. */
   readonly activities = new Set<Activity>();
@@ -224,34 +209,35 @@ export class Sidecar {
 
   /** Returns the reply, or why there is none. */
   async #exchange(request: Request, call: Call): Promise<Reply | Error> {
-    const needed = featuresOf(request);
-    if (needed.length === 0) return this.#send(request, call);
-    // An older sidecar would ignore the fields of these features.
-    const lacking = () => needed.find((feature) => !this.limits?.features?.includes(feature));
-    if (lacking()) {
-      const probed = await this.#send({ wantsLimits: true }, call);
-      if (probed instanceof Error || probed.error) return probed;
-      if (lacking()) return unsupported(lacking()!);
-      if (call.options.signal?.aborted) return lost("not_sent", "the signal has come before the request");
-    }
-    // An older sidecar may have taken the place of the known one.
-    const reply = await this.#send({ ...request, wantsLimits: true }, call);
-    return lacking() && !request.commit ? unsupported(lacking()!) : reply;
+    const failure = this.limits ? undefined : await this.#greet(call.options.signal);
+    return failure ?? this.#send(request, call);
+  }
+
+  /** Learns the limits, or returns why no request may follow. An older sidecar would ignore fields that it does not know. */
+  async #greet(signal?: AbortSignal): Promise<Reply | Error | undefined> {
+    const greeting = this.transport.exchange({ wantsLimits: true }, STEPS_WITHIN_MS, signal);
+    // Only the greeting was sent, so a lost reply leaves no doubt about a commit.
+    const reply = await greeting.catch((error: AftError) =>
+      error.reason === "no_reply" ? lost("not_sent", error.message, error) : error,
+    );
+    if (reply instanceof Error || reply.error) return reply;
+    if (!reply.limits?.features?.includes(REQUIRED_FEATURE)) return tooOld(reply.limits?.version);
+    this.limits = reply.limits;
+    return signal?.aborted ? lost("not_sent", "the signal has come before the request") : undefined;
   }
 
   async #send(request: Request, { commits, options, tries }: Call): Promise<Reply | Error> {
     const withinMs = replyWithinMs(request);
-    if (!this.limits) request.wantsLimits = true;
     request.tries = tries || undefined;
     request.traceparent = options.traceparent;
-    if (!request.attempt || request.fromNode) request.after = this.session.commits().concat(commits);
+    if (!(request.attempt || request.resume) || request.fromNode)
+      request.after = this.session.commits().concat(commits);
     if (request.resume) {
       request.resume.session = this.session.recentOneByOne();
       if (!request.resume.isAlone) request.resume.sessionTimes = this.session.times();
     }
     const reply = await this.transport.exchange(request, withinMs, options.signal).catch((error: Error) => error);
     if (reply instanceof Error) return reply;
-    this.limits = reply.limits ?? this.limits;
     if (reply.error?.code === "LOCK_LOST") options.lock?.noteRefusal?.(errorIn(reply)!);
     if (reply.replayed) noteReplay(request.once?.id ?? "");
     for (const { reason, detail } of reply.warnings ?? []) warn(`${detail} [${reason}]`);

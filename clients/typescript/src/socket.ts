@@ -3,12 +3,12 @@
 import { existsSync, lstatSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
-import { lost, tooOld } from "./errors.js";
+import { lost } from "./errors.js";
 import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
 import { NOTHING, decode, encode } from "./protobuf.js";
 import type { Transport } from "./transport.js";
 
-const [GET_KIND, TRANSACT_KIND] = [2, 8];
+const TRANSACT_KIND = 8;
 /** The length, the number and the kind. A reply has no kind. */
 const [REQUEST_HEAD_BYTES, REPLY_HEAD_BYTES] = [9, 8];
 const DEFAULT_DIRECTORY = "/requests";
@@ -17,7 +17,6 @@ const READ = Buffer.allocUnsafe(64 << 10);
 
 /** One connection. It carries any number of requests at the same time. */
 class Connection {
-  hasReplied = false;
   readonly socket;
   readonly #waiting = new Map<number, (result: Buffer | Error) => void>();
   #lastNumber = 0;
@@ -37,12 +36,12 @@ class Connection {
     });
   }
 
-  call(kind: number, request: Request, withinMs: number, signal?: AbortSignal): Promise<Buffer> {
+  call(request: Request, withinMs: number, signal?: AbortSignal): Promise<Buffer> {
     const frame = encode(TransactRequest, request, REQUEST_HEAD_BYTES);
     const number = (this.#lastNumber = (this.#lastNumber + 1) >>> 0);
     frame.writeUInt32BE(frame.length - 4, 0);
     frame.writeUInt32BE(number, 4);
-    frame[8] = kind;
+    frame[8] = TRANSACT_KIND;
     return new Promise((resolve, reject) => {
       const settle = (result: Buffer | Error): void => {
         this.#waiting.delete(number);
@@ -71,7 +70,6 @@ class Connection {
       const length = bytes.length < 4 ? 0 : 4 + bytes.readUInt32BE(0);
       if ((this.#missing = Math.max(length, REPLY_HEAD_BYTES) - bytes.length) > 0) break;
       if (length < REPLY_HEAD_BYTES) return (this.socket.destroy(), true);
-      this.hasReplied = true;
       this.#waiting.get(bytes.readUInt32BE(4))?.(bytes.subarray(REPLY_HEAD_BYTES, length));
       bytes = length < bytes.length ? bytes.subarray(length) : NOTHING;
     }
@@ -91,10 +89,7 @@ export class SocketTransport implements Transport {
   async exchange(request: Request, withinMs: number, signal?: AbortSignal): Promise<Reply> {
     const directory = this.directory ?? defaultDirectory();
     if (!this.#connection?.socket.writable) this.#connection = new Connection(join(directory, "call"));
-    const connection = this.#connection;
-    const reply = await connection.call(TRANSACT_KIND, request, withinMs, signal).catch(async (error) => {
-      const wasClosedAtOnce = error.reason === "no_reply" && connection.socket.destroyed && !connection.hasReplied;
-      if (wasClosedAtOnce && (await isTooOld(connection.path))) throw tooOld(directory);
+    const reply = await this.#connection.call(request, withinMs, signal).catch((error) => {
       // A sidecar that has never run in this directory is not worth a wait.
       const isHopeless = error.cause?.code === "EACCES" || !existsSync(join(directory, ".aft.lock"));
       if (error.reason === "not_sent" && isHopeless) {
@@ -110,16 +105,6 @@ export class SocketTransport implements Transport {
   close(): void {
     this.#connection?.socket.destroy();
   }
-}
-
-/** A release before 0.3.0 answers an empty get, and closes the connection on the kind that it lacks. */
-async function isTooOld(path: string): Promise<boolean> {
-  const connection = new Connection(path);
-  const answers = (kind: number, request: Request) => connection.call(kind, request, 1000).then(Boolean, () => false);
-  const isRefused = (await answers(GET_KIND, {})) && !(await answers(TRANSACT_KIND, { wantsLimits: true }));
-  const isOld = isRefused && connection.socket.destroyed;
-  connection.socket.destroy();
-  return isOld;
 }
 
 function devDirectory(): string {

@@ -78,7 +78,7 @@ class FetchTransport implements Transport {
       clearTimeout(timer);
       signal?.removeEventListener("abort", giveUp);
     }
-    if (!reply) throw tooOld(this.#origin);
+    if (!reply) throw tooOld();
     this.#hasReplied = true;
     return reply;
   }
@@ -89,5 +89,5 @@ async function replyIn(response: Response): Promise<Reply | undefined> {
   const [type, body] = [response.headers.get("content-type"), Buffer.from(await response.arrayBuffer())];
   if (type === PROTOBUF) return decode(TransactResponse, body);
   if (!type?.startsWith("application/problem+json")) throw new Error(`the response has the status ${response.status}`);
-  return response.status === 404 ? undefined : { error: JSON.parse(body.toString()) };
+  return [404, 405].includes(response.status) ? undefined : { error: JSON.parse(body.toString()) };
 }

@@ -1,9 +1,7 @@
 /** Lost replies, restarts, missing sidecars, and the forms of addresses. */
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import fs, { existsSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { homedir } from "node:os";
 import { relative } from "node:path";
 import { test } from "node:test";
@@ -12,12 +10,12 @@ import { TransactRequest } from "../src/messages.js";
 import { decode } from "../src/protobuf.js";
 import { Sidecar } from "./sidecar.js";
 
-/** A `fetch` that loses the replies to the requests with the chosen numbers. */
+/** A `fetch` that loses the replies to the requests with the chosen numbers. The greeting has the number 0. */
 function losing(isLost: (number: number) => boolean): typeof fetch {
   let number = 0;
   return async (...request) => {
     const response = await fetch(...request);
-    if (isLost(++number)) throw new TypeError("fetch failed");
+    if (isLost(number++)) throw new TypeError("fetch failed");
     return response;
   };
 }
@@ -26,19 +24,19 @@ test("work takes effect once, whichever reply is lost", async (context) => {
   const address = (await new Sidecar(context).start()).url("http");
   const count = (transaction: Transaction) => transaction.increment("n");
   let expected = 0;
-  for (const lost of [1, 2, 3]) {
+  for (const lost of [0, 1, 2, 3]) {
     const client = () => new Client({ address, fetch: losing((number) => number === lost) });
     assert.equal((await client().increment("n")).value, ++expected);
     assert.equal((await client().run(count)).value, ++expected);
     assert.equal((await client().run(count, { id: `lost ${lost}` })).value, ++expected);
     assert.equal((await client().run((transaction) => transaction.emit("t", "m"))).replayed, false);
   }
-  assert.equal((await new Client(address).consumer("t", "g").receive()).length, 3);
+  assert.equal((await new Client(address).consumer("t", "g").receive()).length, 4);
 });
 
 test("work goes on when its generated id is aborted", async (context) => {
   const address = (await new Sidecar(context).start()).url("http");
-  let abortsNext = true;
+  let abortsNext = false;
   const aborting: typeof fetch = async (url, init) => {
     const body = JSON.stringify({ once: { id: decode(TransactRequest, init!.body as Buffer).once?.id }, outcome: {} });
     const headers = { "content-type": "application/json" };
@@ -47,6 +45,8 @@ test("work goes on when its generated id is aborted", async (context) => {
     return fetch(url, init);
   };
   const client = new Client({ address, fetch: aborting });
+  await client.get("n");
+  abortsNext = true;
   assert.equal((await client.increment("n")).value, 1);
   abortsNext = true;
   await client.run((transaction) => transaction.put("a", "1"));
@@ -55,14 +55,21 @@ test("work goes on when its generated id is aborted", async (context) => {
 
 test("a commit without a reply has an unknown outcome, also after a signal", async (context) => {
   const [address, stop] = [(await new Sidecar(context).start()).url("http"), new AbortController()];
-  const deaf = new Client({ address, fetch: losing(() => true) });
+  const deaf = new Client({ address, fetch: losing((number) => number > 0) });
   await assert.rejects(deaf.increment("n", 1, { id: "one", deadlineMs: 50 }), OutcomeUnknownError);
-  const stopped = new Client({ address, fetch: losing(() => (stop.abort(), true)) });
+  const stopped = new Client({ address, fetch: losing((number) => number > 0 && (stop.abort(), true)) });
   await assert.rejects(stopped.increment("n", 1, { id: "two", signal: stop.signal }), {
     code: "OUTCOME_UNKNOWN",
     id: "two",
   });
   assert.equal((await new Client(address).increment("n", 1, { id: "two" })).replayed, true);
+});
+
+test("a greeting without a reply leaves no doubt about the commit", async (context) => {
+  const address = (await new Sidecar(context).start()).url("http");
+  const deaf = new Client({ address, fetch: losing(() => true) });
+  await assert.rejects(deaf.increment("n", 1, { deadlineMs: 50 }), { name: "UnavailableError", reason: "not_sent" });
+  assert.equal(await new Client(address).get("n"), undefined);
 });
 
 test("a run outlasts a restart of the sidecar", async (context) => {
@@ -89,19 +96,6 @@ test("a sidecar that has never run is named at once", async (context) => {
   });
   await (await sidecar.start()).kill();
   await assert.rejects(new Client(sidecar.url("http")).put("a", "1", { deadlineMs: Infinity }), missing);
-});
-
-test("a sidecar without the batched request is refused by name", async (context) => {
-  const { directory } = new Sidecar(context);
-  // Like release 0.2.0, this server answers a get and closes the connection on an unknown kind.
-  const server = createServer((socket) =>
-    socket.on("data", (request: Buffer) =>
-      request[8] === 2 ? socket.write(Buffer.of(0, 0, 0, 4, ...request.subarray(4, 8))) : socket.end(),
-    ),
-  );
-  context.after(() => server.close());
-  await once(server.listen(`${directory}/call`), "listening");
-  await assert.rejects(new Client(directory).put("a", "1"), { code: "UNSUPPORTED", message: /older than 0.3.0/ });
 });
 
 test("all forms of an address reach the sidecar, and others are refused", async (context) => {

@@ -1,38 +1,41 @@
-/** A sidecar before 0.4.0 would ignore the new fields. This `fetch` hides the features of a real sidecar. */
+/** A sidecar before 0.9.0 would ignore fields that it does not know, so it gets nothing but the greeting. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client } from "../src/index.js";
 import { TransactResponse } from "../src/messages.js";
 import { decode, encode } from "../src/protobuf.js";
-import { Sidecar, all } from "./sidecar.js";
+import { Sidecar } from "./sidecar.js";
 
-const withoutFeatures: typeof fetch = async (...request) => {
-  const response = await fetch(...request);
-  const reply = decode(TransactResponse, Buffer.from(await response.arrayBuffer()));
-  delete reply.limits?.features;
-  return new Response(encode(TransactResponse, reply), { headers: { "content-type": "application/x-protobuf" } });
-};
+const REFUSAL = { name: "InvalidRequestError", code: "UNSUPPORTED", reason: "old_sidecar", retryable: false };
 
-test("new options are refused, and a loop over messages still works", async (context) => {
-  const client = new Client({ address: (await new Sidecar(context).start()).url("http"), fetch: withoutFeatures });
-  const consumer = client.consumer("orders", "mail");
+test("an older sidecar is refused in the greeting, and works once it is upgraded", async (context) => {
+  const sidecar = await new Sidecar(context).start();
+  let isUpgraded = false;
+  const asOlder: typeof fetch = async (...request) => {
+    const response = await fetch(...request);
+    if (isUpgraded) return response;
+    const reply = decode(TransactResponse, Buffer.from(await response.arrayBuffer()));
+    const features = reply.limits!.features!.filter((feature) => feature !== "lag");
+    return new Response(encode(TransactResponse, { limits: { version: "0.8.0", features } }), response);
+  };
+  const client = new Client({ address: sidecar.url("http"), fetch: asOlder });
   const calls = [
-    () => client.scan("", { reverse: true }).next(),
-    () => client.watch(["a"]).next(),
-    () => client.lock("leader"),
-    () => client.groups(),
+    () => client.increment("n"),
+    () => client.run((transaction) => transaction.put("n", "5")),
     () => client.step(() => assert.fail("the function ran"), { id: "order", name: "reserve" }),
-    () => client.run((transaction) => transaction.add("n", 1)),
-    () => client.run((transaction) => transaction.emit("orders", "keyed", { key: "ada" })),
-    () => client.run((transaction) => transaction.emit("orders", "late", { delayMs: 1 })),
-    () => consumer.declare({ shared: true }),
-    () => consumer.messages({ leaseMs: 1000 }).next(),
+    () => client.watch(["n"]).next(),
+    () => client.lock("leader"),
+    () => client.consumer("orders", "mail").messages().next(),
   ];
-  for (const call of calls) await assert.rejects(call(), { code: "UNSUPPORTED", reason: "old_sidecar" }, String(call));
-  const ofJobs = [() => consumer.declare({ limit: 3 }), () => consumer.pause(), () => consumer.explain("id")];
-  for (const call of ofJobs) await assert.rejects(call(), /older than 0.6.0, and lacks the feature "jobs"/);
-  await client.run((transaction) => Promise.all(["a", "b"].map((payload) => transaction.emit("orders", payload))));
-  const payloads = async () => (await all(consumer.messages({ waitMs: 0 }))).map(({ payload }) => payload).join();
-  assert.deepEqual([await payloads(), await payloads()], ["a,b", ""]);
+  const message = "the sidecar has version 0.8.0, but this client needs 0.9.0 or newer: upgrade the sidecar";
+  for (const call of calls) await assert.rejects(call(), { ...REFUSAL, message }, String(call));
+  isUpgraded = true;
+  assert.equal((await client.increment("n")).value, 1);
+});
+
+test("a sidecar without the route is refused, too", async () => {
+  const headers = { "content-type": "application/problem+json" };
+  const client = new Client({ address: ":1", fetch: async () => new Response("{}", { status: 404, headers }) });
+  await assert.rejects(client.put("a", "1"), { ...REFUSAL, message: /is too old.*needs 0.9.0/ });
 });

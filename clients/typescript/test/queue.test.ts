@@ -94,7 +94,7 @@ onBoth("an acknowledgement commits with the writes, and only for the holder of t
   assert.deepEqual([String(await client.get("sent")), await drain(mail(client))], ["1", []]);
 });
 
-onBoth("a loop of release 0.3.0 may acknowledge its message itself", async (client) => {
+onBoth("a loop may acknowledge its message itself", async (client) => {
   await emit(client, "ab");
   for await (const message of mail(client).messages()) {
     await mail(client).acknowledge([message]);

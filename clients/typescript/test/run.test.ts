@@ -201,20 +201,6 @@ test("each read can be fresh, and an id can be remembered", async (context) => {
   assert.equal(requests.filter(({ begin }) => begin).at(-1)?.once?.rememberMs, 86_400_000);
 });
 
-test("an older sidecar gets no request that it would misread", async (context) => {
-  const sidecar = await new Sidecar(context).start();
-  const client = watched(sidecar, Boolean, (reply) => delete reply.limits?.features);
-  const week = { id: "event", rememberMs: 7 * 86_400_000 };
-  for (const call of [
-    () => client.get("n", { fresh: true }),
-    () => client.increment("n", 1, week),
-    () => client.run(count, week),
-  ]) {
-    await assert.rejects(call(), { code: "UNSUPPORTED", reason: "old_sidecar" });
-  }
-  assert.equal(await client.get("n"), undefined);
-});
-
 onBoth("each argument is obeyed or refused", async (client, sidecar) => {
   // As JavaScript sees the client.
   const loose = client as any;
