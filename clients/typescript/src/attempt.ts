@@ -4,7 +4,6 @@ import { unescape } from "node:querystring";
 import * as timers from "node:timers";
 import { AbortedError, AftError, ConflictError, OutcomeUnknownError } from "./errors.js";
 import { alreadyCommitted, invalid, isRetryable } from "./errors.js";
-import { randomBytes } from "./ids.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
 import { STATES } from "./messages.js";
 import { fenceStep, isolationOf } from "./options.js";
@@ -43,7 +42,6 @@ export class Attempt {
   #isolation: number;
   readonly #fence?: Step;
   readonly #beside?: SideCommits;
-  #branch?: Buffer;
   #hasAdded = false;
   #hasReturned = false;
   #isOver = false;
@@ -108,36 +106,23 @@ export class Attempt {
     const tokens = this.chainStep?.tokens;
     if (!tokens && !this.once.id && keys.length === 0) return undefined;
     const get = keys.length > 0 ? { get: { keys } } : undefined;
-    const reply = await (tokens ? this.#join(tokens, get) : this.#send(get));
+    const reply = await (tokens ? this.#resume(tokens, get) : this.#send(get));
     reply?.results?.at(-1)?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
     return reply;
   }
 
   /** Continues the transaction of earlier functions, and merges their branches. */
-  #join(tokens: Token[], get?: Step): Promise<Reply | undefined> {
-    const { attempt = "", id, sealed } = tokens[0]!;
+  async #resume(tokens: Token[], get?: Step): Promise<Reply> {
+    const { attempt = "", id } = tokens[0]!;
     this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
     // The name in an attempt id is the escaped id. Only a long id is in the token.
     this.once.id = id || unescape(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
-    return sealed?.length ? this.#resume(tokens, get) : this.#takeFromNodes(attempt, tokens);
-  }
-
-  async #resume(tokens: Token[], get?: Step): Promise<Reply> {
     const fresh = this.sidecar.freshIn(this.call);
     // A fresh function reads the newest versions, as the last one does.
     const resume = { tokens: tokens.map((token) => writeToken([], token)), isAlone: !this.chainStep?.handsOn || fresh };
     const steps = [this.#fence, get].filter((step) => step !== undefined);
     const request = { resume, steps, fresh, isolation: this.#isolation, function: this.#function() };
     return this.#noted(await this.sidecar.ask(request, this.call));
-  }
-
-  async #takeFromNodes(attempt: string, tokens: Token[]): Promise<undefined> {
-    // The number 0 would name no branch.
-    this.#branch = Buffer.concat([Buffer.of(1), randomBytes(7)]);
-    this.#attempt = attempt;
-    const fresh = this.sidecar.freshIn(this.call);
-    for (const fromNode of new Set(tokens.map(({ node }) => node))) await this.#send(undefined, { fromNode, fresh });
-    return undefined;
   }
 
   read(keys: readonly string[]): Promise<Entry[]> {
@@ -192,15 +177,10 @@ export class Attempt {
       const { traceparent: given = "" } = this.call.options;
       const traceparent = /^[\da-f]{2}-[\da-f]{32}-[\da-f]{16}-[\da-f]{2}$/.test(given) ? given : "";
       const commits = sessionInToken(this.call.commits, charsMax);
-      const seal = this.#branch
-        ? undefined
-        : { charsMax: charsMax - charsOf(commits) - (traceparent ? TRACE_CHARS : 0) };
+      const seal = { charsMax: charsMax - charsOf(commits) - (traceparent ? TRACE_CHARS : 0) };
       const end = { handOn: {}, seal, sideCommits: this.#sideCommits() };
-      const { attempt: named = "", node, nextToken } = await this.#send(undefined, end);
-      if (nextToken) return writeToken(commits, { ...readToken(nextToken), traceparent });
-      const [attempt = ""] = named.split("@");
-      const id = attempt.includes("=x") ? this.once.id : "";
-      return writeToken(this.call.commits, { attempt, node, id, isolation: this.#isolation, traceparent });
+      const { nextToken = "" } = await this.#send(undefined, end);
+      return writeToken(commits, { ...readToken(nextToken), traceparent });
     });
   }
 
@@ -217,7 +197,7 @@ export class Attempt {
       this.#attempt && !wasOver && !(this.failure?.error instanceof AftError && this.failure.error.endsAttempt);
     const needsAnswer = isRunning && (hasId || this.#isolation > 0 || this.#hasAdded);
     if (!needsAnswer || this.call.options.signal?.aborted) return void (await this.abort());
-    const request = { ...this.#abortion(), confirm: true, branch: this.#branch };
+    const request = { ...this.#abortion(), confirm: true };
     const isolation = this.#levelOfReads();
     return this.sidecar.tryAsking({ ...request, isolation, once: hasId ? this.once : undefined }, this.call);
   }
@@ -276,8 +256,7 @@ export class Attempt {
   /** The abort after a failure. */
   #abortion(): Request {
     const request = { attempt: this.#attempt, abort: {} };
-    // On a node, all functions share the attempt, so nothing could take the writes of a failed one back.
-    if (!this.chainStep || this.#branch) return request;
+    if (!this.chainStep) return request;
     // A first step that a duplicate has replaced has decided nothing, and must leave the id to that duplicate.
     const isInterrupted = !this.chainStep.tokens && isRetryable(this.failure?.error);
     const keepOpen = this.chainStep.keepsOpen || isInterrupted;
@@ -380,7 +359,7 @@ export class Attempt {
     const steps = this.#buffer.steps.map(({ step, at }) => aged(step, Math.floor(performance.now() - at)));
     this.#buffer = { steps: [], keys: 0, bytes: 0 };
     if (step) steps.push(step);
-    if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
+    if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation };
     if (this.#fence) steps.unshift(this.#fence);
     const begin = { waitMs: this.call.waitMs };
     const fresh = this.sidecar.freshIn(this.call);

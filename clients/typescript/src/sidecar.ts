@@ -230,8 +230,7 @@ export class Sidecar {
     const withinMs = replyWithinMs(request);
     request.tries = tries || undefined;
     request.traceparent = options.traceparent;
-    if (!(request.attempt || request.resume) || request.fromNode)
-      request.after = this.session.commits().concat(commits);
+    if (!request.attempt && !request.resume) request.after = this.session.commits().concat(commits);
     if (request.resume) {
       request.resume.session = this.session.recentOneByOne();
       if (!request.resume.isAlone) request.resume.sessionTimes = this.session.times();

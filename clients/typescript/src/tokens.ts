@@ -11,7 +11,7 @@ export interface Token {
   id?: string;
   isolation?: number;
   traceparent?: string;
-  /** The reads and writes, encrypted. Empty while the transaction waits on its node for members of 0.5.0 or earlier. */
+  /** The reads and writes, encrypted. */
   sealed?: Buffer[];
   commits: Buffer[];
 }
@@ -20,7 +20,7 @@ export interface Token {
 const COMMITS_MAX = 32;
 /** The first byte of the session tokens of HTTP, gRPC and the Rust client. */
 const BARE = 0x0a;
-/** Begins each field of the sealed part. Older clients take such a field for a commit. */
+/** Begins each field of the sealed part, and tells it from a commit. */
 const SEALED = Buffer.from("\n\x010z", "latin1");
 /** What a traceparent adds to a token, with the empty fields before it. */
 export const TRACE_CHARS = 104;
@@ -74,8 +74,8 @@ export function readTokensOfStep(texts: string | readonly string[], isNamed: boo
   if (!first || tokens.some(({ attempt }) => (isNamed ? !attempt : attempt !== first))) {
     throw invalidToken("the tokens must name one running transaction; give a session token as `after`", isNamed);
   }
-  if (isNamed && tokens.some(({ sealed }) => !sealed?.length)) {
-    throw invalidToken("the transaction of this token waits on a node: give its first step a name, too", isNamed);
+  if (tokens.some(({ sealed }) => !sealed?.length)) {
+    throw invalidToken("this token does not carry its transaction: run the chain again from its first step", isNamed);
   }
   return tokens;
 }
