@@ -17,8 +17,7 @@ export const OPTIONS = {
   put: [...ONCE, ...LIFETIME],
   delete: ONCE,
   run: [...ONCE, "fresh", "keys", "lock"],
-  step: [...ONCE, "fresh", "keys", "lock", "tokens", "abortOnError", "tokenCharsMax", "name"],
-  join: ["signal", "deadlineMs", "traceparent", "isolation", "fresh", "abortOnError"],
+  step: [...ONCE, "fresh", "keys", "lock", "tokens", "tokenCharsMax", "name"],
   finish: ["signal", "deadlineMs", "traceparent", "isolation", "fresh", "keys", "lock", "name"],
   lifetime: LIFETIME,
   add: [...LIFETIME, "atLeast", "atMost"],
@@ -49,7 +48,6 @@ const KINDS: Record<string, string[]> = {
   address: ["String", "URL"], fresh: ["Boolean"], keepTtl: ["Boolean"], expiresAt: ["Date"], keys: ["Array", "Set"],
   reverse: ["Boolean"], shared: ["Boolean"], at: ["Date"], program: ["String"], flags: ["Array"], key: ["String"],
   topic: ["String"], deadLetters: ["Boolean"], ids: ["Array", "Set"], autoAck: ["Boolean"],
-  abortOnError: ["Boolean"],
 };
 
 /** Returns the options of `call`, if it obeys all of them. */

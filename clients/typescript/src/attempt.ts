@@ -3,11 +3,10 @@
 import { unescape } from "node:querystring";
 import * as timers from "node:timers";
 import { AbortedError, AftError, ConflictError, OutcomeUnknownError } from "./errors.js";
-import { alreadyCommitted, invalid, isRetryable } from "./errors.js";
+import { alreadyCommitted, invalid } from "./errors.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
 import { STATES } from "./messages.js";
 import { fenceStep, isolationOf } from "./options.js";
-import { SideCommits } from "./side_commits.js";
 import { type Call, type Sidecar, ifRepeatable } from "./sidecar.js";
 import { TRACE_CHARS, type Token, charsOf, readToken, sessionInToken, writeToken } from "./tokens.js";
 
@@ -23,13 +22,11 @@ const returnedEarly = () =>
 
 /** The place of a function in a chain. */
 export interface ChainStep {
-  name?: string;
+  name: string;
   /** The tokens of the earlier functions. The first function has none. */
   tokens?: Token[];
   /** The function leaves the commit to a later one. */
   handsOn: boolean;
-  /** A failure ends only this run of the function, so that its tokens serve another run. */
-  keepsOpen: boolean;
 }
 
 export class Attempt {
@@ -41,7 +38,8 @@ export class Attempt {
   #attempt?: string;
   #isolation: number;
   readonly #fence?: Step;
-  readonly #beside?: SideCommits;
+  /** Tells whether the client has committed other work since this attempt was made. */
+  readonly #sessionChangesBefore: number;
   #hasAdded = false;
   #hasReturned = false;
   #isOver = false;
@@ -66,7 +64,7 @@ export class Attempt {
   ) {
     this.#isolation = isolationOf(call.options.isolation);
     this.#fence = fenceStep(call.options.lock);
-    if (chainStep?.handsOn) this.#beside = new SideCommits(sidecar.session, chainStep);
+    this.#sessionChangesBefore = sidecar.session.changes;
   }
 
   /** Comes with the first reason why the attempt cannot commit. */
@@ -83,9 +81,8 @@ export class Attempt {
     let onSignal = (): void => {};
     const stopped = signal && new Promise<never>((_, reject) => (onSignal = () => reject(this.#fail(signal.reason))));
     signal?.addEventListener("abort", onSignal);
-    const start = (): T | Promise<T> => (this.#beside ? this.#beside.collect(work) : work());
     try {
-      return await (stopped ? Promise.race([stopped, (async () => start())()]) : start());
+      return await (stopped ? Promise.race([stopped, (async () => work())()]) : work());
     } finally {
       this.#hasReturned = true;
       signal?.removeEventListener("abort", onSignal);
@@ -95,7 +92,7 @@ export class Attempt {
   onCommit(callback: () => unknown): void {
     if (typeof callback !== "function") throw new TypeError("onCommit takes a function");
     if (this.chainStep?.handsOn)
-      throw invalid("on_commit", "a callback cannot travel with a token: use it in finish or join, or use emit");
+      throw invalid("on_commit", "a callback cannot travel with a token: use it in finish, or use emit");
     if (this.#hasReturned) throw returnedEarly();
     this.callbacks.push(callback);
   }
@@ -236,8 +233,7 @@ export class Attempt {
 
   /** `run` and `finish` call a function again whose decision to abort rests on an outdated value. */
   async #confirmReadsIfRetried(): Promise<void> {
-    const isRetried = !this.chainStep || (this.call.isNamed && !this.chainStep.handsOn);
-    if (!isRetried || !this.#attempt || this.failure) return;
+    if (this.chainStep?.handsOn || !this.#attempt || this.failure) return;
     const request = { attempt: this.#attempt, confirm: true, isolation: this.#levelOfReads() };
     if (request.isolation > 0) await this.sidecar.ask(request, this.call);
   }
@@ -257,10 +253,8 @@ export class Attempt {
   #abortion(): Request {
     const request = { attempt: this.#attempt, abort: {} };
     if (!this.chainStep) return request;
-    // A first step that a duplicate has replaced has decided nothing, and must leave the id to that duplicate.
-    const isInterrupted = !this.chainStep.tokens && isRetryable(this.failure?.error);
-    const keepOpen = this.chainStep.keepsOpen || isInterrupted;
-    return { ...request, function: this.#function(), keepOpen, isCleanup: true };
+    // Only this run of the function ends, so that the platform can run it again.
+    return { ...request, function: this.#function(), keepOpen: true, isCleanup: true };
   }
 
   #function(): Request["function"] {
@@ -323,9 +317,13 @@ export class Attempt {
     return (await this.#send(step, { sideCommits })).results?.at(-1) ?? {};
   }
 
+  /** What the client has committed beside a running step. The step and the later ones must see that. */
   #sideCommits(): Request["sideCommits"] {
+    const { session } = this.sidecar;
     // A beginning names the whole session anyway.
-    return this.#attempt ? this.#beside?.field() : undefined;
+    const isRunningStep = this.#attempt && this.chainStep?.handsOn;
+    if (!isRunningStep || session.changes === this.#sessionChangesBefore) return undefined;
+    return { session: session.recentOneByOne(), sessionTimes: session.times() };
   }
 
   /** The size of the buffer with a further step. `undefined` if one request should not take both. */

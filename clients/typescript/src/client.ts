@@ -19,35 +19,24 @@ import { type ScanOptions, type Value, addStep, deleteStep, isolationOf, onceOf,
 import { Consumer, type Delivery, type FailOptions } from "./outbox.js";
 import { endDelivery } from "./pool.js";
 import { type Found, type Result, resultOf } from "./results.js";
-import { type Work, finish, run, runLast, runStep } from "./run.js";
+import { type Work, finish, run, runStep } from "./run.js";
 import { Call, Sidecar, ifRetryable } from "./sidecar.js";
 import { type Amount, type Sum, Transaction, sumOf } from "./transaction.js";
 import { transportFor } from "./transport.js";
 import { type PrefixWatchOptions, type WatchState, watch } from "./watch.js";
 
-export interface JoinOptions extends Omit<ReadOptions, "after"> {
-  /** The transaction commits with the strongest level that one of its functions names. */
-  isolation?: Isolation;
-  /** With `false`, the transaction stays open if the function throws, so that it can run again with the same tokens. */
-  abortOnError?: boolean;
-}
-
-export interface StepOptions extends RunOptions, Pick<JoinOptions, "abortOnError"> {
-  /**
-   * A named step needs `tokens` or an `id`. If its function throws, the transaction stays open for the platform's retry.
-   * A join refuses named steps that have overlapped on a key, and two parallel runs of one name.
-   */
-  name?: string;
-  /**
-   * The most characters of the token: from 2,000 to 4,194,304. The default is 2,000, or 6,000 without a name. What does not
-   * fit waits in the store.
-   */
+export interface StepOptions extends RunOptions {
+  /** Tells this step from the others of its chain. The commit is refused after two parallel runs of one name. */
+  name: string;
+  /** The most characters of the token: from 2,000, the default, to 4,194,304. What does not fit waits in the store. */
   tokenCharsMax?: number;
-  /** The tokens of the earlier functions. Without them, the step begins the transaction. */
+  /** The tokens of the earlier functions. Without them, the step begins the transaction, and needs an `id`. */
   tokens?: string | readonly string[];
 }
 
-export interface FinishOptions extends Omit<JoinOptions, "abortOnError">, Pick<RunOptions, "keys" | "lock"> {
+export interface FinishOptions extends Omit<ReadOptions, "after">, Pick<RunOptions, "keys" | "lock"> {
+  /** The transaction commits with the strongest level that one of its functions names. */
+  isolation?: Isolation;
   /** The name of this step in errors. The default is the name of the function. */
   name?: string;
 }
@@ -76,11 +65,14 @@ export class Client {
     return run(this.#sidecar, work, checkOptions("run", options, OPTIONS.run));
   }
 
-  /** Runs one function of a transaction that spans several, without retries. Give the token to the next function. */
-  async step<T>(work: Work<T>, options: StepOptions = {}): Promise<{ value: T; token: string }> {
+  /**
+   * Runs one function of a transaction that spans several, without retries. Give the token to the next function. If `work`
+   * throws, the transaction stays open for the platform's retry.
+   */
+  async step<T>(work: Work<T>, options: StepOptions): Promise<{ value: T; token: string }> {
     checkNoMore("step", arguments, 2);
     checkDoesWork("step", work);
-    return runStep(this.#sidecar, work, checkOptions("step", options, OPTIONS.step));
+    return runStep(this.#sidecar, work, checkOptions("step", options ?? {}, OPTIONS.step));
   }
 
   /**
@@ -91,13 +83,6 @@ export class Client {
     checkNoMore("finish", arguments, 3);
     checkDoesWork("finish", work);
     return finish(this.#sidecar, tokens, work, checkOptions("finish", options, OPTIONS.finish));
-  }
-
-  /** Runs the last function of a transaction that spans several, without retries. The commit stores its value. */
-  async join<T>(tokens: string | readonly string[], work: Work<T>, options: JoinOptions = {}): Promise<Result<T>> {
-    checkNoMore("join", arguments, 3);
-    checkDoesWork("join", work);
-    return runLast(this.#sidecar, work, { ...checkOptions("join", options, OPTIONS.join), tokens: tokens ?? [] });
   }
 
   /** Reads a key. `undefined` if the key has no value. */

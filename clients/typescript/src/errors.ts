@@ -41,7 +41,7 @@ export class UnavailableError extends AftError {}
 export class OutcomeUnknownError extends AftError {}
 /** The id has taken effect. */
 export class AlreadyCommittedError extends AftError {
-  /** What the work that took effect has returned, if `step` or `join` has learned it. */
+  /** What the work that took effect has returned, if `step` has learned it. */
   declare result?: Result<unknown>;
 }
 /** The id has taken effect for other work. */
@@ -59,13 +59,13 @@ export class LockLostError extends AftError {}
 
 /** An addition would leave its bounds. Nothing took effect, and `key` names the number. */
 export class OutOfRange extends AftError {}
-/** Parallel named steps have overlapped on `key`. Each try would do so again. */
+/** Parallel steps have overlapped on `key`. Each try would do so again. */
 export class ParallelWrites extends ConflictError {}
-/** The tokens have two parallel runs of one named step. */
+/** The tokens have two parallel runs of one step. */
 export class DuplicateStep extends ConflictError {}
 /** The token is older than the store's memory of ids. Its transaction may have taken effect. */
 export class TokenExpired extends InvalidRequestError {}
-/** The token of a named step or of `finish` is missing, was changed, or comes from another store. */
+/** The token of a step or of `finish` is missing, was changed, or comes from another store. */
 export class InvalidToken extends InvalidRequestError {}
 
 // A minifier renames classes, and leaves the names of properties alone.
@@ -87,7 +87,7 @@ const CLASSES = {
 
 export type ErrorCode = keyof typeof CLASSES;
 
-/** The classes that only named steps and `finish` throw, by their reasons. State machines match those of other calls. */
+/** The classes that only `step` and `finish` throw, by their reasons. State machines match those of other calls. */
 const CLASSES_OF_NAMED = new Map<string, typeof AftError>([
   ["parallel_writes", ParallelWrites],
   ["duplicate_step", DuplicateStep],
@@ -108,7 +108,7 @@ function classOf(code: ErrorCode, reason: string, isNamed = false): typeof AftEr
 /** @internal Where an error has come up. */
 export interface Context {
   cause?: unknown;
-  /** The call is a named step or `finish`. */
+  /** The call is `step` or `finish`. */
   isNamed?: boolean;
 }
 
@@ -155,7 +155,7 @@ export function invalid(reason: string, message: string): AftError {
 }
 
 /** @internal */
-export function invalidToken(message: string, isNamed: boolean): AftError {
+export function invalidToken(message: string, isNamed = true): AftError {
   return new (classOf("INVALID", "token", isNamed))("INVALID", "token", message);
 }
 

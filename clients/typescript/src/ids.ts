@@ -6,7 +6,7 @@ import { openSync, readSync } from "node:fs";
 let device: number | undefined;
 
 /** The generator of `node:crypto` keeps its state in the process, so the kernel comes first. */
-export function randomBytes(count: number): Buffer {
+function randomBytes(count: number): Buffer {
   const bytes = Buffer.alloc(count);
   try {
     device ??= openSync("/dev/urandom", "r");

@@ -1,6 +1,6 @@
 /** A client of the sidecar: read-atomic transactions for Node.js. `docs/typescript.md` is the manual. */
 
-export { Client, type FinishOptions, type JoinOptions, type StepOptions } from "./client.js";
+export { Client, type FinishOptions, type StepOptions } from "./client.js";
 // prettier-ignore
 export { AbortedError, AccessError, AftError, AlreadyCommittedError, ConflictError, type ErrorCode, IdReusedError,
   InvalidRequestError, LockHeldError, LockLostError, OutcomeUnknownError, UnavailableError } from "./errors.js";

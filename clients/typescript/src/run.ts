@@ -12,13 +12,12 @@ import { readTokensOfStep } from "./tokens.js";
 import { Transaction } from "./transaction.js";
 
 export type Work<T> = (transaction: Transaction) => T | Promise<T>;
+type Stepped<T> = { value: T; token: string };
 
 /** How long `run` waits by default for a running attempt of its id, in milliseconds. */
 const DUPLICATE_WAIT_MS = 1000;
-/** A token of this length fits into a URL or a header. */
-const TOKEN_CHARS = 6000;
 /** A hundred tokens of this length fit into a payload of Step Functions. */
-const NAMED_TOKEN_CHARS = 2000;
+const TOKEN_CHARS = 2000;
 
 /** A try that has not taken effect. `cause` is the error that allows a retry. */
 class Failed {
@@ -117,13 +116,13 @@ export function finish<T>(
   work: Work<T>,
   options: FinishOptions,
 ): Promise<Result<T>> {
-  const name = checkedName(options.name) ?? (work.name || "finish");
-  const tokens = readTokensOfStep(texts, true);
+  const name = options.name === undefined ? work.name || "finish" : checkedName(options.name);
+  const tokens = readTokensOfStep(texts);
   for (const step of runningSteps) {
     if (step.tokens?.[0]?.attempt !== tokens[0]?.attempt) continue;
     warn(`finish commits without a run of the step ${JSON.stringify(step.name)}, which has not ended: await its token`);
   }
-  return untilDone(new Run(sidecar, work, options, { name, tokens, handsOn: false, keepsOpen: true }));
+  return untilDone(new Run(sidecar, work, options, { name, tokens, handsOn: false }));
 }
 
 function untilDone<T>(tries: Run<T>): Promise<Result<T>> {
@@ -138,45 +137,23 @@ function untilDone<T>(tries: Run<T>): Promise<Result<T>> {
 }
 
 /** @internal */
-export function runStep<T>(
-  sidecar: Sidecar,
-  work: Work<T>,
-  options: StepOptions,
-): Promise<{ value: T; token: string }> {
-  const charsMax =
-    whole("tokenCharsMax", options.tokenCharsMax, 2000, 4 << 20) ?? (options.name ? NAMED_TOKEN_CHARS : TOKEN_CHARS);
-  const step = chainStepOf(options, true);
-  if (step.name !== undefined && step.tokens) runningSteps.add(step);
-  return runPart(sidecar, options, step, async (attempt) => {
-    const value = await attempt.perform(() => work(new Transaction(attempt)));
-    return { value, token: await attempt.handOn(charsMax) };
-  }).finally(() => runningSteps.delete(step));
+export function runStep<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions): Promise<Stepped<T>> {
+  const step = chainStepOf(options);
+  if (step.tokens) runningSteps.add(step);
+  return runOnce(sidecar, work, options, step).finally(() => runningSteps.delete(step));
 }
 
-/** @internal */
-export function runLast<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions): Promise<Result<T>> {
-  return runPart(sidecar, options, chainStepOf(options, false), async (attempt, call) => {
-    const value = await attempt.perform(() => work(new Transaction(attempt)));
-    const reply = await attempt.commit(stored(value));
-    if (reply?.replayed) throw replayError(reply, attempt, call);
-    await callBack(attempt.callbacks);
-    return resultOf({ value }, attempt.once.id!, false, call.commits, reply?.token);
-  });
+function checkedName(name: unknown): string {
+  if (typeof name === "string" && name) return name;
+  throw invalid("name", "a step needs the option name, as a text that is not empty");
 }
 
-/** A name that is empty by mistake would give the step the defaults of one without a name. */
-function checkedName(name: string | undefined): string | undefined {
-  if (name === undefined || (typeof name === "string" && name)) return name;
-  throw invalid("name", "the name of a step must be a text that is not empty");
-}
-
-function chainStepOf(options: StepOptions, handsOn: boolean): ChainStep {
+function chainStepOf(options: StepOptions): ChainStep {
   const name = checkedName(options.name);
-  const isNamed = name !== undefined;
-  const tokens = options.tokens === undefined ? undefined : readTokensOfStep(options.tokens, isNamed);
+  const tokens = options.tokens === undefined ? undefined : readTokensOfStep(options.tokens);
   // After a lost token, a new transaction would commit only the rest of the chain.
-  if (isNamed && !tokens && options.id === undefined) {
-    throw invalidToken(`the step ${name} needs the tokens of the steps before it, or an id as the first step`, isNamed);
+  if (!tokens && options.id === undefined) {
+    throw invalidToken(`the step ${name} needs the tokens of the steps before it, or an id as the first step`);
   }
   const { id, scope, operation, fingerprint, rememberMs, after, keys, lock } = options;
   const ofFirstStep = [id, scope, operation, fingerprint, rememberMs, after, keys, lock];
@@ -186,23 +163,19 @@ function chainStepOf(options: StepOptions, handsOn: boolean): ChainStep {
       "only the first step takes an id, `after`, `keys` and `lock`; later functions take its token",
     );
   }
-  return { name, tokens, handsOn, keepsOpen: !(options.abortOnError ?? !isNamed) };
+  return { name, tokens, handsOn: true };
 }
 
-function callOfStep(options: RunOptions, { name, tokens = [] }: ChainStep): Call {
+function callOfStep(options: RunOptions, { tokens = [] }: ChainStep): Call {
   const call = new Call({ ...options, traceparent: options.traceparent ?? tokens[0]?.traceparent });
-  call.isNamed = name !== undefined;
+  call.isNamed = true;
   for (const { commits } of tokens) call.commits.push(...commits);
   return call;
 }
 
 /** Runs one function of a chain, once. */
-async function runPart<T>(
-  sidecar: Sidecar,
-  options: StepOptions,
-  step: ChainStep,
-  action: (attempt: Attempt, call: Call) => Promise<T>,
-): Promise<T> {
+async function runOnce<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions, step: ChainStep): Promise<Stepped<T>> {
+  const charsMax = whole("tokenCharsMax", options.tokenCharsMax, 2000, 4 << 20) ?? TOKEN_CHARS;
   const { tokens } = step;
   const call = callOfStep(options, step);
   const attempt = new Attempt(sidecar, call, onceOf(options), step);
@@ -214,12 +187,10 @@ async function runPart<T>(
     throw error;
   }
   try {
-    return await action(attempt, call);
+    const value = await attempt.perform(() => work(new Transaction(attempt)));
+    return { value, token: await attempt.handOn(charsMax) };
   } catch (error) {
-    // A token does not tell whether a caller has chosen the id.
-    const reply = await (isRetryable(attempt.failure?.error)
-      ? attempt.abort()
-      : attempt.confirm(!!(options.id ?? tokens)));
+    const reply = await (isRetryable(attempt.failure?.error) ? attempt.abort() : attempt.confirm(true));
     if (reply?.replayed && !reply.error) throw replayError(reply, attempt, call);
     // A parallel function may have failed for the same reason, and has then ended the attempt. So does "sold out".
     const isGivenUp =

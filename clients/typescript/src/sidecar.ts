@@ -8,7 +8,6 @@ import { errorIn, invalid, isRetryable, lost, tooOld, warn } from "./errors.js";
 import { randomId, timedId } from "./ids.js";
 import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.js";
 import { type ReadOptions, type RunOptions, whole } from "./options.js";
-import { SideCommits } from "./side_commits.js";
 import { Session, readToken } from "./tokens.js";
 import type { Transport } from "./transport.js";
 
@@ -49,7 +48,7 @@ function replyWithinMs({ begin, steps, commit, abort, seal }: Request): number {
 export class Call {
   /** The commits of `after`. */
   readonly commits: Buffer[] = [];
-  /** The call is a named step or `finish`, whose errors have further classes. */
+  /** The call is `step` or `finish`, whose errors have further classes. */
   isNamed = false;
   /** The number of failed tries. The sidecar's advice depends on it. */
   tries = 0;
@@ -65,7 +64,7 @@ export class Call {
     this.#until = performance.now() + (whole("deadlineMs", options.deadlineMs, 0, Infinity) ?? DEADLINE_MS);
     this.waitMs = whole("waitMs", options.waitMs) ?? this.#leavingTime(defaultWaitMs);
     for (const token of options.after === undefined ? [] : [options.after].flat().map((text) => readToken(text))) {
-      if (token.attempt) throw invalid("token", "this token names a running transaction: give it to step or join");
+      if (token.attempt) throw invalid("token", "this token names a running transaction: give it to step or finish");
       this.commits.push(...token.commits);
     }
   }
@@ -240,10 +239,7 @@ export class Sidecar {
     if (reply.error?.code === "LOCK_LOST") options.lock?.noteRefusal?.(errorIn(reply)!);
     if (reply.replayed) noteReplay(request.once?.id ?? "");
     for (const { reason, detail } of reply.warnings ?? []) warn(`${detail} [${reason}]`);
-    if (reply.token) {
-      this.session.add(reply.token);
-      SideCommits.note(this.session, reply.token);
-    }
+    if (reply.token) this.session.add(reply.token);
     if (reply.nextId) this.#nextId = { id: reply.nextId, at: Date.now() };
     return reply;
   }

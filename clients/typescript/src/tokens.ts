@@ -67,15 +67,14 @@ export function readToken(text: string, isNamed = false): Token {
 }
 
 /** Reads the tokens of the functions before a step. */
-export function readTokensOfStep(texts: string | readonly string[], isNamed: boolean): Token[] {
-  const tokens = [texts].flat().map((text) => readToken(text, isNamed));
-  const first = tokens[0]?.attempt;
-  // For a named step, the sidecar tells two runs of the first function from two transactions.
-  if (!first || tokens.some(({ attempt }) => (isNamed ? !attempt : attempt !== first))) {
-    throw invalidToken("the tokens must name one running transaction; give a session token as `after`", isNamed);
+export function readTokensOfStep(texts: string | readonly string[]): Token[] {
+  const tokens = [texts].flat().map((text) => readToken(text, true));
+  // The sidecar tells two runs of the first function from two transactions.
+  if (tokens.length === 0 || tokens.some(({ attempt }) => !attempt)) {
+    throw invalidToken("the tokens must name one running transaction; give a session token as `after`");
   }
   if (tokens.some(({ sealed }) => !sealed?.length)) {
-    throw invalidToken("this token does not carry its transaction: run the chain again from its first step", isNamed);
+    throw invalidToken("this token does not carry its transaction: run the chain again from its first step");
   }
   return tokens;
 }

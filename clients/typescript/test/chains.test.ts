@@ -1,4 +1,4 @@
-/** Named steps, `finish` and additions. */
+/** Steps, `finish` and additions. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -51,9 +51,6 @@ onBoth("an abort is final in each step", async (client) => {
     await assert.rejects(aborting(token, step), { name: "AbortedError", reason: "client", retryable: false });
     await assert.rejects(client.finish(token, nothing, { deadlineMs: Infinity }), { name: "AbortedError", step });
   }
-  const { token } = await client.step(charge, { id: "unnamed" });
-  await assert.rejects(client.step(decline, { id: "unnamed" }), declined);
-  await assert.rejects(client.join(token, nothing), { name: "AbortedError" });
   assert.equal(await client.get("charged"), undefined);
 });
 
@@ -66,7 +63,7 @@ onBoth("a step of an earlier attempt ends the retry by an abort, and not by an e
       retry = await first(client, charge, id);
       await (aborts ? txn.abort() : decline());
     };
-    await assert.rejects(client.step(straggle, { tokens: await first(client, nothing, id) }));
+    await assert.rejects(next(client, await first(client, nothing, id), "straggle", straggle));
     const finished = client.finish(retry, nothing);
     await (aborts ? assert.rejects(finished, { name: "AbortedError" }) : finished);
   }
@@ -89,9 +86,10 @@ onBoth("a missing or changed token is refused before the function runs", async (
   for (const wrong of [undefined, null, "", [], "text", session, changed, [token, undefined]] as string[]) {
     await assert.rejects(next(client, wrong, "charge", decline), { name: "InvalidToken" }, String(wrong));
     await assert.rejects(client.finish(wrong, decline), { name: "InvalidToken" });
-    await assert.rejects(client.join(wrong, decline), { name: "InvalidRequestError" });
   }
   await assert.rejects(next(client, token, "", decline), { reason: "name" });
+  for (const options of [undefined, { id: "order" }, { tokens: token }])
+    await assert.rejects(client.step(decline, options as never), { reason: "name" });
 });
 
 onBoth("a join refuses overlapping branches, and two runs of one step", async (client) => {
@@ -110,7 +108,7 @@ onBoth("a join refuses overlapping branches, and two runs of one step", async (c
   assert.equal(String(await client.get("charged")), "60");
 });
 
-test("only named steps get the further classes", () => {
+test("only steps get the further classes", () => {
   const cases = [
     ["INVALID", "token_expired", "TokenExpired", InvalidRequestError],
     ["CONFLICT", "parallel_writes", "ParallelWrites", ConflictError],
@@ -146,25 +144,6 @@ onBoth("finish commits only under its lock", async (client) => {
   assert.equal(await client.get("charged"), undefined);
   await client.finish(token, nothing, { lock: await client.lock("till"), keys: ["charged"] });
   assert.equal(String(await client.get("charged")), "30");
-});
-
-onBoth("of the commits since its first step, a step without a name sees its client's", async (client, sidecar) => {
-  await client.run((txn) => Promise.all([txn.put("own", "old"), txn.put("other", "old")]));
-  const { token: tokens } = await client.step(nothing);
-  await new Client(sidecar.directory).put("other", "new");
-  await client.put("own", "new");
-  // A cumulative token now stands for both of these commits.
-  for (let count = 0; count < 10; count++) await client.increment("visits");
-  const { value } = await client.step((txn) => txn.getMany(["own", "other"]), { tokens });
-  assert.equal(String(value), "new,old");
-});
-
-onBoth("parallel increments without names commit with a warning", async (client) => {
-  const { token: tokens } = await client.step(nothing);
-  const count = async () => (await client.step((txn) => txn.increment("visits"), { tokens })).token;
-  const warned = once(process, "warning");
-  await client.join([await count(), await count()], nothing);
-  assert.match((await warned)[0].message, /visits.*\[parallel_writes\]/);
 });
 
 onBoth("concurrent additions run once each, and keep their bounds", async (client) => {
@@ -228,9 +207,9 @@ const SIDE_COMMITS: Record<string, (client: Client, key: string) => Promise<unkn
   run: (client, key) => client.run((txn) => txn.put(key, "30")),
 };
 
-onBoth("a step that prefers a moment sees what its function commits beside it", async (client) => {
+onBoth("a step sees what its function commits beside it", async (client) => {
   for (const [name, commit] of Object.entries(SIDE_COMMITS)) {
-    const { token } = await client.step(nothing);
+    const tokens = await first(client, nothing, name);
     const read = async (txn: Transaction) => {
       await commit(client, `${name}/get`);
       await commit(client, `${name}/scan`);
@@ -238,24 +217,11 @@ onBoth("a step that prefers a moment sees what its function commits beside it", 
       for await (const [, value] of txn.scan(`${name}/scan`)) seen.push(String(value));
       return seen;
     };
-    assert.deepEqual((await client.step(read, { tokens: token })).value, ["30", "30"], name);
+    assert.deepEqual((await client.step(read, { tokens, name })).value, ["30", "30"], name);
   }
 });
 
-onBoth("a step keeps its moment beside other work of its client", async (client) => {
-  await client.put("rate", "1");
-  const { token } = await client.step(nothing);
-  let begin = (): void => {};
-  const written = new Promise<void>((resolve) => (begin = resolve)).then(() => client.put("rate", "2"));
-  const read = async (txn: Transaction) => {
-    begin();
-    await written;
-    return String(await txn.get("rate"));
-  };
-  assert.equal((await client.step(read, { tokens: token })).value, "1");
-});
-
-onBoth("a named step sees a commit that has left its context, after branches have disagreed", async (client) => {
+onBoth("a step sees a commit that has left its context, after branches have disagreed", async (client) => {
   const reserved = await first(client);
   const branches: string[] = [];
   for (const name of ["left", "right"]) {

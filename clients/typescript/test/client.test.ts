@@ -80,9 +80,11 @@ onBoth("a replay has an equal value, or says that it has none", async (client) =
 });
 
 onBoth("a put under an id is one round trip, and other work under the id is refused", async (client, sidecar) => {
+  await client.get("a");
+  const before = await sidecar.trips();
   assert.equal((await client.put("a", "1", { id: "put" })).replayed, false);
   assert.equal((await client.put("a", "1", { id: "put" })).replayed, true);
-  assert.equal(await sidecar.trips(), 2);
+  assert.equal((await sidecar.trips()) - before, 2);
   await assert.rejects(client.delete("a", { id: "put" }), IdReusedError);
   await client.run(() => 1, { id: "event", operation: "mail" });
   await assert.rejects(
@@ -221,20 +223,18 @@ onBoth("a long session is read by its own client, and by another one", async (cl
 
 onBoth("functions hand a transaction on, and their branches join", async (client) => {
   const id = "é".repeat(100);
-  const first = await client.step((transaction) => transaction.put("a", "1"), { id });
-  const branch = (key: string) => client.step(async (it) => it.put(key, (await it.get("a"))!), { tokens: first.token });
+  const first = await client.step((transaction) => transaction.put("a", "1"), { id, name: "a" });
+  const branch = (key: string) =>
+    client.step(async (it) => it.put(key, (await it.get("a"))!), { tokens: first.token, name: key });
   const tokens = (await Promise.all([branch("b"), branch("c")])).map(({ token }) => token);
   assert.equal(await client.get("a"), undefined);
-  assert.equal((await client.join(tokens, (transaction) => transaction.put("d", "1"))).id, id);
+  assert.equal((await client.finish(tokens, (transaction) => transaction.put("d", "1"))).id, id);
   assert.deepEqual((await client.getMany(["a", "b", "c", "d"])).map(String), ["1", "1", "1", "1"]);
   await assert.rejects(
-    client.step(() => 1, { id }),
+    client.step(() => 1, { id, name: "a" }),
     AlreadyCommittedError,
   );
-  await assert.rejects(
-    client.join(tokens, (transaction) => transaction.get("a")),
-    AlreadyCommittedError,
-  );
+  assert.equal((await client.finish(tokens, () => assert.fail("the function ran"))).replayed, true);
 });
 
 onBoth("a signal ends the work without effect", async (client) => {

@@ -66,9 +66,9 @@ onBoth("a token fences the work of another process, in all of its digits", async
   await other.run(write, { lock: { name, token } });
   await assert.rejects(other.run(write, { lock: { name, token: token - 1n } }), LockLostError);
   await assert.rejects(other.run(write, { lock: { name, token: Number(token) as never } }), { reason: "lock" });
-  const first = await other.step(write, { lock });
+  const first = await other.step(write, { id: "order", name: "write", lock });
   await lock.release();
-  await assert.rejects(client.join(first.token, write), LockLostError);
+  await assert.rejects(client.finish(first.token, write), LockLostError);
 });
 
 test("a refused commit tells the lock that it is lost", async (context) => {

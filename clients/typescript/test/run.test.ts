@@ -13,6 +13,7 @@ import { decode, encode } from "../src/protobuf.js";
 import { Sidecar, onBoth } from "./sidecar.js";
 
 const count = (transaction: Transaction) => transaction.increment("n");
+const FIRST = { id: "event", name: "first" };
 const SOLD_OUT = new Error("sold out");
 
 /** A client whose requests and replies two functions see. The second function may change a reply. */
@@ -70,7 +71,10 @@ onBoth("an error stands only if its reads stand", async (client) => {
     await assert.rejects(client.run(refuse, { isolation }), SOLD_OUT);
     assert.equal(runs, 2);
     await client.put("stock", "0");
-    await assert.rejects(client.step(buy, { isolation }), { code: "CONFLICT", cause: SOLD_OUT });
+    await assert.rejects(client.step(buy, { id: isolation, name: "buy", isolation }), {
+      code: "CONFLICT",
+      cause: SOLD_OUT,
+    });
   }
 });
 
@@ -86,21 +90,21 @@ onBoth("a function that fails because of its duplicate gets the replay", async (
 onBoth("the error of a step that a duplicate has replaced does not stand", async (client) => {
   const replaced = async (transaction: Transaction) => {
     await transaction.get("stock");
-    await client.step(() => undefined, { id: "event" });
+    await client.step(() => undefined, FIRST);
     throw SOLD_OUT;
   };
-  const step = client.step(replaced, { id: "event", isolation: "serializable" });
+  const step = client.step(replaced, { ...FIRST, isolation: "serializable" });
   await assert.rejects(step, { code: "ABORTED", retryable: true, cause: SOLD_OUT });
 });
 
 onBoth("the error of a step stands if a parallel step has aborted", async (client) => {
-  const { token } = await client.step(count, { isolation: "serializable" });
-  const refuse = () => Promise.reject(SOLD_OUT);
+  const { token } = await client.step(count, { ...FIRST, isolation: "serializable" });
+  const refuse = (transaction: Transaction) => transaction.abort().then(() => Promise.reject(SOLD_OUT));
   const second = async () => {
-    await assert.rejects(client.step(refuse, { tokens: token }), SOLD_OUT);
+    await assert.rejects(client.step(refuse, { tokens: token, name: "left" }), SOLD_OUT);
     throw SOLD_OUT;
   };
-  await assert.rejects(client.step(second, { tokens: token }), SOLD_OUT);
+  await assert.rejects(client.step(second, { tokens: token, name: "right" }), SOLD_OUT);
 });
 
 onBoth("an unconfirmed error is the cause of a retryable one", async (client, sidecar) => {
@@ -119,7 +123,7 @@ onBoth("nothing commits of a function that returns before its calls", async (cli
         .then(() => transaction.put("order", "1"))
         .catch(() => undefined);
     await assert.rejects(client.run(work, { id: "order" }), { reason: "ended" });
-    await assert.rejects(client.step(work), { reason: "ended" });
+    await assert.rejects(client.step(work, FIRST), { reason: "ended" });
   }
   assert.deepEqual(await client.getMany(["n", "order"]), [undefined, undefined]);
 });
@@ -128,11 +132,11 @@ onBoth("a generator function is refused, and leaves its id open", async (client)
   const work = async function* (transaction: Transaction) {
     yield await count(transaction);
   };
-  const { token } = await client.step(count);
+  const { token } = await client.step(count, { ...FIRST, id: "chain" });
   const calls = [
     () => client.run(work, { id: "event" }),
-    () => client.step(work, { id: "event" }),
-    () => client.join(token, work),
+    () => client.step(work, FIRST),
+    () => client.finish(token, work),
     () => client.run((transaction) => transaction.onCommit(function* () {}), { id: "event" }),
   ];
   for (const call of calls) await assert.rejects(call(), { code: "INVALID", reason: "generator" }, String(call));
@@ -155,15 +159,15 @@ onBoth("only the try that commits calls back, and an error of the callback is a 
   for (const replayed of [false, true]) assert.equal((await client.run(work, { id: "event" })).replayed, replayed);
   assert.deepEqual(called, [2, "8"]);
   assert.match((await warned)[0].cause.message, /mail server/);
-  await assert.rejects(client.step(work), { reason: "on_commit" });
+  await assert.rejects(client.step(work, { ...FIRST, id: "chain" }), { reason: "on_commit" });
 });
 
 onBoth("the last function stores its value and calls back", async (client) => {
   let calls = 0;
-  const { token } = await client.step(count, { id: "event" });
-  await client.join(token, (transaction) => (transaction.onCommit(() => calls++), { total: 7 }));
+  const { token } = await client.step(count, FIRST);
+  await client.finish(token, (transaction) => (transaction.onCommit(() => calls++), { total: 7 }));
   assert.deepEqual([(await client.run(count, { id: "event" })).value, calls], [{ total: 7 }, 1]);
-  const error = await client.step(count, { id: "event" }).catch((error: unknown) => error);
+  const error = await client.step(count, FIRST).catch((error: unknown) => error);
   assert.deepEqual((error as AlreadyCommittedError).result?.value, { total: 7 });
 });
 
@@ -215,7 +219,7 @@ onBoth("each argument is obeyed or refused", async (client, sidecar) => {
     () => loose.put("n", "1", { ttlMs: 60_000 }, { id: "event" }),
     () => loose.delete("n", undefined, { id: "event" }),
     () => loose.run(count, {}, { id: "event" }),
-    () => loose.step(count, {}, { id: "event" }),
+    () => loose.step(count, FIRST, { fresh: true }),
     () => loose.get("n", {}, { fresh: true }),
     () => loose.getMany(["n"], {}, { fresh: true }),
     () => loose.scan("", { limit: 1 }, { fresh: true }).next(),
@@ -230,7 +234,7 @@ onBoth("each argument is obeyed or refused", async (client, sidecar) => {
     () => loose.get("n", AbortSignal.abort()),
     () => loose.getMany("n"),
     () => loose.scan("", { backwards: true }).next(),
-    () => loose.join("token", count, { id: "event" }),
+    () => loose.finish("token", count, { id: "event" }),
     () => loose.consumer("topic", "group").receive({ wait: 5 }),
     async () => new Client({ url: sidecar.url("http") } as never),
     async () => new loose.constructor(sidecar.url("http"), { token: "secret" }),

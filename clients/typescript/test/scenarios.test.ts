@@ -68,6 +68,8 @@ async function perform(client: Client, call: Call): Promise<{ value: unknown; re
 const { scenarios } = JSON.parse(readFileSync(`${ROOT}/tests/scenarios.json`, "utf8"));
 for (const [name, calls] of Object.entries<Call[]>(scenarios)) {
   onBoth(name, async (client, sidecar) => {
+    // The greeting is no trip of a call.
+    await client.get("greeting");
     for (const call of calls) {
       const before = await sidecar.trips();
       if (call.error) await assert.rejects(perform(client, call), { code: call.error });

@@ -111,21 +111,22 @@ def test_one_transaction_spans_python_and_node_and_outlasts_a_kill(cluster):
     with aft.Client(first.ipc, deadline=60) as client:
 
         def debit():
-            with client.step(id="transfer 17") as txn:
+            with client.step(name="debit", id="transfer 17") as txn:
                 txn.put("alice", b"%d" % (int(txn.get("alice") or 100) - 10))
                 txn.put("debit", b"10")
             return txn.token
 
         dies = credit % "await txn.get('bob'); process.kill(process.pid, 'SIGKILL')"
-        command = program(second, f"await client.step({dies}, {{ tokens: token }})", debit())
+        command = program(second, f"await client.step({dies}, {{ name: 'credit', tokens: token }})", debit())
         assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
         assert client.get_many(["alice", "bob"]) == {"alice": None, "bob": None}
 
-        step = f"console.log((await client.step({credit % ''}, {{ tokens: token }})).token)"
-        with client.join(aft.Token.parse(run(*program(second, step, debit())))) as txn:
-            assert (txn.id, txn.get("bob")) == ("transfer 17", b"10")
+        step = f"console.log((await client.step({credit % ''}, {{ name: 'credit', tokens: token }})).token)"
+        token = aft.Token.parse(run(*program(second, step, debit())))
+        done = client.finish(token, lambda txn: [txn.id, txn.get("bob").decode()])
+        assert done.value == ["transfer 17", "10"]
         read = "console.log(String(await client.getMany(['alice', 'bob'], { after: token })))"
-        assert run(*program(second, read, txn.token)) == "90,10"
+        assert run(*program(second, read, done.token)) == "90,10"
         with pytest.raises(aft.AlreadyCommitted):
             debit()
 
@@ -177,8 +178,8 @@ def test_the_session_of_a_client_follows_its_transaction_to_another_node(cluster
         for (const value of ["1", "2", "3"]) {
             await client.put("a", value);
             await client.put("b", value);
-            const first = await client.step((txn) => txn.put("c", value));
-            seen.push((await other.join(first.token, (txn) => txn.getMany(["a", "b"]))).value);
+            const first = await client.step((txn) => txn.put("c", value), { id: value, name: "first" });
+            seen.push((await other.finish(first.token, (txn) => txn.getMany(["a", "b"]))).value);
         }
         console.log(String(seen));
     """
