@@ -8,7 +8,7 @@
 
 import { randomUUID } from "node:crypto";
 import { Redis } from "ioredis";
-import { Client } from "../src/index.js";
+import { Client } from "../src/index.ts";
 
 const KEYS = ["bench/alice", "bench/bob"] as const;
 

@@ -1,9 +1,9 @@
 /** Work that outlasts one call: a loop over messages, a watch, or a lock. */
 
-import { invalid, warn } from "./errors.js";
-import type { Step, StepResult } from "./messages.js";
-import type { CallOptions } from "./options.js";
-import { DEADLINE_MS, type Sidecar, ifRepeatable } from "./sidecar.js";
+import { invalid, warn } from "./errors.ts";
+import type { Step, StepResult } from "./messages.ts";
+import type { CallOptions } from "./options.ts";
+import { DEADLINE_MS, type Sidecar, ifRepeatable } from "./sidecar.ts";
 
 /** How long one request of a loop waits in the sidecar, in milliseconds. */
 export const WAIT_MS = 30_000;
@@ -26,14 +26,17 @@ export class Activity {
   readonly #stop = new AbortController();
   readonly #onSignal = (): void => this.#stop.abort(this.options.signal?.reason);
   #ended?: Promise<void>;
+  private readonly sidecar: Sidecar;
+  private readonly name: string;
+  private readonly options: CallOptions;
+  private readonly leave: () => Promise<void>;
 
   /** `name` is for warnings. `leave` tells the sidecar of the end. It runs once. */
-  constructor(
-    private readonly sidecar: Sidecar,
-    private readonly name: string,
-    private readonly options: CallOptions,
-    private readonly leave: () => Promise<void>,
-  ) {
+  constructor(sidecar: Sidecar, name: string, options: CallOptions, leave: () => Promise<void>) {
+    this.sidecar = sidecar;
+    this.name = name;
+    this.options = options;
+    this.leave = leave;
     options.signal?.throwIfAborted();
     options.signal?.addEventListener("abort", this.#onSignal);
     sidecar.activities.add(this);

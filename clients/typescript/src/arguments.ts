@@ -1,6 +1,6 @@
 /** Refuses arguments that a call would misread. JavaScript, and TypeScript outside of literals, let any option pass. */
 
-import { invalid } from "./errors.js";
+import { invalid } from "./errors.ts";
 
 const CALL = ["signal", "deadlineMs", "after", "traceparent"];
 const ONCE = [...CALL, "id", "scope", "operation", "fingerprint", "waitMs", "rememberMs", "isolation"];

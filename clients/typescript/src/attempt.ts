@@ -2,13 +2,13 @@
 
 import { unescape } from "node:querystring";
 import * as timers from "node:timers";
-import { AbortedError, AftError, ConflictError, OutcomeUnknownError } from "./errors.js";
-import { alreadyCommitted, invalid } from "./errors.js";
-import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
-import { STATES } from "./messages.js";
-import { fenceStep, isolationOf } from "./options.js";
-import { type Call, type Sidecar, ifRepeatable } from "./sidecar.js";
-import { TRACE_CHARS, type Token, charsOf, readToken, sessionInToken, writeToken } from "./tokens.js";
+import { AbortedError, AftError, ConflictError, OutcomeUnknownError } from "./errors.ts";
+import { alreadyCommitted, invalid } from "./errors.ts";
+import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.ts";
+import { STATES } from "./messages.ts";
+import { fenceStep, isolationOf } from "./options.ts";
+import { type Call, type Sidecar, ifRepeatable } from "./sidecar.ts";
+import { TRACE_CHARS, type Token, charsOf, readToken, sessionInToken, writeToken } from "./tokens.ts";
 
 /** The bounds of the writes that wait. */
 const [BUFFER_KEYS_MAX, BUFFER_BYTES_MAX] = [256, 256 << 10];
@@ -54,14 +54,17 @@ export class Attempt {
   readonly #readAhead = new Map<string, Entry>();
   /** Calls take their turns in their order, also if the work does not await each of them. */
   #turn: Promise<unknown> = Promise.resolve();
+  private readonly sidecar: Sidecar;
+  private readonly call: Call;
+  /** After the beginning, this has the id in use and no scope. */
+  once: Once;
+  private readonly chainStep?: ChainStep;
 
-  constructor(
-    private readonly sidecar: Sidecar,
-    private readonly call: Call,
-    /** After the beginning, this has the id in use and no scope. */
-    public once: Once,
-    private readonly chainStep?: ChainStep,
-  ) {
+  constructor(sidecar: Sidecar, call: Call, once: Once, chainStep?: ChainStep) {
+    this.sidecar = sidecar;
+    this.call = call;
+    this.once = once;
+    this.chainStep = chainStep;
     this.#isolation = isolationOf(call.options.isolation);
     this.#fence = fenceStep(call.options.lock);
     this.#sessionChangesBefore = sidecar.session.changes;

@@ -5,10 +5,10 @@ import { accessSync, constants, statSync } from "node:fs";
 import type { Socket } from "node:net";
 import { delimiter, join, resolve } from "node:path";
 import { clearTimeout, setTimeout } from "node:timers";
-import { AftError, UnavailableError, invalid, lost } from "./errors.js";
-import type { Reply, Request } from "./messages.js";
-import { SocketTransport } from "./socket.js";
-import type { Transport } from "./transport.js";
+import { AftError, UnavailableError, invalid, lost } from "./errors.ts";
+import type { Reply, Request } from "./messages.ts";
+import { SocketTransport } from "./socket.ts";
+import type { Transport } from "./transport.ts";
 
 /** Where a layer of AWS Lambda has its programs. */
 const LAYER_DIRECTORY = "/opt/bin";
@@ -76,12 +76,12 @@ export class ChildTransport implements Transport {
   #starting?: Promise<void>;
   /** Tells a request whether a start has ended since the request has tried to connect. */
   #starts = 0;
+  private readonly program: string;
+  private readonly flags: readonly string[];
 
-  constructor(
-    private readonly program: string,
-    private readonly flags: readonly string[],
-    url: string | (() => Promise<string>),
-  ) {
+  constructor(program: string, flags: readonly string[], url: string | (() => Promise<string>)) {
+    this.program = program;
+    this.flags = flags;
     this.#url = url;
   }
 

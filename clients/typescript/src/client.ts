@@ -1,11 +1,11 @@
 /** The client: runs work until it has taken effect. */
 
-import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, kindOf, listOfKeys } from "./arguments.js";
-import { Attempt } from "./attempt.js";
-import { invalid } from "./errors.js";
-import { type GroupStatus, type GroupsOptions, listGroups, manage } from "./groups.js";
-import { Lock, type LockOptions, type LockStatus, lockStatus } from "./lock.js";
-import type { Reply, Step } from "./messages.js";
+import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, kindOf, listOfKeys } from "./arguments.ts";
+import { Attempt } from "./attempt.ts";
+import { invalid } from "./errors.ts";
+import { type GroupStatus, type GroupsOptions, listGroups, manage } from "./groups.ts";
+import { Lock, type LockOptions, type LockStatus, lockStatus } from "./lock.ts";
+import type { Reply, Step } from "./messages.ts";
 import type {
   CallOptions,
   ClientOptions,
@@ -14,16 +14,16 @@ import type {
   OnceOptions,
   ReadOptions,
   RunOptions,
-} from "./options.js";
-import { type ScanOptions, type Value, addStep, deleteStep, isolationOf, onceOf, putStep } from "./options.js";
-import { Consumer, type Delivery, type FailOptions } from "./outbox.js";
-import { endDelivery } from "./pool.js";
-import { type Found, type Result, resultOf } from "./results.js";
-import { type Work, finish, run, runStep } from "./run.js";
-import { Call, Sidecar, ifRetryable } from "./sidecar.js";
-import { type Amount, type Sum, Transaction, sumOf } from "./transaction.js";
-import { transportFor } from "./transport.js";
-import { type PrefixWatchOptions, type WatchState, watch } from "./watch.js";
+} from "./options.ts";
+import { type ScanOptions, type Value, addStep, deleteStep, isolationOf, onceOf, putStep } from "./options.ts";
+import { Consumer, type Delivery, type FailOptions } from "./outbox.ts";
+import { endDelivery } from "./pool.ts";
+import { type Found, type Result, resultOf } from "./results.ts";
+import { type Work, finish, run, runStep } from "./run.ts";
+import { Call, Sidecar, ifRetryable } from "./sidecar.ts";
+import { type Amount, type Sum, Transaction, sumOf } from "./transaction.ts";
+import { transportFor } from "./transport.ts";
+import { type PrefixWatchOptions, type WatchState, watch } from "./watch.ts";
 
 export interface StepOptions extends RunOptions {
   /** Tells this step from the others of its chain. The commit is refused after two parallel runs of one name. */

@@ -5,14 +5,14 @@
 
 import { setMaxListeners } from "node:events";
 import { clearTimeout, setTimeout } from "node:timers";
-import type { Client } from "./client.js";
-import type { Deliveries } from "./deliveries.js";
-import { AftError, warn } from "./errors.js";
-import { Gate } from "./gate.js";
-import type { Consumer, Delivery, GroupOptions } from "./outbox.js";
-import type { Schedule } from "./schedule.js";
-import { ifRepeatable } from "./sidecar.js";
-import type { Handler } from "./worker.js";
+import type { Client } from "./client.ts";
+import type { Deliveries } from "./deliveries.ts";
+import { AftError, warn } from "./errors.ts";
+import { Gate } from "./gate.ts";
+import type { Consumer, Delivery, GroupOptions } from "./outbox.ts";
+import type { Schedule } from "./schedule.ts";
+import { ifRepeatable } from "./sidecar.ts";
+import type { Handler } from "./worker.ts";
 
 /** How often `drain` runs a failing job that has no `tries`, and the job's pause after that. */
 const DRAIN_TRIES = 10;
@@ -49,12 +49,14 @@ export class Crew {
   readonly #begunTopics = new Set<string>();
   /** Tells the waiting call that a loop has ended, or that a job has timed out. */
   #wake = (): void => {};
+  private readonly client: Client;
+  private readonly routes: Route[];
+  private readonly isDraining: boolean;
 
-  constructor(
-    private readonly client: Client,
-    private readonly routes: Route[],
-    private readonly isDraining: boolean,
-  ) {
+  constructor(client: Client, routes: Route[], isDraining: boolean) {
+    this.client = client;
+    this.routes = routes;
+    this.isDraining = isDraining;
     const slotOf = (route: Route): Slot => ({ route, isRunning: false, isOverdue: false });
     this.#slots = routes.flatMap((route) => Array.from({ length: route.concurrency }, () => slotOf(route)));
     setMaxListeners(0, this.#stop.signal);

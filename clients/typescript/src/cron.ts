@@ -1,7 +1,7 @@
 /** The times of a cron expression in a zone. They are those of Python's worker, so both kinds can share a schedule. */
 
 import { Cron } from "croner";
-import { invalid, warn } from "./errors.js";
+import { invalid, warn } from "./errors.ts";
 
 const DAY_S = 86_400;
 const NICKNAMES: Record<string, string> = {

@@ -1,8 +1,8 @@
 /** A dead letter has the id of the job that has failed. Work under that id is a replay of the job, and does not run. */
 
-import { warn } from "./errors.js";
-import type { StepResult } from "./messages.js";
-import type { Delivery, GroupName } from "./outbox.js";
+import { warn } from "./errors.ts";
+import type { StepResult } from "./messages.ts";
+import type { Delivery, GroupName } from "./outbox.ts";
 
 /** As many as one pool can hold. */
 const REMEMBERED_MAX = 1000;

@@ -2,14 +2,14 @@
 
 import { hostname } from "node:os";
 import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
-import { Activity, waitUntil } from "./activity.js";
-import { deliveryOf } from "./dead_letters.js";
-import { InvalidRequestError, invalid, warn } from "./errors.js";
-import { randomId } from "./ids.js";
-import type { Step, StepResult } from "./messages.js";
-import { whole } from "./options.js";
-import type { Delivery, GroupName, MessagesOptions } from "./outbox.js";
-import type { Sidecar } from "./sidecar.js";
+import { Activity, waitUntil } from "./activity.ts";
+import { deliveryOf } from "./dead_letters.ts";
+import { InvalidRequestError, invalid, warn } from "./errors.ts";
+import { randomId } from "./ids.ts";
+import type { Step, StepResult } from "./messages.ts";
+import { whole } from "./options.ts";
+import type { Delivery, GroupName, MessagesOptions } from "./outbox.ts";
+import type { Sidecar } from "./sidecar.ts";
 
 export const LEASE_MS = 30_000;
 /** Names this process in the histories of messages. */
@@ -45,13 +45,14 @@ export class Deliveries {
   #renewal?: { done: Promise<void>; stop: AbortController };
   /** Whether the sidecar may know this consumer. */
   #mayBeKnown = true;
+  private readonly sidecar: Sidecar;
+  private readonly group: GroupName;
+  private readonly worker?: { isDraining: boolean };
 
-  constructor(
-    private readonly sidecar: Sidecar,
-    private readonly group: GroupName,
-    options: MessagesOptions,
-    private readonly worker?: { isDraining: boolean },
-  ) {
+  constructor(sidecar: Sidecar, group: GroupName, options: MessagesOptions, worker?: { isDraining: boolean }) {
+    this.sidecar = sidecar;
+    this.group = group;
+    this.worker = worker;
     const limit = whole("limit", options.limit, 1) ?? 1;
     // The messages behind a job that hangs would time out with it, although their jobs have not begun.
     this.#limit = options.jobTimeoutMs === undefined ? limit : 1;

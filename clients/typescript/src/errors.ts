@@ -1,8 +1,8 @@
 /** The errors of this client. `docs/errors.md` says what to do after each code. */
 
 import { inspect } from "node:util";
-import { type Advice, type Reply, STATES } from "./messages.js";
-import type { Result } from "./results.js";
+import { type Advice, type Reply, STATES } from "./messages.ts";
+import type { Result } from "./results.ts";
 
 /** An error of the sidecar, or of the way to it. */
 export class AftError extends Error {

@@ -38,7 +38,11 @@ function mayRunAlone(slot: object): boolean {
 
 /** Admits the jobs of one worker. */
 export class Gate {
-  constructor(private readonly stop: AbortSignal) {}
+  private readonly stop: AbortSignal;
+
+  constructor(stop: AbortSignal) {
+    this.stop = stop;
+  }
 
   /** Lets an ordinary job begin, unless another one must run alone. */
   enter(slot: object): boolean {

@@ -1,11 +1,11 @@
 /** What operators do with the queue: list and pause groups, and show, drop and redrive their messages. */
 
-import { kindOf } from "./arguments.js";
-import { invalid } from "./errors.js";
-import { ACTIONS, type Step, type StepResult } from "./messages.js";
-import type { CallOptions } from "./options.js";
-import type { GroupName, Message } from "./outbox.js";
-import type { Sidecar } from "./sidecar.js";
+import { kindOf } from "./arguments.ts";
+import { invalid } from "./errors.ts";
+import { ACTIONS, type Step, type StepResult } from "./messages.ts";
+import type { CallOptions } from "./options.ts";
+import type { GroupName, Message } from "./outbox.ts";
+import type { Sidecar } from "./sidecar.ts";
 
 /** The most ids in one request. */
 const IDS_MAX = 1000;

@@ -1,12 +1,12 @@
 /** Takes a lock, and keeps its lease. The comment of `Acquire` in the protocol has the rules. */
 
 import { clearTimeout, setTimeout } from "node:timers";
-import { Activity, waitUntil } from "./activity.js";
-import { type AftError, InvalidRequestError, LockHeldError, LockLostError, invalid, warn } from "./errors.js";
-import { randomId } from "./ids.js";
-import type { Lease, Step } from "./messages.js";
-import { type CallOptions, whole } from "./options.js";
-import { type Sidecar, ifRepeatable } from "./sidecar.js";
+import { Activity, waitUntil } from "./activity.ts";
+import { type AftError, InvalidRequestError, LockHeldError, LockLostError, invalid, warn } from "./errors.ts";
+import { randomId } from "./ids.ts";
+import type { Lease, Step } from "./messages.ts";
+import { type CallOptions, whole } from "./options.ts";
+import { type Sidecar, ifRepeatable } from "./sidecar.ts";
 
 /** The pause before a failed renewal is repeated, unless the lease is very short, in milliseconds. */
 const RENEWAL_RETRY_MS = 250;
@@ -51,12 +51,10 @@ export class Lock {
   #mayHavePlace = true;
   #renewal?: NodeJS.Timeout;
   #expiry?: NodeJS.Timeout;
+  readonly name: string;
 
-  private constructor(
-    sidecar: Sidecar,
-    readonly name: string,
-    options: LockOptions,
-  ) {
+  private constructor(sidecar: Sidecar, name: string, options: LockOptions) {
+    this.name = name;
     this.#sidecar = sidecar;
     this.#acquire = { name, holder: randomId(), ttlMs: whole("ttlMs", options.ttlMs, 1) };
     this.#activity = new Activity(sidecar, `the lock ${name}`, options, () => this.#leave());

@@ -1,6 +1,6 @@
 /** The fields of `proto/aft/v1/aft.proto` that this client uses. A test compares them with that file. */
 
-import type { Message } from "./protobuf.js";
+import type { Message } from "./protobuf.ts";
 
 // prettier-ignore
 const Change = { key: [1, "string"], value: [2, "bytes"], ttlMs: [3, "uint"], deletes: [4, "bool"], expiresMs: [5, "uint"],

@@ -1,9 +1,9 @@
 /** The options of calls, and their forms in requests. */
 
 import { createHash } from "node:crypto";
-import { type AftError, invalid } from "./errors.js";
-import { ISOLATIONS, type Once, type Step } from "./messages.js";
-import { BROKEN_TEXT } from "./protobuf.js";
+import { type AftError, invalid } from "./errors.ts";
+import { ISOLATIONS, type Once, type Step } from "./messages.ts";
+import { BROKEN_TEXT } from "./protobuf.ts";
 
 /** The longest operation that a sidecar takes. */
 const OPERATION_BYTES_MAX = 1024;

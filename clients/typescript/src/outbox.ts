@@ -1,12 +1,12 @@
 /** Receives the messages that transactions have emitted. */
 
-import { OPTIONS, checkOptions } from "./arguments.js";
-import { Deliveries } from "./deliveries.js";
-import type { PeekOptions, PurgeOptions, QueuedMessage, RedriveOptions } from "./groups.js";
-import { drop, explain, groupsSharing, manage, peek, redrive } from "./groups.js";
-import { type CallOptions, whole } from "./options.js";
-import { Pool } from "./pool.js";
-import { Call, type Sidecar } from "./sidecar.js";
+import { OPTIONS, checkOptions } from "./arguments.ts";
+import { Deliveries } from "./deliveries.ts";
+import type { PeekOptions, PurgeOptions, QueuedMessage, RedriveOptions } from "./groups.ts";
+import { drop, explain, groupsSharing, manage, peek, redrive } from "./groups.ts";
+import { type CallOptions, whole } from "./options.ts";
+import { Pool } from "./pool.ts";
+import { Call, type Sidecar } from "./sidecar.ts";
 
 export interface Message {
   /** The same text in each delivery, also for a dead letter and after a redrive. */

@@ -2,17 +2,17 @@
 
 import { clearInterval, setInterval } from "node:timers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Activity, waitUntil } from "./activity.js";
-import { HOST, LEASE_MS } from "./deliveries.js";
-import { deliveryOf } from "./dead_letters.js";
-import { errorText } from "./error_text.js";
-import { AftError, InvalidRequestError, OutcomeUnknownError, invalid, isRetryable, warn } from "./errors.js";
-import { randomId } from "./ids.js";
-import type { Step, StepResult } from "./messages.js";
-import { whole } from "./options.js";
-import type { Delivery, FailOptions, GroupName, MessagesOptions } from "./outbox.js";
-import { PoolJobs } from "./pool_jobs.js";
-import type { Sidecar } from "./sidecar.js";
+import { Activity, waitUntil } from "./activity.ts";
+import { HOST, LEASE_MS } from "./deliveries.ts";
+import { deliveryOf } from "./dead_letters.ts";
+import { errorText } from "./error_text.ts";
+import { AftError, InvalidRequestError, OutcomeUnknownError, invalid, isRetryable, warn } from "./errors.ts";
+import { randomId } from "./ids.ts";
+import type { Step, StepResult } from "./messages.ts";
+import { whole } from "./options.ts";
+import type { Delivery, FailOptions, GroupName, MessagesOptions } from "./outbox.ts";
+import { PoolJobs } from "./pool_jobs.ts";
+import type { Sidecar } from "./sidecar.ts";
 
 const HELD = 100;
 /** The longest pause between two renewals after the loop's end, in milliseconds. They tell when its last job is done. */
@@ -39,12 +39,12 @@ export class Pool {
   #hasEnded = false;
   /** Whether the sidecar may know this consumer. */
   #mayBeKnown = true;
+  private readonly sidecar: Sidecar;
+  private readonly group: GroupName;
 
-  constructor(
-    private readonly sidecar: Sidecar,
-    private readonly group: GroupName,
-    options: MessagesOptions,
-  ) {
+  constructor(sidecar: Sidecar, group: GroupName, options: MessagesOptions) {
+    this.sidecar = sidecar;
+    this.group = group;
     if (options.limit !== undefined) throw invalid("limit", "a loop without autoAck takes held in place of limit");
     this.#waitMs = whole("waitMs", options.waitMs, 0, Infinity) ?? Infinity;
     const heldMax = whole("held", options.held, 1, 1000) ?? HELD;

@@ -8,7 +8,7 @@
  * - A job that has thrown may leave no sign, so a pool without room takes a message now and then.
  */
 
-import type { Delivery } from "./outbox.js";
+import type { Delivery } from "./outbox.ts";
 
 /** The longest time beyond the time-out for which a stalled pool keeps a job that has not begun. */
 const PATIENCE_MAX_MS = 60_000;
@@ -38,11 +38,12 @@ export class PoolJobs {
   #probeAtMs = -Infinity;
   /** The messages that the pool has taken without room, since a job has last ended. */
   #probes = 0;
+  private readonly heldMax: number;
+  readonly timeoutMs: number;
 
-  constructor(
-    private readonly heldMax: number,
-    readonly timeoutMs: number,
-  ) {
+  constructor(heldMax: number, timeoutMs: number) {
+    this.heldMax = heldMax;
+    this.timeoutMs = timeoutMs;
     // In a pool that runs one job at a time, the last job waits for all others.
     this.#patienceMs = timeoutMs + Math.min((heldMax - 1) * timeoutMs, PATIENCE_MAX_MS);
     this.longestMs = Math.max(Math.min((heldMax + 1) * this.#patienceMs, TIMEOUT_MAX_MS), timeoutMs);

@@ -1,8 +1,8 @@
 /** What work returns, and how a replay gets the same value. */
 
-import { alreadyCommitted } from "./errors.js";
-import { FORMATS, type StoredResult } from "./messages.js";
-import { writeToken } from "./tokens.js";
+import { alreadyCommitted } from "./errors.ts";
+import { FORMATS, type StoredResult } from "./messages.ts";
+import { writeToken } from "./tokens.ts";
 
 /** Work that has taken effect. */
 export interface Result<T> {

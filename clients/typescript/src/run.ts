@@ -1,15 +1,15 @@
 /** Runs the user's functions: until they have taken effect, or once as a part of a longer transaction. */
 
-import { Attempt, type ChainStep } from "./attempt.js";
-import type { FinishOptions, StepOptions } from "./client.js";
-import { AftError, AlreadyCommittedError, OutcomeUnknownError } from "./errors.js";
-import { alreadyCommitted, errorIn, invalid, invalidToken, isRetryable, unconfirmed, warn } from "./errors.js";
-import type { Reply } from "./messages.js";
-import { type RunOptions, onceOf, whole } from "./options.js";
-import { type Result, loaded, resultOf, stored } from "./results.js";
-import { Call, type Sidecar, ifRetryable } from "./sidecar.js";
-import { readTokensOfStep } from "./tokens.js";
-import { Transaction } from "./transaction.js";
+import { Attempt, type ChainStep } from "./attempt.ts";
+import type { FinishOptions, StepOptions } from "./client.ts";
+import { AftError, AlreadyCommittedError, OutcomeUnknownError } from "./errors.ts";
+import { alreadyCommitted, errorIn, invalid, invalidToken, isRetryable, unconfirmed, warn } from "./errors.ts";
+import type { Reply } from "./messages.ts";
+import { type RunOptions, onceOf, whole } from "./options.ts";
+import { type Result, loaded, resultOf, stored } from "./results.ts";
+import { Call, type Sidecar, ifRetryable } from "./sidecar.ts";
+import { readTokensOfStep } from "./tokens.ts";
+import { Transaction } from "./transaction.ts";
 
 export type Work<T> = (transaction: Transaction) => T | Promise<T>;
 type Stepped<T> = { value: T; token: string };
@@ -21,10 +21,13 @@ const TOKEN_CHARS = 2000;
 
 /** A try that has not taken effect. `cause` is the error that allows a retry. */
 class Failed {
-  constructor(
-    readonly error: unknown,
-    readonly cause?: unknown,
-  ) {}
+  readonly error: unknown;
+  readonly cause?: unknown;
+
+  constructor(error: unknown, cause?: unknown) {
+    this.error = error;
+    this.cause = cause;
+  }
 }
 
 /** After such an error, only a new try of the whole chain can commit. */
@@ -42,13 +45,14 @@ class Run<T> {
   #returned?: { value: T; callbacks: Attempt["callbacks"] };
   /** The function's last error, which the sidecar has not confirmed. */
   #unconfirmed?: unknown;
+  private readonly sidecar: Sidecar;
+  private readonly work: Work<T>;
+  private readonly lastStep?: ChainStep;
 
-  constructor(
-    private readonly sidecar: Sidecar,
-    private readonly work: Work<T>,
-    options: RunOptions,
-    private readonly lastStep?: ChainStep,
-  ) {
+  constructor(sidecar: Sidecar, work: Work<T>, options: RunOptions, lastStep?: ChainStep) {
+    this.sidecar = sidecar;
+    this.work = work;
+    this.lastStep = lastStep;
     this.#hasId = options.id !== undefined || lastStep !== undefined;
     this.call = lastStep ? callOfStep(options, lastStep) : new Call(options, this.#hasId ? DUPLICATE_WAIT_MS : 0);
     this.#once = onceOf(options);

@@ -4,11 +4,11 @@
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Client } from "./client.js";
-import type { CronTimes } from "./cron.js";
-import { invalid, warn } from "./errors.js";
-import { ifRepeatable } from "./sidecar.js";
-import type { Transaction } from "./transaction.js";
+import type { Client } from "./client.ts";
+import type { CronTimes } from "./cron.ts";
+import { invalid, warn } from "./errors.ts";
+import { ifRepeatable } from "./sidecar.ts";
+import type { Transaction } from "./transaction.ts";
 
 /** A running worker that is behind by more times than this treats them as missed. */
 const LATE_TIMES_MAX = 100;
@@ -39,13 +39,14 @@ export class Schedule {
   #offsetS = 0;
   /** The worker's clock minus the monotonic one at that time. It changes when the clock is set. */
   #epochMs = 0;
+  private readonly client: Client;
+  private readonly group: string;
+  private readonly times: CronTimes;
 
-  constructor(
-    private readonly client: Client,
-    private readonly group: string,
-    name: string,
-    private readonly times: CronTimes,
-  ) {
+  constructor(client: Client, group: string, name: string, times: CronTimes) {
+    this.client = client;
+    this.group = group;
+    this.times = times;
     this.topic = `cron.${group}.${name}`;
     this.#key = `_aft.cron/${escaped(group)}/${escaped(name)}`;
   }

@@ -1,15 +1,15 @@
 /** What all requests share: the session, the repetition of a commit, and retries. */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Activity } from "./activity.js";
-import { noteReplay } from "./dead_letters.js";
-import { AftError, ConflictError, InvalidRequestError, OutOfRange, OutcomeUnknownError } from "./errors.js";
-import { errorIn, invalid, isRetryable, lost, tooOld, warn } from "./errors.js";
-import { randomId, timedId } from "./ids.js";
-import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.js";
-import { type ReadOptions, type RunOptions, whole } from "./options.js";
-import { Session, readToken } from "./tokens.js";
-import type { Transport } from "./transport.js";
+import type { Activity } from "./activity.ts";
+import { noteReplay } from "./dead_letters.ts";
+import { AftError, ConflictError, InvalidRequestError, OutOfRange, OutcomeUnknownError } from "./errors.ts";
+import { errorIn, invalid, isRetryable, lost, tooOld, warn } from "./errors.ts";
+import { randomId, timedId } from "./ids.ts";
+import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.ts";
+import { type ReadOptions, type RunOptions, whole } from "./options.ts";
+import { Session, readToken } from "./tokens.ts";
+import type { Transport } from "./transport.ts";
 
 /** The sidecar takes the steps of a request within 4 s, and ends a transaction within 10 s more. */
 const [STEPS_WITHIN_MS, END_WITHIN_MS] = [5000, 10_000];
@@ -56,11 +56,10 @@ export class Call {
   waitMs: number;
   readonly #until: number;
   #backoffMs = FIRST_PAUSE_MS;
+  readonly options: RunOptions;
 
-  constructor(
-    readonly options: RunOptions,
-    defaultWaitMs = 0,
-  ) {
+  constructor(options: RunOptions, defaultWaitMs = 0) {
+    this.options = options;
     this.#until = performance.now() + (whole("deadlineMs", options.deadlineMs, 0, Infinity) ?? DEADLINE_MS);
     this.waitMs = whole("waitMs", options.waitMs) ?? this.#leavingTime(defaultWaitMs);
     for (const token of options.after === undefined ? [] : [options.after].flat().map((text) => readToken(text))) {
@@ -120,12 +119,14 @@ export class Sidecar {
   readonly activities = new Set<Activity>();
   readonly session = new Session();
   #nextId?: { id: string; at: number };
+  readonly transport: Transport;
+  readonly isFresh: boolean;
 
   /** `isFresh` is the default of the option `fresh`. */
-  constructor(
-    readonly transport: Transport,
-    readonly isFresh = false,
-  ) {}
+  constructor(transport: Transport, isFresh = false) {
+    this.transport = transport;
+    this.isFresh = isFresh;
+  }
 
   /** Sends a request that commits nothing. */
   async ask(request: Request, call: Call): Promise<Reply> {

@@ -3,10 +3,10 @@
 import { existsSync, lstatSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
-import { lost } from "./errors.js";
-import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
-import { NOTHING, decode, encode } from "./protobuf.js";
-import type { Transport } from "./transport.js";
+import { lost } from "./errors.ts";
+import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.ts";
+import { NOTHING, decode, encode } from "./protobuf.ts";
+import type { Transport } from "./transport.ts";
 
 const TRANSACT_KIND = 8;
 /** The length, the number and the kind. A reply has no kind. */
@@ -23,8 +23,10 @@ class Connection {
   #parts: Buffer[] = [];
   /** The bytes that the first reply in `#parts` still lacks. */
   #missing = REPLY_HEAD_BYTES;
+  readonly path: string;
 
-  constructor(readonly path: string) {
+  constructor(path: string) {
+    this.path = path;
     let [isConnected, cause] = [false, undefined as Error | undefined];
     // Only the timer of a request keeps the process alive.
     this.socket = connect({ path, onread: { buffer: READ, callback: (length) => this.#receive(length) } }).unref();
@@ -82,9 +84,12 @@ class Connection {
 export class SocketTransport implements Transport {
   readonly keepsConnection = true;
   #connection?: Connection;
+  private directory?: string;
 
   /** Without a directory, the first sidecar of this machine that replies is the one. */
-  constructor(private directory?: string) {}
+  constructor(directory?: string) {
+    this.directory = directory;
+  }
 
   async exchange(request: Request, withinMs: number, signal?: AbortSignal): Promise<Reply> {
     const directory = this.directory ?? defaultDirectory();

@@ -2,12 +2,12 @@
 
 import { homedir } from "node:os";
 import { resolve } from "node:path";
-import { OPTIONS, checkNoMore, checkOptions } from "./arguments.js";
-import { ChildTransport, findProgram } from "./child.js";
-import { Client } from "./client.js";
-import { invalid } from "./errors.js";
-import type { ClientOptions } from "./options.js";
-import { TRANSPORT } from "./transport.js";
+import { OPTIONS, checkNoMore, checkOptions } from "./arguments.ts";
+import { ChildTransport, findProgram } from "./child.ts";
+import { Client } from "./client.ts";
+import { invalid } from "./errors.ts";
+import type { ClientOptions } from "./options.ts";
+import { TRANSPORT } from "./transport.ts";
 
 export interface StartOptions extends Pick<ClientOptions, "fresh"> {
   /** The program `aft`. The default is `AFT_BIN`, then `aft` in `PATH`, then `/opt/bin/aft`. */

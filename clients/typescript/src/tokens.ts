@@ -1,8 +1,8 @@
 /** Tokens in the format of the Python client, and the session of a client. */
 
-import { invalidToken } from "./errors.js";
-import { CommitToken, ISOLATIONS } from "./messages.js";
-import { NOTHING, decode } from "./protobuf.js";
+import { invalidToken } from "./errors.ts";
+import { CommitToken, ISOLATIONS } from "./messages.ts";
+import { NOTHING, decode } from "./protobuf.ts";
 
 /** A running transaction, a session, or both. */
 export interface Token {

@@ -1,12 +1,12 @@
 /** A transaction, as its function sees it. */
 
-import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
-import type { Attempt } from "./attempt.js";
-import { invalid } from "./errors.js";
-import type { Step } from "./messages.js";
-import type { AddOptions, EmitOptions, Lifetime, ScanOptions, Value } from "./options.js";
-import { accumulateStep, addStep, deleteStep, emitStep, putStep, whole } from "./options.js";
-import type { Delivery } from "./outbox.js";
+import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from "./arguments.ts";
+import type { Attempt } from "./attempt.ts";
+import { invalid } from "./errors.ts";
+import type { Step } from "./messages.ts";
+import type { AddOptions, EmitOptions, Lifetime, ScanOptions, Value } from "./options.ts";
+import { accumulateStep, addStep, deleteStep, emitStep, putStep, whole } from "./options.ts";
+import type { Delivery } from "./outbox.ts";
 
 export type Amount = number | bigint;
 /** The type of a sum: that of the amount. */

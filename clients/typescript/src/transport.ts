@@ -2,11 +2,11 @@
 
 import { existsSync } from "node:fs";
 import { homedir } from "node:os";
-import { invalid, lost, tooOld } from "./errors.js";
-import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
-import type { ClientOptions } from "./options.js";
-import { decode, encode } from "./protobuf.js";
-import { SocketTransport } from "./socket.js";
+import { invalid, lost, tooOld } from "./errors.ts";
+import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.ts";
+import type { ClientOptions } from "./options.ts";
+import { decode, encode } from "./protobuf.ts";
+import { SocketTransport } from "./socket.ts";
 
 export interface Transport {
   /** Sends a request once. A refusal is a reply. */

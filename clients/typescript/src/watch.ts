@@ -1,10 +1,10 @@
 /** Follows the states of some keys, or of all keys with a prefix. The comment of `Watch` in the protocol has the rules. */
 
-import { Activity, WAIT_MS } from "./activity.js";
-import type { AftError } from "./errors.js";
-import type { Entry, StepResult } from "./messages.js";
-import type { CallOptions } from "./options.js";
-import { type Sidecar, ifRepeatable } from "./sidecar.js";
+import { Activity, WAIT_MS } from "./activity.ts";
+import type { AftError } from "./errors.ts";
+import type { Entry, StepResult } from "./messages.ts";
+import type { CallOptions } from "./options.ts";
+import { type Sidecar, ifRepeatable } from "./sidecar.ts";
 
 /** Keys with their values. `undefined` stands for a key without a value. */
 export type WatchState = Map<string, Buffer | undefined>;
@@ -20,9 +20,12 @@ class States {
   readonly #held = new Map<string, bigint | undefined>();
   #staged = new Map<string, Entry>();
   #isFirst = true;
+  private readonly keys?: string[];
 
   /** Each state has all `keys`. Without them, it has the keys that have changed. */
-  constructor(private readonly keys?: string[]) {}
+  constructor(keys?: string[]) {
+    this.keys = keys;
+  }
 
   add({ entries = [], resets, isComplete }: StepResult): WatchState | undefined {
     // After a reset, each key that the sidecar does not list again is gone.

@@ -1,13 +1,13 @@
 /** Handlers and schedules, on top of the loop over messages. */
 
-import { OPTIONS, checkDoesWork, checkNoMore, checkOptions } from "./arguments.js";
-import type { Client } from "./client.js";
-import { Crew, type Route } from "./crew.js";
-import { CronTimes } from "./cron.js";
-import { invalid } from "./errors.js";
-import { whole } from "./options.js";
-import type { Delivery, GroupOptions } from "./outbox.js";
-import { Schedule } from "./schedule.js";
+import { OPTIONS, checkDoesWork, checkNoMore, checkOptions } from "./arguments.ts";
+import type { Client } from "./client.ts";
+import { Crew, type Route } from "./crew.ts";
+import { CronTimes } from "./cron.ts";
+import { invalid } from "./errors.ts";
+import { whole } from "./options.ts";
+import type { Delivery, GroupOptions } from "./outbox.ts";
+import { Schedule } from "./schedule.ts";
 
 const CONCURRENCY_MAX = 256;
 /** The longest delay of a timer. */

@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
-import { errorIn } from "../src/errors.js";
-import { Client, ConflictError, InvalidRequestError, type Transaction, type Work } from "../src/index.js";
-import { onBoth } from "./sidecar.js";
+import { errorIn } from "../src/errors.ts";
+import { Client, ConflictError, InvalidRequestError, type Transaction, type Work } from "../src/index.ts";
+import { onBoth } from "./sidecar.ts";
 
 const nothing = () => undefined;
 const declined = new Error("declined");

@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { AlreadyCommittedError, Client, IdReusedError, InvalidRequestError, type Transaction } from "../src/index.js";
-import { FORMATS } from "../src/messages.js";
-import { loaded } from "../src/results.js";
-import { onBoth } from "./sidecar.js";
+import { AlreadyCommittedError, Client, IdReusedError, InvalidRequestError, type Transaction } from "../src/index.ts";
+import { FORMATS } from "../src/messages.ts";
+import { loaded } from "../src/results.ts";
+import { onBoth } from "./sidecar.ts";
 
 onBoth("conflicts are retried until no update is lost", async (client) => {
   let tries = 0;

@@ -2,7 +2,7 @@
 
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { AftError, Client, type Consumer, type Lock, type RunOptions, type Transaction } from "../src/index.js";
+import { AftError, Client, type Consumer, type Lock, type RunOptions, type Transaction } from "../src/index.ts";
 
 type Step = [name: string, ...given: any[]];
 type Options = Omit<RunOptions, "lock"> & { lock?: number };

@@ -2,13 +2,14 @@
 
 import assert from "node:assert/strict";
 import fs, { existsSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
+import { syncBuiltinESMExports } from "node:module";
 import { homedir } from "node:os";
 import { relative } from "node:path";
 import { test } from "node:test";
-import { AccessError, Client, OutcomeUnknownError, type Transaction } from "../src/index.js";
-import { TransactRequest } from "../src/messages.js";
-import { decode } from "../src/protobuf.js";
-import { Sidecar } from "./sidecar.js";
+import { AccessError, Client, OutcomeUnknownError, type Transaction } from "../src/index.ts";
+import { TransactRequest } from "../src/messages.ts";
+import { decode } from "../src/protobuf.ts";
+import { Sidecar } from "./sidecar.ts";
 
 /** A `fetch` that loses the replies to the requests with the chosen numbers. The greeting has the number 0. */
 function losing(isLost: (number: number) => boolean): typeof fetch {
@@ -126,6 +127,7 @@ test("a client without an address finds aft dev, also if it was made earlier", a
   const { directory } = await new Sidecar(context).start();
   const [exists, environment] = [existsSync, process.env];
   context.mock.method(fs, "existsSync", (path: string) => path !== "/requests" && exists(path));
+  syncBuiltinESMExports();
   context.after(() => (process.env = environment));
   process.env = { TMPDIR: directory };
   const client = new Client();

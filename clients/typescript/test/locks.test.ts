@@ -5,8 +5,8 @@ import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, LockHeldError, LockLostError, type Transaction } from "../src/index.js";
-import { Sidecar, onBoth } from "./sidecar.js";
+import { Client, LockHeldError, LockLostError, type Transaction } from "../src/index.ts";
+import { Sidecar, onBoth } from "./sidecar.ts";
 
 const write = (transaction: Transaction) => transaction.put("a", "1");
 
@@ -45,7 +45,7 @@ onBoth("close releases a lock, and ends a wait", async (client, sidecar) => {
 
 test("a held lock keeps no process alive", async (context) => {
   const { directory } = await new Sidecar(context).start();
-  const script = `new (require("${__dirname}/../src").Client)("${directory}").lock("a").then((it) => console.log(it.lost))`;
+  const script = `new (require("${import.meta.dirname}/../src/index.ts").Client)("${directory}").lock("a").then((it) => console.log(it.lost))`;
   assert.equal(execFileSync(process.execPath, ["-e", script], { encoding: "utf8", timeout: 60_000 }), "false\n");
 });
 

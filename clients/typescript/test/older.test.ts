@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Client } from "../src/index.js";
-import { TransactResponse } from "../src/messages.js";
-import { decode, encode } from "../src/protobuf.js";
-import { Sidecar } from "./sidecar.js";
+import { Client } from "../src/index.ts";
+import { TransactResponse } from "../src/messages.ts";
+import { decode, encode } from "../src/protobuf.ts";
+import { Sidecar } from "./sidecar.ts";
 
 const REFUSAL = { name: "InvalidRequestError", code: "UNSUPPORTED", reason: "old_sidecar", retryable: false };
 

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, type Delivery, type HandlerOptions, Worker } from "../src/index.js";
-import { Sidecar, all, until } from "./sidecar.js";
+import { Client, type Delivery, type HandlerOptions, Worker } from "../src/index.ts";
+import { Sidecar, all, until } from "./sidecar.ts";
 
 // Failed jobs are warnings, which would fill the report.
 process.removeAllListeners("warning");

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync, readdirSync } from "node:fs";
 import { test } from "node:test";
-import { errorIn } from "../src/errors.js";
+import { errorIn } from "../src/errors.ts";
 import {
   ACTIONS,
   CommitToken,
@@ -12,9 +12,9 @@ import {
   STATES,
   TransactRequest,
   TransactResponse,
-} from "../src/messages.js";
-import { type Fields, decode, encode } from "../src/protobuf.js";
-import { ROOT } from "./sidecar.js";
+} from "../src/messages.ts";
+import { type Fields, decode, encode } from "../src/protobuf.ts";
+import { ROOT } from "./sidecar.ts";
 
 /** The first definition of a name counts. */
 const files = ["aft/v1/aft.proto", ...readdirSync(`${ROOT}/proto`, { recursive: true, encoding: "utf8" })];

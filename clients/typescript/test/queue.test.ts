@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { test } from "node:test";
-import { Client, type Consumer, type EmitOptions, InvalidRequestError, type MessagesOptions } from "../src/index.js";
-import { Sidecar, all, onBoth, until } from "./sidecar.js";
+import { Client, type Consumer, type EmitOptions, InvalidRequestError, type MessagesOptions } from "../src/index.ts";
+import { Sidecar, all, onBoth, until } from "./sidecar.ts";
 
 const HOUR_MS = 3_600_000;
 const mail = (client: Client) => client.consumer("orders", "mail");
@@ -68,7 +68,7 @@ test("the message of a killed consumer comes again before the end of its lease",
   const { directory } = await new Sidecar(context).start();
   const client = new Client(directory);
   await emit(client, "a");
-  const script = `new (require("${__dirname}/../src").Client)("${directory}").consumer("orders", "mail")
+  const script = `new (require("${import.meta.dirname}/../src/index.ts").Client)("${directory}").consumer("orders", "mail")
     .messages({ leaseMs: ${HOUR_MS} }).next().then(() => process.kill(process.pid, "SIGKILL"))`;
   await once(spawn(process.execPath, ["-e", script]), "exit");
   const loop = mail(client).messages({ waitMs: 60_000 });

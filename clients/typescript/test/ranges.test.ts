@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Client, InvalidRequestError, type ScanOptions, type Transaction } from "../src/index.js";
-import { Sidecar, all, onBoth } from "./sidecar.js";
+import { Client, InvalidRequestError, type ScanOptions, type Transaction } from "../src/index.ts";
+import { Sidecar, all, onBoth } from "./sidecar.ts";
 
 async function keysOf(source: Client | Transaction, options: ScanOptions): Promise<string[]> {
   return (await all(source.scan("", options))).map(([key]) => key);

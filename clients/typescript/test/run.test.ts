@@ -7,10 +7,10 @@ import { mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { buildSync } from "esbuild";
-import { type AlreadyCommittedError, Client, InvalidRequestError, type Transaction } from "../src/index.js";
-import { type Reply, type Request, TransactRequest, TransactResponse } from "../src/messages.js";
-import { decode, encode } from "../src/protobuf.js";
-import { Sidecar, onBoth } from "./sidecar.js";
+import { type AlreadyCommittedError, Client, InvalidRequestError, type Transaction } from "../src/index.ts";
+import { type Reply, type Request, TransactRequest, TransactResponse } from "../src/messages.ts";
+import { decode, encode } from "../src/protobuf.ts";
+import { Sidecar, onBoth } from "./sidecar.ts";
 
 const count = (transaction: Transaction) => transaction.increment("n");
 const FIRST = { id: "event", name: "first" };
@@ -261,7 +261,7 @@ test("a process with a fixed date can write", async (context) => {
 test("a minified bundle runs in both formats, and its errors keep their names", async (context) => {
   const { directory } = await new Sidecar(context).start();
   mkdirSync(`${directory}/node_modules`);
-  symlinkSync(resolve(__dirname, "../.."), `${directory}/node_modules/aft-client`);
+  symlinkSync(resolve(import.meta.dirname, ".."), `${directory}/node_modules/aft-client`);
   const handler = 'import { Client } from "aft-client"; new Client().get("").catch(({ name }) => console.log(name));';
   writeFileSync(`${directory}/handler.mjs`, handler);
   for (const [format, outfile] of [

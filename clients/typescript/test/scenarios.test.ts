@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import type { Client, RunOptions, Transaction } from "../src/index.js";
-import { ROOT, onBoth } from "./sidecar.js";
+import type { Client, RunOptions, Transaction } from "../src/index.ts";
+import { ROOT, onBoth } from "./sidecar.ts";
 
 type Step = [name: string, key: string, argument: string & number, atLeast?: number];
 interface Call extends RunOptions {

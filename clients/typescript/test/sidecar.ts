@@ -6,9 +6,9 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client } from "../src/index.js";
+import { Client } from "../src/index.ts";
 
-export const ROOT = process.env.AFT_SOURCE ?? `${__dirname}/../../../..`;
+export const ROOT = process.env.AFT_SOURCE ?? `${import.meta.dirname}/../../..`;
 export const PROGRAM = process.env.AFT_BIN ?? `${ROOT}/target/debug/aft`;
 
 export async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
@@ -29,12 +29,11 @@ export class Sidecar {
   readonly directory = mkdtempSync("/tmp/aft-ts-");
   #process?: ChildProcess;
   #ready = "";
+  private readonly options: string[];
 
   /** The sidecar ends with the test. */
-  constructor(
-    context: TestContext,
-    private readonly options: string[] = [],
-  ) {
+  constructor(context: TestContext, options: string[] = []) {
+    this.options = options;
     context.after(async () => {
       await this.kill();
       rmSync(this.directory, { recursive: true });

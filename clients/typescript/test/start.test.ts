@@ -5,8 +5,8 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import { inspect } from "node:util";
-import { type Client, InvalidRequestError, UnavailableError, start } from "../src/index.js";
-import { PROGRAM, all, until } from "./sidecar.js";
+import { type Client, InvalidRequestError, UnavailableError, start } from "../src/index.ts";
+import { PROGRAM, all, until } from "./sidecar.ts";
 
 /** An embedded store, and a program that notes the process id of each child. */
 class Site {
@@ -34,7 +34,7 @@ class Site {
 
   /** The arguments of a process that starts a client, and then runs `body`. */
   script(body: string): string[] {
-    const started = `require("${__dirname}/../src").start("${this.store}", { program: "${this.program}" })`;
+    const started = `require("${import.meta.dirname}/../src/index.ts").start("${this.store}", { program: "${this.program}" })`;
     return ["-e", `${started}.then(async (client) => { ${body} })`];
   }
 }

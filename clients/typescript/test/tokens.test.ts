@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import type { Transaction } from "../src/index.js";
-import { onBoth } from "./sidecar.js";
+import type { Transaction } from "../src/index.ts";
+import { onBoth } from "./sidecar.ts";
 
 const charge = (transaction: Transaction) => transaction.increment("charged", 30);
 const nothing = () => undefined;

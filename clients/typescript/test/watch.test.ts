@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Client, InvalidRequestError, type WatchState } from "../src/index.js";
-import { Sidecar, all, onBoth, until } from "./sidecar.js";
+import { Client, InvalidRequestError, type WatchState } from "../src/index.ts";
+import { Sidecar, all, onBoth, until } from "./sidecar.ts";
 
 type Texts = Record<string, string | undefined>;
 

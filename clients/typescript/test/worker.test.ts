@@ -6,10 +6,10 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { CronTimes } from "../src/cron.js";
-import { Gate } from "../src/gate.js";
-import { Client, type Delivery, Worker } from "../src/index.js";
-import { ROOT, Sidecar, all, onBoth, until } from "./sidecar.js";
+import { CronTimes } from "../src/cron.ts";
+import { Gate } from "../src/gate.ts";
+import { Client, type Delivery, Worker } from "../src/index.ts";
+import { ROOT, Sidecar, all, onBoth, until } from "./sidecar.ts";
 
 // Failed jobs are warnings, which would fill the report.
 process.removeAllListeners("warning");
@@ -75,9 +75,7 @@ test("a job that runs alone holds up the other workers of its process", async ()
 
 test("ordinary jobs get a turn between two jobs that run alone", async (context) => {
   // A copy of the module keeps this test's clock from the jobs of other tests.
-  const path = require.resolve("../src/gate.js");
-  delete require.cache[path];
-  const copy = require(path) as { Gate: typeof Gate };
+  const copy: { Gate: typeof Gate } = await import(import.meta.resolve("../src/gate.ts?copy"));
   let now = 0;
   context.mock.method(performance, "now", () => now);
   const [first, second, mail] = [{}, {}, {}];
@@ -135,7 +133,7 @@ test("SIGTERM lets a begun job end, and then the process", async (context) => {
   const { directory } = await new Sidecar(context).start();
   const client = new Client(directory);
   await emit(client, "pay", "ab");
-  const script = `const { Client, Worker } = require("${__dirname}/../src");
+  const script = `const { Client, Worker } = require("${import.meta.dirname}/../src/index.ts");
     const job = () => new Promise((done) => process.once("SIGTERM", () => setTimeout(done, 50)).kill(process.pid));
     new Worker(new Client("${directory}"), "shop").on("pay", job).cron("0 3 * * *", job).run()`;
   assert.deepEqual(await once(spawn(process.execPath, ["-e", script]), "exit"), [0, null]);
@@ -238,7 +236,7 @@ test("a job that kills its worker is the only dead letter", async (context) => {
   const { directory } = await new Sidecar(context).start();
   const client = new Client(directory);
   await emit(client, "pay", "axb");
-  const script = `const { Client, Worker } = require("${__dirname}/../src");
+  const script = `const { Client, Worker } = require("${import.meta.dirname}/../src/index.ts");
     let begun = 0;
     const job = ({ payload, deliveries }) => {
       if (deliveries === 1 ? ++begun === 3 : String(payload) === "x") process.exit(9);

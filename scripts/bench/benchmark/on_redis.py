@@ -188,7 +188,7 @@ def typescript(rig: Rig) -> list[Figure]:
     transfers = str(int(rig.effort.rounds * rig.effort.turn_s * 4000))
     command = [
         "node",
-        str(TARGET / "typescript/dist/bench/transfer.js"),
+        str(TARGET / "typescript/bench/transfer.ts"),
         f"{rig.place}/ipc0",
         url,
         transfers,

@@ -32,7 +32,7 @@ RUST = Path(BINARY).parent / "examples/client_driver"
 DRIVERS = {
     "python": lambda ipc: drivers.of_blocking(aft.Client(ipc(), deadline=60)),
     "asyncio": lambda ipc: drivers.of_asyncio(AsyncClient(ipc(), deadline=60)),
-    "typescript": lambda ipc: drivers.of_program("node", str(BUILT / "dist/test/driver.js"), ipc()),
+    "typescript": lambda ipc: drivers.of_program("node", str(BUILT / "test/driver.ts"), ipc()),
     "rust": lambda ipc: drivers.of_program(str(RUST), ipc()),
     "fake": lambda _: drivers.of_blocking(FakeAft().client()),
     "fake with asyncio": lambda _: drivers.of_asyncio(FakeAft().async_client()),

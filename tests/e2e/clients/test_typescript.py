@@ -41,13 +41,13 @@ def program(daemon, body, token=""):
 
 @pytest.mark.parametrize("name", TESTS)
 def test_the_tests_of_the_client_pass(name):
-    report = run("node", "--test", "--test-reporter=tap", f"dist/test/{name}.js")
+    report = run("node", "--test", "--test-reporter=tap", f"test/{name}.ts")
     assert "\n# skipped 0\n" in report
 
 
 def test_the_package_works_outside_of_the_checkout(daemon, place):
     # npm compiles before it packs, so it gets a copy of its own.
-    run("cp", "-r", "src", "README.md", "package.json", "tsconfig.json", place)
+    run("cp", "-r", "src", "README.md", "package.json", "tsconfig.json", "tsconfig.build.json", place)
     (place / "node_modules").symlink_to(BUILT / "node_modules")
     packed = place / run("npm", "pack", "--silent", cwd=place)
     assert packed.name == f"aft-client-{run(BINARY, '--version').split()[1]}.tgz"
@@ -64,9 +64,12 @@ def test_the_package_works_outside_of_the_checkout(daemon, place):
             'export const sum: bigint = (await new Client().increment("n", 1n)).value;\n'
             '// @ts-expect-error\nawait new Client().put("n", 1);\n'
         )
-        options = ["--strict", "--noEmit", "--module", "node16", "--target", "es2022", "--types", "node"]
+        (project / "typed.cts").write_text(
+            'import { Client } from "aft-client";\nexport const client: Client = new Client();\n'
+        )
+        options = ["--strict", "--noEmit", "--module", "nodenext", "--target", "es2022", "--types", "node"]
         roots = ["--typeRoots", BUILT / "node_modules/@types"]
-        run(BUILT / "node_modules/.bin/tsc", *options, *roots, "typed.mts", cwd=project)
+        run(BUILT / "node_modules/.bin/tsc", *options, *roots, "typed.mts", "typed.cts", cwd=project)
 
 
 @pytest.mark.parametrize("example", EXAMPLES[1:], ids=range(1, len(EXAMPLES)))
