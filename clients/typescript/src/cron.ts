@@ -3,7 +3,6 @@
 import { Cron } from "croner";
 import { invalid, warn } from "./errors.ts";
 
-const DAY_S = 86_400;
 const NICKNAMES: Record<string, string> = {
   "@YEARLY": "0 0 1 1 *",
   "@ANNUALLY": "0 0 1 1 *",
@@ -60,18 +59,22 @@ function hasAllHours(hours: string): boolean {
   return new Set(times.map((time) => time.getUTCHours())).size === 24;
 }
 
+function momentIn(zone: string, timeS: number): Temporal.ZonedDateTime {
+  return Temporal.Instant.fromEpochMilliseconds(Math.floor(timeS) * 1000).toZonedDateTimeISO(zone);
+}
+
 /** Times are seconds since the Unix epoch. A wall time is what the zone's clocks show, read as if it were UTC. */
 export class CronTimes {
   /** The expression and the zone, as the record of a schedule has them. */
   readonly rule: string;
   readonly #cron: Cron;
-  readonly #zone: Intl.DateTimeFormat;
+  readonly #zone: string;
   readonly #namesHours: boolean;
 
   constructor(expression: string, zone: string) {
     this.rule = [...expression.trim().split(/\s+/), zone].join(" ");
     try {
-      this.#zone = new Intl.DateTimeFormat("en", { timeZone: zone, timeZoneName: "longOffset" });
+      this.#zone = momentIn(zone, 0).timeZoneId;
     } catch {
       throw invalid("zone", `the time zone "${zone}" is not known: give a name such as Europe/Berlin`);
     }
@@ -98,15 +101,16 @@ export class CronTimes {
 
   /** A time in ISO 8601, with the zone's offset. */
   text(timeS: number): string {
-    return new Date((timeS + this.#offsetS(timeS)) * 1000).toISOString().slice(0, 19) + this.#offsetText(timeS);
-  }
-
-  #offsetText(timeS: number): string {
-    return /[+-]\d\d:\d\d/.exec(this.#zone.format(timeS * 1000))?.[0] ?? "+00:00";
+    return momentIn(this.#zone, timeS).toString({ timeZoneName: "never" });
   }
 
   #offsetS(timeS: number): number {
-    return -Date.parse(`1970-01-01T00:00:00${this.#offsetText(timeS)}`) / 1000;
+    return momentIn(this.#zone, timeS).offsetNanoseconds / 1e9;
+  }
+
+  /** When the zone's clocks next change, or `Infinity`. */
+  #changeAfter(timeS: number): number {
+    return (momentIn(this.#zone, timeS).getTimeZoneTransition("next")?.epochMilliseconds ?? Infinity) / 1000;
   }
 
   #wallAfter(wallS: number): number {
@@ -123,33 +127,20 @@ export class CronTimes {
 
   /** The first moment at which the zone's clocks show a wall time, or have jumped over it. */
   #firstMomentOf(wallS: number): number {
-    const earlyS = wallS - this.#offsetS(wallS - DAY_S);
-    const lateS = wallS - this.#offsetS(wallS + DAY_S);
-    const shown = [earlyS, lateS].find((timeS) => timeS + this.#offsetS(timeS) === wallS);
-    return shown ?? this.#changeIn(lateS, earlyS);
+    const wall = momentIn("UTC", wallS).toPlainDateTime();
+    const timeS = wall.toZonedDateTime(this.#zone, { disambiguation: "earlier" }).epochMilliseconds / 1000;
+    return timeS + this.#offsetS(timeS) === wallS ? timeS : this.#changeAfter(timeS);
   }
 
   #nextByInterval(afterS: number): number {
-    let offsetS = this.#offsetS(afterS);
-    for (let timeS; (timeS = this.#wallAfter(afterS + offsetS) - offsetS) < Infinity;) {
-      // The clocks change at most once a day.
-      const endS = Math.min(timeS, afterS + DAY_S);
-      const laterOffsetS = this.#offsetS(endS);
-      if (laterOffsetS === offsetS && endS === timeS) return timeS;
-      afterS = laterOffsetS === offsetS ? endS : this.#changeIn(afterS, endS) - 1;
-      offsetS = laterOffsetS;
+    for (let fromS = afterS; ;) {
+      const offsetS = this.#offsetS(fromS);
+      const timeS = this.#wallAfter(afterS + offsetS) - offsetS;
+      const changeS = this.#changeAfter(fromS);
+      if (timeS < changeS || timeS === Infinity) return timeS;
+      // The clocks change first, so the search begins again at that second, with the new offset.
+      fromS = changeS;
+      afterS = changeS - 1;
     }
-    return Infinity;
-  }
-
-  /** The first second that has the offset of `endS`. */
-  #changeIn(startS: number, endS: number): number {
-    const offsetS = this.#offsetS(endS);
-    while (endS - startS > 1) {
-      const middleS = Math.floor((startS + endS) / 2);
-      if (this.#offsetS(middleS) === offsetS) endS = middleS;
-      else startS = middleS;
-    }
-    return endS;
   }
 }
