@@ -2,7 +2,7 @@
 # Build it from the root of the repository:
 #   docker build --file cluster/Dockerfile --tag aft-sidecar:0.9.0 .
 
-FROM rust:1.100-slim-bookworm AS build
+FROM rust:1.100-slim-trixie AS build
 # libzmq is compiled from source.
 RUN apt-get update && apt-get install --yes --no-install-recommends g++
 WORKDIR /source
@@ -14,7 +14,7 @@ COPY src src
 ARG FEATURES=anna,redis,postgres,dynamodb,s3
 RUN cargo build --release --locked --no-default-features --features "$FEATURES" --bin aft
 
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 # The certificates are for stores with TLS. A new volume inherits the owner and the mode of its directory.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates libstdc++6 \

@@ -38,7 +38,7 @@ services:
     volumes: ["key:/var/lib/aft-key"]
 
   redis:
-    image: redis:7.4-bookworm
+    image: redis:8.8-trixie
     # With these options, Redis has a commit on its disk before it answers, and evicts nothing.
     command: [redis-server, --appendonly, "yes", --appendfsync, always, --maxmemory-policy, noeviction]
     restart: unless-stopped

@@ -341,22 +341,29 @@ need_pgbouncer() {
     pgbouncer --version >/dev/null
 }
 
-# kubectl and promtool for the tests of cluster/. The package of Prometheus would also start a service, and that of
-# kubectl may conflict with another kubectl. So their files only go into the target directory.
+# kubectl and promtool for the tests of cluster/. Their files only go into the target directory.
 need_cluster_tools() {
-    local pair package program
     mkdir -p "$target/bin"
-    for pair in kubernetes-client:kubectl prometheus:promtool; do
-        package=${pair%:*} program=${pair#*:}
-        if [ -x "$target/bin/$program" ]; then continue; fi
-        say "Unpacking $program of $package into $target/bin (apt)"
-        # Ubuntu has no kubernetes-client. Tests then use the kubectl of the machine.
-        (
-            cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq "$package" &&
-                dpkg -x "$package"_*.deb . && mv "usr/bin/$program" "$target/bin"
-        ) || echo "warning: apt cannot get $package; try apt-get update" >&2
-    done
     export PATH=$target/bin:$PATH
+    need_kubectl
+    if [ -x "$target/bin/promtool" ]; then return; fi
+    # The package of Prometheus would also start a service.
+    say "Unpacking promtool of prometheus into $target/bin (apt)"
+    (
+        cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq prometheus &&
+            dpkg -x prometheus_*.deb . && mv usr/bin/promtool "$target/bin"
+    ) || echo "warning: apt cannot get prometheus; try apt-get update" >&2
+}
+
+# The kubectl of Debian 12 cannot read the overlays. Without conda-forge, tests use the kubectl of the machine.
+need_kubectl() {
+    local made=$target/kubectl
+    rm -f "$target/bin/kubectl"
+    if [ -x "$made/bin/kubectl" ] || (need_conda_package "$made" kubernetes-client=1.34); then
+        ln -s "$made/bin/kubectl" "$target/bin"
+    else
+        echo "warning: the tests of cluster/ need a kubectl of version 1.29 or newer in the PATH" >&2
+    fi
 }
 
 # What the tests with real kubelets need: Kubernetes, a container runtime, a builder of images, and the files of two base images.
@@ -378,19 +385,19 @@ need_kubelets() {
         )
     fi
     # The tests have no network, so the first one already has the packages that cluster/Dockerfile installs.
-    need_base_image "$made/slim.tar" ca-certificates libstdc++6
+    need_base_image "$made/trixie-slim.tar" trixie ca-certificates libstdc++6
     # debootstrap does not follow the virtual package through which python3-zmq needs cffi.
-    need_base_image "$made/python.tar" python3-{cffi-backend,cloudpickle,protobuf,zmq}
+    need_base_image "$made/python.tar" bookworm python3-{cffi-backend,cloudpickle,protobuf,zmq}
 }
 
-# need_base_image FILE PACKAGE...: archives the files of a minimal Debian 12 with these packages.
+# need_base_image FILE RELEASE PACKAGE...: archives the files of a minimal Debian with these packages.
 need_base_image() {
     local files=$1.files
     if [ -f "$1" ]; then return; fi
     say "Making $1 (debootstrap)"
     rm -rf "$files"
     # debootstrap mounts /proc in that folder, which must not outlive an interrupted run.
-    unshare --mount debootstrap --variant=minbase --include="$(IFS=, && echo "${*:2}")" bookworm "$files" >/dev/null || {
+    unshare --mount debootstrap --variant=minbase --include="$(IFS=, && echo "${*:3}")" "$2" "$files" >/dev/null || {
         echo "debootstrap has failed; see $files/debootstrap/debootstrap.log" >&2
         exit 1
     }

@@ -29,7 +29,7 @@ jobs:
           # Tests take the clients of earlier releases from the history.
           fetch-depth: 0
       - run: rustup toolchain install stable --profile default && rustup default stable
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - run: .ci/run
@@ -55,10 +55,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.10", "3.11", "3.13", "3.14"]
+        python: ["3.10", "3.11", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v7.0.1
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.python }}
       - run: python/tools/test-pythons python
@@ -71,7 +71,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7.0.1
       - run: scripts/checks/site
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: site
           path: target/site
@@ -139,14 +139,14 @@ jobs:
           tar -czf "$stem-$ARCH-debug.tgz" aft.debug -C .. profiles
           rm aft.debug SHA256SUMS
           if [ "$ARCH" != x86_64 ]; then rm ./*-any.whl; fi
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - name: Pack the TypeScript client
         if: matrix.arch == 'x86_64'
         working-directory: clients/typescript
         run: npm ci && npm pack --pack-destination ../../target/dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.arch }}
           path: target/dist
@@ -164,7 +164,7 @@ jobs:
       GH_TOKEN: ${{ github.token }}
     steps:
       - uses: actions/checkout@v7.0.1
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: packages-*
           merge-multiple: true
@@ -184,7 +184,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7.0.1
       - run: rustup toolchain install stable --profile minimal && rustup default stable
-      - run: cargo install --locked cargo-deny@0.19.0
+      - run: cargo install --locked cargo-deny@0.22.3
       - run: cargo deny --workspace --all-features check advisories
 
   long:
@@ -201,13 +201,13 @@ jobs:
         with:
           fetch-depth: 0
       - run: rustup toolchain install stable --profile default && rustup default stable
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       # The runner's conda installs MinIO, and further versions of PostgreSQL.
       - run: PATH=$PATH:$CONDA/bin scripts/test-long ${{ matrix.part }}
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-of-${{ matrix.part }}
           path: target/logs

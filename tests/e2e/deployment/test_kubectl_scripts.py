@@ -82,7 +82,7 @@ def test_a_cluster_is_created(scripts: Scripts, place: Path) -> None:
     secret = named(applied, "Secret", "aft-store")
     assert b"PASSWORD" in base64.b64decode(secret["data"]["AFT_REDIS_URL"])
     secret["metadata"].pop("creationTimestamp", None)
-    validate(secret, "1.34", strict=True)
+    validate(secret, "1.37", strict=True)
     paths = named(applied, "ConfigMap", "aft-clients")["data"].values()
     files = {Path(path).name for path in paths if path.startswith("/")}
     assert files == named(applied, "Secret", "aft-clients")["data"].keys()

@@ -37,7 +37,7 @@ from manifests import (
 
 RENDERED = Path(__file__).with_name("recordings") / "rendered.txt"
 #: The oldest version that docs/kubernetes.md names, and a recent one.
-VERSIONS = ("1.29", "1.34")
+VERSIONS = ("1.29", "1.37")
 DOCKERFILE = (CLUSTER / "Dockerfile").read_text().replace("\\\n", " ")
 
 

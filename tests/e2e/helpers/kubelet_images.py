@@ -13,13 +13,13 @@ from manifests import CLUSTER, ROOT
 
 SIDECAR_IMAGE = "tests.example/aft-sidecar:1"
 CLOUDBURST_IMAGE = "cloudburst.example/cloudburst:1"
-_IDLE = 'FROM debian:bookworm-slim\nENTRYPOINT ["sleep", "infinity"]\n'
+_IDLE = 'FROM debian:trixie-slim\nENTRYPOINT ["sleep", "infinity"]\n'
 
 
 def build_images(place: Path) -> None:
     """Leave an archive of each image in a folder."""
     with contextlib.closing(Hub(place)) as hub:
-        _import(hub, TOOLS / "slim.tar", "docker.io/library/debian:bookworm-slim")
+        _import(hub, TOOLS / "trixie-slim.tar", "docker.io/library/debian:trixie-slim")
         _import(hub, TOOLS / "python.tar", "python-base")
         (place / "nothing").mkdir()
         _build(hub, "tests.example/idle:1", _IDLE, place / "nothing")

@@ -1,7 +1,6 @@
-# The kubectl of Debian 12 knows only these older names of the fields. Newer versions accept them with a warning.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-bases:
+resources:
   - ../../base
-patchesStrategicMerge:
-  - config.yaml
+patches:
+  - path: config.yaml
