@@ -1,4 +1,9 @@
-/** Writes and reads protobuf messages by a table of their fields. */
+/**
+ * Writes and reads protobuf messages by a table of their fields.
+ *
+ * With `@bufbuild/protobuf` 2.17 in place of this file, the transfer of `bench/transfer.ts` cost the client half as much
+ * processor time again, and the package would have had 2 MB more.
+ */
 
 /** A scalar type, or the table of a message. A `uint` is exact up to 2^53, and a `uint64` always. A `fixed64` is given as its 8 bytes. */
 type Kind = keyof Scalars | Fields;
