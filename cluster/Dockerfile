@@ -27,8 +27,10 @@ COPY --from=build /source/target/release/aft /usr/local/bin/aft
 # An init container copies this folder into Cloudburst's pods, whose own Python runs it.
 COPY python/aft_cloudburst /usr/share/aft/adapter/aft_cloudburst
 COPY cluster/kubernetes/overlays/cloudburst/bash-env.sh /usr/share/aft/adapter/bash-env.sh
+COPY LICENSE /usr/share/doc/aft-sidecar/copyright
+COPY THIRD-PARTY-NOTICES /usr/share/doc/aft-sidecar/THIRD-PARTY-NOTICES
 # COPY keeps the modes of the checkout, which may be readable only for its owner.
-RUN chmod -R a+rX /usr/share/aft
+RUN chmod -R a+rX /usr/share/aft /usr/share/doc/aft-sidecar
 # Kubernetes can tell only from a number that the user is not root.
 USER 10001:10001
 ENV AFT_ADMIN=0.0.0.0:9464

@@ -47,7 +47,17 @@ def test_the_tests_of_the_client_pass(name):
 
 def test_the_package_works_outside_of_the_checkout(daemon, place):
     # npm compiles before it packs, so it gets a copy of its own.
-    run("cp", "-r", "src", "README.md", "package.json", "tsconfig.json", "tsconfig.build.json", place)
+    run(
+        "cp",
+        "-r",
+        "src",
+        "LICENSE",
+        "README.md",
+        "package.json",
+        "tsconfig.json",
+        "tsconfig.build.json",
+        place,
+    )
     (place / "node_modules").symlink_to(BUILT / "node_modules")
     packed = place / run("npm", "pack", "--silent", cwd=place)
     assert packed.name == f"aft-client-{run(BINARY, '--version').split()[1]}.tgz"
@@ -55,6 +65,9 @@ def test_the_package_works_outside_of_the_checkout(daemon, place):
         project = Path(name)
         (project / "package.json").write_text("{}")
         run("npm", "install", "--no-audit", "--no-fund", packed, cwd=project)
+        installed = project / "node_modules/aft-client"
+        assert (installed / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
+        assert "MIT" in (installed / "node_modules/croner/LICENSE").read_text()
         (project / "transfer.mjs").write_text(EXAMPLES[0])
         printed = [run("node", "transfer.mjs", cwd=project, AFT_IPC_DIR=str(daemon.ipc)) for _ in "12"]
         assert printed == ["90 false", "90 true"]
@@ -67,7 +80,16 @@ def test_the_package_works_outside_of_the_checkout(daemon, place):
         (project / "typed.cts").write_text(
             'import { Client } from "aft-client";\nexport const client: Client = new Client();\n'
         )
-        options = ["--strict", "--noEmit", "--module", "nodenext", "--target", "es2022", "--types", "node"]
+        options = [
+            "--strict",
+            "--noEmit",
+            "--module",
+            "nodenext",
+            "--target",
+            "es2022",
+            "--types",
+            "node",
+        ]
         roots = ["--typeRoots", BUILT / "node_modules/@types"]
         run(BUILT / "node_modules/.bin/tsc", *options, *roots, "typed.mts", "typed.cts", cwd=project)
 
@@ -120,11 +142,15 @@ def test_one_transaction_spans_python_and_node_and_outlasts_a_kill(cluster):
             return txn.token
 
         dies = credit % "await txn.get('bob'); process.kill(process.pid, 'SIGKILL')"
-        command = program(second, f"await client.step({dies}, {{ name: 'credit', tokens: token }})", debit())
+        command = program(
+            second, f"await client.step({dies}, {{ name: 'credit', tokens: token }})", debit()
+        )
         assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
         assert client.get_many(["alice", "bob"]) == {"alice": None, "bob": None}
 
-        step = f"console.log((await client.step({credit % ''}, {{ name: 'credit', tokens: token }})).token)"
+        step = (
+            f"console.log((await client.step({credit % ''}, {{ name: 'credit', tokens: token }})).token)"
+        )
         token = aft.Token.parse(run(*program(second, step, debit())))
         done = client.finish(token, lambda txn: [txn.id, txn.get("bob").decode()])
         assert done.value == ["transfer 17", "10"]

@@ -18,6 +18,9 @@ from daemon import BINARY
 from manifests import ROOT, program
 from pages import blocks_of
 
+NOTICES = (ROOT / "THIRD-PARTY-NOTICES").read_bytes()
+PACKED_NOTICES = "share/doc/aft-sidecar/THIRD-PARTY-NOTICES"
+
 
 def output(*command: str | Path, cwd: Path | None = None) -> str:
     ended = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
@@ -60,6 +63,7 @@ def check_archive(out: Path, prefix: Path) -> None:
     assert ".symtab" not in output("readelf", "--sections", prefix / "bin/aft")
     assert (prefix / "share/man/man1/aft-sidecar.1.gz").exists()
     assert (prefix / "share/bash-completion/completions/aft").exists()
+    assert (prefix / PACKED_NOTICES).read_bytes() == NOTICES
 
 
 def check_wheels(out: Path, target: Path) -> None:
@@ -90,6 +94,8 @@ def check_wheels(out: Path, target: Path) -> None:
     assert (target / "aft_cloudburst/__main__.py").exists()
     assert (target / "aft_cloudburst/_scheduler/admission/windows.py").exists()
     assert (target / "aft/py.typed").exists()
+    (notices,) = target.glob("*.dist-info/licenses/THIRD-PARTY-NOTICES")
+    assert notices.read_bytes() == NOTICES
 
 
 def check_first_example(target: Path) -> None:
@@ -105,12 +111,14 @@ def check_layer(out: Path) -> None:
     with zipfile.ZipFile(path) as layer, layer.open("bin/aft") as packed:
         assert packed.read(4) == b"\x7fELF"
         assert layer.getinfo("bin/aft").external_attr >> 16 & 0o777 == 0o755
+        assert layer.read(PACKED_NOTICES) == NOTICES
 
 
 def check_debian_package(out: Path, root: Path) -> None:
     (package,) = out.glob("*.deb")
     assert "libc6 (>= " in output("dpkg-deb", "--field", package, "Depends")
     output("dpkg-deb", "--extract", package, root)
+    assert (root / "usr" / PACKED_NOTICES).read_bytes() == NOTICES
     effective = output(
         root / "usr/bin/aft", "sidecar", "--print-config", "--config", root / "etc/aft/aft.toml"
     )
@@ -133,6 +141,7 @@ def check_sbom(out: Path) -> None:
     (path,) = out.glob("*.cdx.json")
     components = {one["name"]: one for one in json.loads(path.read_text())["components"]}
     assert {"aft-node", "aws-sdk-dynamodb", "zeromq-src"} <= components.keys()
+    assert "LGPL" in components["libzmq"]["licenses"][0]["license"]["name"]
     assert "proptest" not in components, "tests are not a part of the program"
     assert components["fjall"]["hashes"][0]["content"] in (ROOT / "Cargo.lock").read_text()
 
