@@ -38,7 +38,6 @@ mod held;
 
 mod attempts;
 mod branches;
-mod carried;
 mod chains;
 mod deadlines;
 mod deleted_keys;
@@ -59,6 +58,7 @@ mod limits;
 mod listing;
 mod parallel_updates;
 mod precedence;
+mod pushes;
 mod rereads;
 mod rules;
 mod sessions;

@@ -375,18 +375,6 @@ class PackedValue(_message.Message):
     value: bytes
     def __init__(self, position: _Optional[int] = ..., value: _Optional[bytes] = ..., apart: bool = ..., more: _Optional[int] = ...) -> None: ...
 
-class Pin(_message.Message):
-    __slots__ = ["commit", "foreignHash", "foreignTimestamp", "key"]
-    COMMIT_FIELD_NUMBER: _ClassVar[int]
-    FOREIGNHASH_FIELD_NUMBER: _ClassVar[int]
-    FOREIGNTIMESTAMP_FIELD_NUMBER: _ClassVar[int]
-    KEY_FIELD_NUMBER: _ClassVar[int]
-    commit: TransactionRecord
-    foreignHash: int
-    foreignTimestamp: int
-    key: str
-    def __init__(self, key: _Optional[str] = ..., commit: _Optional[_Union[TransactionRecord, _Mapping]] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ...) -> None: ...
-
 class Precedence(_message.Message):
     __slots__ = ["attempt", "keys", "lastsMs", "node", "ranges", "sinceNs"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]

@@ -887,7 +887,7 @@ class StoredResult(_message.Message):
     def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_cleanup", "is_future", "isolation", "keep_open", "lag_max_ms", "late_result", "once", "outcome", "reserved", "resume", "seal", "side_commits", "steps", "traceparent", "tries", "view", "wants_id", "wants_limits"]
+    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "function", "hand_on", "is_cleanup", "is_future", "isolation", "keep_open", "lag_max_ms", "late_result", "once", "outcome", "reserved", "resume", "seal", "side_commits", "steps", "traceparent", "tries", "wants_id", "wants_limits"]
     ABORT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -915,7 +915,6 @@ class TransactRequest(_message.Message):
     STEPS_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     TRIES_FIELD_NUMBER: _ClassVar[int]
-    VIEW_FIELD_NUMBER: _ClassVar[int]
     WANTS_ID_FIELD_NUMBER: _ClassVar[int]
     WANTS_LIMITS_FIELD_NUMBER: _ClassVar[int]
     abort: Mark
@@ -945,13 +944,12 @@ class TransactRequest(_message.Message):
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     traceparent: str
     tries: int
-    view: View
     wants_id: bool
     wants_limits: bool
-    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., view: _Optional[_Union[View, _Mapping]] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ..., side_commits: _Optional[_Union[SideCommits, _Mapping]] = ..., is_cleanup: bool = ..., lag_max_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ..., is_future: bool = ..., resume: _Optional[_Union[Resume, _Mapping]] = ..., seal: _Optional[_Union[Seal, _Mapping]] = ..., keep_open: bool = ..., function: _Optional[_Union[Function, _Mapping]] = ..., side_commits: _Optional[_Union[SideCommits, _Mapping]] = ..., is_cleanup: bool = ..., lag_max_ms: _Optional[int] = ...) -> None: ...
 
 class TransactResponse(_message.Message):
-    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "view", "warnings"]
+    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "next_token", "node", "replayed", "result", "results", "state", "timestamp_ns", "token", "warnings"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -966,7 +964,6 @@ class TransactResponse(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
-    VIEW_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     attempt: str
     error: Failure
@@ -982,9 +979,8 @@ class TransactResponse(_message.Message):
     state: State
     timestamp_ns: int
     token: bytes
-    view: View
     warnings: _containers.RepeatedCompositeFieldContainer[_Warning]
-    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., view: _Optional[_Union[View, _Mapping]] = ..., next_token: _Optional[str] = ..., warnings: _Optional[_Iterable[_Union[_Warning, _Mapping]]] = ...) -> None: ...
+    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ..., next_token: _Optional[str] = ..., warnings: _Optional[_Iterable[_Union[_Warning, _Mapping]]] = ...) -> None: ...
 
 class Versions(_message.Message):
     __slots__ = ["any", "versions"]
@@ -993,16 +989,6 @@ class Versions(_message.Message):
     any: bool
     versions: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, versions: _Optional[_Iterable[int]] = ..., any: bool = ...) -> None: ...
-
-class View(_message.Message):
-    __slots__ = ["began_ns", "ends", "pins"]
-    BEGAN_NS_FIELD_NUMBER: _ClassVar[int]
-    ENDS_FIELD_NUMBER: _ClassVar[int]
-    PINS_FIELD_NUMBER: _ClassVar[int]
-    began_ns: int
-    ends: bool
-    pins: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, pins: _Optional[_Iterable[bytes]] = ..., began_ns: _Optional[int] = ..., ends: bool = ...) -> None: ...
 
 class Warning(_message.Message):
     __slots__ = ["detail", "key", "reason"]

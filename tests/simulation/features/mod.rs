@@ -5,8 +5,8 @@ mod chains;
 mod locks;
 mod queue;
 mod ranges;
+mod sessions;
 mod sets;
-mod views;
 mod watch;
 
 use aft_sim::{Feature, Flaw, Options, StoreKind};

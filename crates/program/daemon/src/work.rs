@@ -78,7 +78,6 @@ pub(super) fn of_event(event: &Event) -> usize {
             Event::Commit { addresses, .. } => addresses.len(),
             Event::Scan { keys_max, .. } => *keys_max,
             Event::Start { after, .. } => after.len(),
-            Event::Resume { reads, .. } => reads.pins.len(),
             Event::Peer(message) => of_message(message),
             Event::Stored { result, .. } => of_result(result),
             _ => 0,

@@ -35,7 +35,7 @@ impl Task {
 
     fn early_keys(&self, plan: &Plan) -> Vec<Key> {
         let asks_for_both = self.shared.node.mode().looks_up_each_read() && plan.once.id.is_some();
-        let first = plan.steps.first().filter(|_| asks_for_both && !plan.has_earlier_reads());
+        let first = plan.steps.first().filter(|_| asks_for_both && plan.resume.is_none());
         let keys = first.into_iter().flat_map(|step| step.read_keys());
         let keys: Vec<_> = keys.take(EARLY_KEYS_MAX + 1).cloned().collect();
         if keys.len() > EARLY_KEYS_MAX { Vec::new() } else { keys }

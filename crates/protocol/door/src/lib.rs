@@ -21,7 +21,7 @@
 //!   writes, with `checks`, `counter` and `content_types`.
 //! - `additions` are applied at the commit, and so are the members of `sets`.
 //! - `dag` seals a transaction in a token, and resumes it.
-//! - `views` has the reads that executors of Cloudburst before 0.6.0 carry. `futures` writes the future of a call without writes.
+//! - `futures` writes the future of a call without writes.
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
 //! - `locks` has locks, their waiters and their fences.
 //! - `confirmation` checks the reads behind a failure. `advice` says when to try again.
@@ -60,7 +60,6 @@ pub mod tokens;
 mod topic_rights;
 mod transaction;
 mod turns;
-mod views;
 mod watch;
 
 #[allow(clippy::all)]

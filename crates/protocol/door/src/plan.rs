@@ -12,7 +12,6 @@ use crate::dag::{Function, Seal, Session, SideCommits, Tokens, check_role};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::views::View;
 use crate::{Caller, futures, locks, once, queue, sets, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
@@ -51,7 +50,6 @@ pub(crate) struct Plan {
     pub(crate) is_cleanup: bool,
     /// For how long the client has held the beginning back.
     pub(crate) age: Duration,
-    pub(crate) view: Option<Box<View>>,
     pub(crate) resume: Option<Resume>,
     pub(crate) side_commits: Option<Box<SideCommits>>,
     /// The request's `function`.
@@ -256,10 +254,6 @@ impl Plan {
         if request.is_future {
             target = futures::target(&target, &steps, shared)?;
         }
-        let view = request.view.as_ref().map(|view| {
-            View::of(view, caller, (&target, &steps, &end), (&once, isolation)).map(Box::new)
-        });
-        let view = view.transpose()?;
         // A caller that may only read runs under an id of its own.
         if let Target::Running { attempt, .. } = &target
             && !caller.is_read_only()
@@ -299,7 +293,6 @@ impl Plan {
             confirms: request.confirm,
             is_cleanup: request.is_cleanup || request.confirm,
             age: Duration::from_millis(request.age_ms.into()),
-            view,
             resume,
             side_commits: request.side_commits.map(SideCommits::of).transpose()?.map(Box::new),
             role: request.function.map(Arc::new),
@@ -331,11 +324,6 @@ impl Plan {
     /// The function of a chain that the attempt is.
     pub(crate) fn role(&self) -> Option<&v1::Function> {
         self.past.role.as_deref().or(self.role.as_deref())
-    }
-
-    /// Whether the request brings the reads of earlier functions or requests.
-    pub(crate) fn has_earlier_reads(&self) -> bool {
-        self.view.is_some() || self.resume.is_some()
     }
 
     /// Whether a request names session tokens after its attempt has begun.
@@ -446,8 +434,8 @@ fn target(
     let resumes = request.resume.is_some();
     let is_running = !request.attempt.is_empty();
     let is_alone = !is_running && !resumes && request.begin.is_none();
-    if resumes && (!request.from_node.is_empty() || request.view.is_some()) {
-        return malformed("resume takes no from_node and no view");
+    if resumes && !request.from_node.is_empty() {
+        return malformed("resume takes no from_node");
     }
     if request.side_commits.is_some() && (resumes || !is_running) {
         return malformed("side_commits needs an attempt that runs, and takes no resume");

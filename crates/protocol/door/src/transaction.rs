@@ -316,9 +316,6 @@ impl Request<'_> {
             self.contest.retry = retry.map(Box::new);
         }
         self.reply.id = id;
-        if let Some(view) = &plan.view {
-            Box::pin(view.resume(&self.task, &attempt)).await?;
-        }
         if plan.resume.is_some() {
             // Only an id that has taken effect meanwhile comes here twice, and its second beginning is a replay.
             let opened = self.opened.take().ok_or_else(mismatch)?;
@@ -568,12 +565,6 @@ impl Request<'_> {
                     self.give_up(attempt).await;
                     return Err(failure);
                 }
-                if let Some(view) = &plan.view {
-                    let view = Box::pin(view.after(&self.task, attempt, &plan.steps)).await;
-                    if self.reply.view.insert(view).ends {
-                        return Box::pin(self.leave_reads_to_client(attempt)).await;
-                    }
-                }
                 self.reply.set_state(State::Running);
                 self.left = Some(LeftRunning {
                     attempt: attempt.stored.clone(),
@@ -591,15 +582,6 @@ impl Request<'_> {
                 });
                 Ok(())
             }
-        }
-    }
-
-    /// Ends an attempt whose reads are in the reply. It has written nothing, so the store hears nothing.
-    async fn leave_reads_to_client(&mut self, attempt: &Attempt) -> Result<(), Failure> {
-        (self.reply.attempt, self.reply.id, self.reply.node) = Default::default();
-        match self.task.commit(attempt, &Commit::default(), Isolation::ReadAtomic).await? {
-            Verdict::Committed(_) => Ok(()),
-            Verdict::Aborted(failure) => Err(failure),
         }
     }
 

@@ -176,9 +176,6 @@ impl Parts {
             Event::Continue { request_id, txn, upstream } => {
                 transactions.continue_from(turn, request_id, &txn, upstream);
             }
-            Event::Resume { request_id, txn, reads } => {
-                transactions.resume(turn, request_id, &txn, reads);
-            }
             Event::Token { request_id, asked } => {
                 transactions.serve_token(turn, request_id, asked);
                 reads.prove_wanted(turn, transactions);

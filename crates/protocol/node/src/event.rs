@@ -195,16 +195,6 @@ pub enum Event {
         /// Address of the node where the attempt ran before, as that node names itself.
         upstream: Address,
     },
-    /// A client brings the earlier reads of its transaction to an attempt that has just begun. The reply has the form of the
-    /// reply to a continuation.
-    Resume {
-        /// Id of this request.
-        request_id: RequestId,
-        /// The new attempt.
-        txn: AttemptId,
-        /// What the transaction has read so far, on any node.
-        reads: crate::CarriedReads,
-    },
     /// The door asks for something that a transaction in a token needs.
     Token {
         /// Id of this request.

@@ -97,8 +97,7 @@ pub use refusal::{Advice, ClockSkew, Refusal};
 pub use replication::{EarlyLookUp, GossipCounts, News, OriginStatus};
 pub use status::Status;
 pub use transactions::{
-    Beginning, CarriedReads, PRECEDENCE_MAX, Packed, PackedReads, RELIANCE_MAX, TokenRequest,
-    Unpacking,
+    Beginning, PRECEDENCE_MAX, Packed, PackedReads, RELIANCE_MAX, TokenRequest, Unpacking,
 };
 
 /// Time without an event after which the node assumes that the machine has slept. A node with peers handles an event at

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    CarriedReads, Demands, EarlyLookUp, Isolation, NewValue, Node, NodeConfig, Now, ReadValue,
-    Refusal, Reliance, SessionToken,
+    Demands, EarlyLookUp, Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal, Reliance,
+    SessionToken,
 };
 use aft_core::{AttemptId, Key, Timestamp, TransactionId};
 
@@ -54,11 +54,6 @@ impl Node {
     /// client may learn of the value unless it does.
     pub fn follow(&mut self, now: Now, attempt: &AttemptId, key: Key) -> Option<ReadValue> {
         self.parts.transactions.follow(now.elapsed, attempt, key)
-    }
-
-    /// What an attempt has read of these keys, for its client to carry. `None` if the attempt does not run here.
-    pub fn reads_to_carry(&self, attempt: &AttemptId, keys: Vec<Key>) -> Option<CarriedReads> {
-        self.parts.transactions.reads_to_carry(attempt, keys)
     }
 
     /// How many announced commits the store has refuted, and the node that is named in the last one. `None` before the first.

@@ -69,7 +69,6 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Outcome { .. } => "event: outcome",
         Event::Abort { .. } => "event: abort",
         Event::Continue { .. } => "event: continue",
-        Event::Resume { .. } => "event: resume",
         Event::Token { .. } => "event: token",
         Event::Favour { .. } => "event: favour",
         Event::Errand { .. } => "event: errand",

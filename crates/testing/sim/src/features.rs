@@ -26,8 +26,8 @@ pub enum Feature {
     Queue,
     /// Nodes and requests are away while the store forgets, and nodes have unequal options.
     Absences,
-    /// Clients carry the reads of their transactions from node to node, under cumulative session tokens.
-    Views,
+    /// Clients hear of many commits, and show cumulative session tokens for them.
+    Sessions,
     /// Functions hand their transactions on in tokens. Chains fork and join, and single functions run twice.
     Chains,
     /// Transactions read sets, and add members blindly, as claims, and as updates.
@@ -47,7 +47,7 @@ impl Feature {
     }
 
     pub(crate) fn has_doors(self) -> bool {
-        !matches!(self, Self::Ranges | Self::Absences | Self::Views)
+        !matches!(self, Self::Ranges | Self::Absences | Self::Sessions)
     }
 
     /// The name, as `aft sim --feature` takes it.
@@ -71,7 +71,7 @@ impl Flaw {
             | Self::MixesMoments
             | Self::AddsTwice
             | Self::IgnoresBounds => Some(Feature::Chains),
-            Self::DropsPins | Self::DropsTokens => Some(Feature::Views),
+            Self::DropsTokens => Some(Feature::Sessions),
             Self::HidesHorizon | Self::TakesLateCommits | Self::KeepsNoTimes => {
                 Some(Feature::Absences)
             }

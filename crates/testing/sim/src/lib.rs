@@ -348,9 +348,7 @@ pub enum Flaw {
     ShowsParts,
     /// A watcher keeps the keys that a new listing lacks.
     KeepsUnlistedKeys,
-    /// A client that carries its reads shows none of them to the next attempt.
-    DropsPins,
-    /// Such a client shows its session tokens only with its first read.
+    /// A client leaves out the session tokens that it should show.
     DropsTokens,
     /// A function does not get what the functions before it have read.
     UnpacksNoReads,

@@ -676,7 +676,6 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Outcome { request_id, .. }
         | Event::Abort { request_id, .. }
         | Event::Continue { request_id, .. }
-        | Event::Resume { request_id, .. }
         | Event::Token { request_id, .. }
         | Event::Favour { request_id, .. }
         | Event::Errand { request_id, .. }

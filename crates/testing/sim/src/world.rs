@@ -272,10 +272,8 @@ impl<'a> World<'a> {
 
     pub(super) fn run(mut self) -> (History, Report) {
         // A resident node does not wait for the transactions of an ephemeral one.
-        // No attempt keeps versions for a client that carries its reads.
-        let has_views = self.options.feature == Some(crate::Feature::Views);
         self.history.is_fair =
-            self.faults.is_fair() && !self.has_ephemerals() && !self.has_absences() && !has_views;
+            self.faults.is_fair() && !self.has_ephemerals() && !self.has_absences();
         self.history.retry_window = self.retry_window();
         while self.requests < self.options.requests && self.run_next(Duration::MAX) {}
         self.quiesce();

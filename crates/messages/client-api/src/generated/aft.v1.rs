@@ -336,9 +336,6 @@ pub struct TransactRequest {
     /// the time at which it began for its user.
     #[prost(uint32, tag = "21")]
     pub age_ms: u32,
-    /// With `begin`: the reads that the transaction has made so far, on any node. Only on the socket `call`, and at read-atomic.
-    #[prost(message, optional, tag = "22")]
-    pub view: ::core::option::Option<View>,
     /// The request has only a put of one value, under a new key of the form `xxxxxxxx-xxxx-8af7-xxxx-xxxxxxxxxxxx`. On Anna, the
     /// value then becomes a plain value, and no commit. A repetition must have the same value.
     #[prost(bool, tag = "23")]
@@ -468,21 +465,6 @@ pub struct Seal {
     /// The caller knows that the next functions and their sidecars take tokens. So older members of the cluster do not count.
     #[prost(bool, tag = "2")]
     pub insists: bool,
-}
-/// The reads of a transaction that its client carries, so that no sidecar holds an attempt between two requests.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct View {
-    /// In a request: for each key that the transaction has read, the pin from the latest reply. In a reply: one pin for each key
-    /// of the request's gets, in their order.
-    #[prost(bytes = "bytes", repeated, tag = "1")]
-    pub pins: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// When the transaction began, as the first reply has said. 0 before that reply.
-    #[prost(fixed64, tag = "2")]
-    pub began_ns: u64,
-    /// In a request: the attempt should end after the steps, which must be gets. In a reply: it has ended. Otherwise the pins were
-    /// too large, and the reply has `attempt` in their place.
-    #[prost(bool, tag = "3")]
-    pub ends: bool,
 }
 /// A field that says all by its presence.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1300,9 +1282,6 @@ pub struct TransactResponse {
     /// A new transaction id. Its first use on this node, within 30 s, saves a look at the store. Any other use is safe, too.
     #[prost(string, tag = "13")]
     pub next_id: ::prost::alloc::string::String,
-    /// Present if the request has a view, and does not commit.
-    #[prost(message, optional, tag = "14")]
-    pub view: ::core::option::Option<View>,
     /// After `seal`: the transaction as a text for the next functions. It is safe in URLs and headers, and shows no key or value.
     #[prost(string, tag = "15")]
     pub next_token: ::prost::alloc::string::String,

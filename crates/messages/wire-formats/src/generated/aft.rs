@@ -763,21 +763,6 @@ pub struct AnnouncedValue {
     #[prost(bytes = "bytes", tag = "3")]
     pub value: ::prost::bytes::Bytes,
 }
-/// What a transaction has read of one key. Its client carries these bytes from node to node. Without `commit` and `foreignHash`,
-/// the key was missing.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Pin {
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    /// The commit whose version was read, with its whole write set.
-    #[prost(message, optional, tag = "2")]
-    pub commit: ::core::option::Option<TransactionRecord>,
-    /// The timestamp and the hash of a value that no sidecar has written.
-    #[prost(fixed64, tag = "3")]
-    pub foreign_timestamp: u64,
-    #[prost(fixed64, optional, tag = "4")]
-    pub foreign_hash: ::core::option::Option<u64>,
-}
 /// Asks a node to keep younger commits back that write these keys, because an attempt of the sender has lost several conflicts.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Precedence {

@@ -131,8 +131,8 @@ impl Worker {
             _ => None,
         };
         let caller = Caller { connection, process, ..Caller::default() };
-        // Only Cloudburst's executors send these, and they keep copies.
-        if request.view.is_some() || request.seal.is_some_and(|seal| seal.insists) {
+        // Only Cloudburst's executors send this, and they keep copies.
+        if request.seal.is_some_and(|seal| seal.insists) {
             self.change_note.begin(self.node.versions_learned());
         }
         self.take(now, at, caller, request, Route::Socket(route));

@@ -20,6 +20,5 @@ mod rare_orders;
 mod receive;
 mod results;
 mod sets;
-mod views;
 mod watch;
 mod workers;

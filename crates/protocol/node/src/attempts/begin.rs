@@ -46,7 +46,6 @@ impl Attempts {
             presumed_forgotten: None,
             remember: Duration::ZERO,
             chained: None,
-            is_resumed: false,
             inherited: None,
             sums: None,
             early_look_up: None,

@@ -78,8 +78,6 @@ pub(crate) struct Attempt {
     pub(crate) remember: Duration,
     /// The key whose chain the attempt has joined, and the commit in flight that it follows.
     pub(crate) chained: Option<(Key, Option<Version>)>,
-    /// Whether the attempt has taken over reads that its client has carried.
-    pub(crate) is_resumed: bool,
     /// `None` unless the attempt goes on after tokens.
     pub(crate) inherited: Option<Box<Inherited>>,
     /// `None` unless the attempt has additions.

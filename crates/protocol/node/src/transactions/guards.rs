@@ -124,11 +124,6 @@ impl Transactions {
         if !attempt.has_guards() {
             return Ok(None);
         }
-        if attempt.is_resumed {
-            return Err(Refusal::NotGuarded(
-                "the client has carried the reads of this transaction",
-            ));
-        }
         let mut guards = attempt.guards(writes)?;
         for (key, expected) in guards.keys.iter_mut().filter(|(_, expected)| expected.is_none()) {
             if let Some(newest) = self.replication.newest_confirmed(key)

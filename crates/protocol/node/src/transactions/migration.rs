@@ -363,9 +363,6 @@ impl Transactions {
     }
 
     pub(super) fn go_on(&mut self, turn: &mut Turn<'_>, txn: &AttemptId, then: AfterMigration) {
-        if let Some(key) = self.read_below_session(txn) {
-            return self.not_handed_over(turn, txn, Refusal::NoConsistentVersion(key), then);
-        }
         match then {
             AfterMigration::Reply(asked) => turn.reply(asked.request_id, ClientReply::Continued),
             AfterMigration::Merged(node) => self.merged_for_commit(turn, txn, &node),

@@ -4,7 +4,6 @@
 mod abort;
 mod attempt_probe;
 mod autocommit;
-mod carried_reads;
 mod chains;
 mod commit;
 mod finish;
@@ -45,7 +44,6 @@ use super::{NodeConfig, RequestId, Turn};
 use aft_core::{IdSource, Key, Map, Set};
 
 use attempt_probe::ProbeRound;
-pub use carried_reads::CarriedReads;
 pub use packing::{Beginning, Packed, PackedReads};
 pub(crate) use peer_calls::{PeerCalls, PeerContinuation};
 pub use precedence::{PRECEDENCE_MAX, RELIANCE_MAX};

@@ -7,7 +7,6 @@
 //! - They retry under one transaction id, also at the same time as others.
 //! - They ask for outcomes again and again, and on the wrong node.
 
-mod carrier;
 mod dag;
 mod one_shot;
 mod requests;
@@ -18,7 +17,6 @@ mod single;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::carrier::Carrier;
 use self::dag::{Dag, FunctionRun};
 use self::one_shot::OneShotClient;
 pub(super) use self::one_shot::{
@@ -31,8 +29,8 @@ use super::history::{
     Refused, ReportedCommit, ReportedVerdict, Value, Verdict, is_deletion,
 };
 use super::world::{SimEvent, World, decode};
+use crate::Options;
 use crate::judge::pages::{AskedPage, Page};
-use crate::{Feature, Options};
 use aft_core::{AttemptId, Commit, Key, TransactionId, Version};
 use aft_node::{Branch, ClientReply, ReadValue, Refusal, RequestId, SessionToken, ValueSource};
 
@@ -48,8 +46,6 @@ pub(super) enum Actor {
     Dag(usize),
     /// One run of a function of such a transaction.
     FunctionRun(usize),
-    /// A client that carries the reads of its transactions.
-    Carrier(usize),
     /// Reads all keys of a node at the end of the run.
     Probe(usize),
     /// Makes one request and goes away.
@@ -61,7 +57,6 @@ pub(super) struct Clients {
     clients: Vec<Client>,
     dags: Vec<Dag>,
     runs: Vec<FunctionRun>,
-    carriers: Vec<Carrier>,
     /// The outstanding reads of the probes at the end of the run.
     probes: Vec<Option<Outstanding>>,
     one_shots: Vec<OneShotClient>,
@@ -90,11 +85,6 @@ enum PendingRequest {
         site: usize,
         expects: Expectations,
     },
-    /// The next attempt of a transaction whose client carries its reads.
-    NextAttempt {
-        attempt_index: usize,
-    },
-    Resume,
     /// Indices of the attempt and of its operation.
     Get {
         attempt_index: usize,
@@ -147,12 +137,10 @@ impl Clients {
     pub(super) fn new(options: &Options, first_ephemeral: usize) -> Self {
         let dags = if options.dag { options.clients.div_ceil(2) } else { 0 };
         let clients = options.clients - dags;
-        let carriers = if options.feature == Some(Feature::Views) { options.clients } else { 0 };
         Self {
             clients: (0..clients).map(|me| Client::new(me % options.nodes)).collect(),
             dags: (0..dags).map(|_| Dag::default()).collect(),
             runs: Vec::new(),
-            carriers: (0..carriers).map(|_| Carrier::default()).collect(),
             probes: vec![None; options.nodes],
             one_shots: Vec::new(),
             waiting: BTreeMap::new(),
@@ -196,8 +184,7 @@ impl Clients {
 
     fn actors(&self) -> impl Iterator<Item = Actor> + use<> {
         let clients = (0..self.clients.len()).map(Actor::Client);
-        let carriers = (0..self.carriers.len()).map(Actor::Carrier);
-        clients.chain((0..self.dags.len()).map(Actor::Dag)).chain(carriers)
+        clients.chain((0..self.dags.len()).map(Actor::Dag))
     }
 
     fn outstanding(&mut self, actor: Actor) -> &mut Option<Outstanding> {
@@ -205,7 +192,6 @@ impl Clients {
             Actor::Client(me) => &mut self.clients[me].outstanding,
             Actor::Dag(me) => &mut self.dags[me].outstanding,
             Actor::FunctionRun(me) => &mut self.runs[me].outstanding,
-            Actor::Carrier(me) => &mut self.carriers[me].outstanding,
             Actor::Probe(site) => &mut self.probes[site],
             Actor::OneShotClient(me) => &mut self.one_shots[me].outstanding,
         }
@@ -253,7 +239,6 @@ impl Clients {
         match actor {
             Actor::Client(me) => Some(&mut self.clients[me].session),
             Actor::Dag(me) => Some(&mut self.dags[me].session),
-            Actor::Carrier(me) => Some(&mut self.carriers[me].session),
             Actor::FunctionRun(_) | Actor::Probe(_) | Actor::OneShotClient(_) => None,
         }
     }
@@ -305,7 +290,6 @@ pub(super) fn step(world: &mut World<'_>, actor: Actor) {
         Actor::Client(me) => Client::next(world, me),
         Actor::Dag(me) => Dag::next(world, me),
         Actor::FunctionRun(me) => FunctionRun::next(world, me, lost.is_some()),
-        Actor::Carrier(me) => Carrier::next(world, me, lost.is_some()),
         Actor::Probe(_) | Actor::OneShotClient(_) => {}
     }
 }
@@ -337,7 +321,6 @@ pub(super) fn answered(world: &mut World<'_>, request_id: RequestId, answer: Cli
         Actor::Client(me) => Client::on_result(world, me, result),
         Actor::Dag(me) => Dag::on_result(world, me, result),
         Actor::FunctionRun(me) => FunctionRun::on_result(world, me, result),
-        Actor::Carrier(me) => Carrier::on_result(world, me, &result),
         Actor::OneShotClient(me) => {
             if let RequestResult::Started(attempt_index) = result {
                 world.clients.one_shots[me].told = Some(Reply::Started(attempt_index));
@@ -371,11 +354,6 @@ fn write_down(
             RequestResult::NotStarted
         }
         (PendingRequest::Start { .. }, _) => RequestResult::NotStarted,
-        (PendingRequest::NextAttempt { attempt_index }, ClientReply::Started(id)) => {
-            world.history.attempts[attempt_index].id = Some(id);
-            RequestResult::Done
-        }
-        (PendingRequest::Resume, ClientReply::Continued) => RequestResult::Done,
         (PendingRequest::Get { attempt_index, operation }, ClientReply::Values(values)) => {
             note_reads(world, attempt_index, operation, &values);
             note_done(world, attempt_index, operation);

@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use super::rereads::ORDINARY;
 use super::{Actor, Expectations, Outstanding, PATIENCE, PendingRequest, note_asked, record};
-use crate::Feature;
 use crate::history::{Floor, OperationKind, Value, deletion, is_deletion};
 use crate::judge::pages::AskedPage;
 use crate::world::{SimEvent, World, encode};
+use crate::{Feature, Flaw};
 use aft_core::{AttemptId, Key, KeyRange, TransactionId};
-use aft_node::{Event, Isolation, Lifetime, NewValue, RequestId, ScanRange};
+use aft_node::{Event, Isolation, Lifetime, NewValue, RequestId, ScanRange, SessionToken};
+
+/// How often a client may hear of another one's commit before each start, in the run of [`Feature::Sessions`].
+const NEWS_FOR_SESSIONS: usize = 20;
 
 /// The level at which an attempt commits, if the store has isolation levels.
 pub(super) fn level_of(attempt_index: usize) -> Isolation {
@@ -40,8 +43,17 @@ impl World<'_> {
 
     pub(super) fn ask_start(&mut self, actor: Actor, site: usize, id: Option<TransactionId>) {
         let shows_tokens = self.rng.u32(0..100) < 80;
-        self.pass_on(actor);
-        let (expects, after) = self.clients.expects(actor, site, shows_tokens);
+        let is_about_sessions = self.options.feature == Some(Feature::Sessions);
+        for _ in 0..if is_about_sessions { NEWS_FOR_SESSIONS } else { 1 } {
+            self.pass_on(actor);
+        }
+        let (expects, mut after) = self.clients.expects(actor, site, shows_tokens);
+        if is_about_sessions && self.chance(80) {
+            self.make_cumulative(&mut after);
+        }
+        if self.options.flaw == Some(Flaw::DropsTokens) {
+            after.clear();
+        }
         if after.len() > 1 {
             self.report.counts.note("client: shows several tokens");
         }
@@ -51,8 +63,16 @@ impl World<'_> {
         self.wait(actor, site, request_id, PendingRequest::Start { id, site, expects });
     }
 
+    /// Lets each token stand for all earlier commits of its incarnation, too.
+    fn make_cumulative(&mut self, tokens: &mut [SessionToken]) {
+        for token in tokens.iter_mut().filter(|token| token.place.is_some()) {
+            token.at = SessionToken::CUMULATIVE;
+            self.report.counts.note("client: shows a cumulative token");
+        }
+    }
+
     /// Now and then a client learns from another client what has committed.
-    pub(super) fn pass_on(&mut self, to: Actor) {
+    fn pass_on(&mut self, to: Actor) {
         let actors: Vec<_> = self.clients.actors().collect();
         let from = self.rng.choice(actors).filter(|from| *from != to);
         let Some(from) = from.filter(|_| self.rng.u32(0..100) < 10) else { return };

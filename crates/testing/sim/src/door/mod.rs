@@ -119,7 +119,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Queue) => queue::set_out(line, options),
         Some(Feature::Chains) => chains::set_out(line, options.flaw),
         Some(Feature::Sets) => sets::set_out(line),
-        Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
+        Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
             for _ in 0..options.clients {
@@ -138,7 +138,7 @@ fn finish(options: &Options, audit: Audit) {
         Some(Feature::Queue) => queue::finish(&audit, options.flaw),
         Some(Feature::Chains) => line.spawn(chains::finish(audit)),
         Some(Feature::Sets) => line.spawn(sets::finish(audit)),
-        Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
+        Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => {
             line.spawn(audit.run())
         }
     }

@@ -92,7 +92,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
         Some(Feature::Queue) => judge.queue(),
         Some(Feature::Chains) => judge.chains(),
         Some(Feature::Sets) => judge.sets(),
-        Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => judge.works(),
+        Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => judge.works(),
     }
     judge.violations
 }

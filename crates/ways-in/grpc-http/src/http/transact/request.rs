@@ -406,8 +406,7 @@ impl TryFrom<Transact> for TransactRequest {
             confirm: asked.confirm,
             tries: asked.tries,
             age_ms: asked.age_ms,
-            // Only executors of Cloudburst use these.
-            view: None,
+            // Only executors of Cloudburst use this.
             is_future: false,
             resume: asked.resume.map(Resume::into_message).transpose()?,
             function: asked.function.map(v1::Function::from),
