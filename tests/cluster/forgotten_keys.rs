@@ -101,15 +101,7 @@ fn an_announced_commit_that_does_not_exist_proves_no_deletion() {
     let keys = ["b", "c"].map(|name| WrittenKey::new(key(name), false));
     let commits = vec![Arc::new(Commit::new(version, keys.into(), address(0)))];
     let (origin, wall_ns) = (cluster.origin(0), cluster.wall_ns());
-    let batch = GossipBatch {
-        origin,
-        first: 1,
-        last: 0,
-        wall_ns,
-        commits,
-        values: Vec::new(),
-        takes_tokens: true,
-    };
+    let batch = GossipBatch { origin, first: 1, last: 0, wall_ns, commits, values: Vec::new() };
     cluster.hear(1, PeerMessage::Commits(batch));
     let first = cluster.begin(1);
     assert_ne!(cluster.get(1, &first, &["b"]), Ok(vec![some("late")]));

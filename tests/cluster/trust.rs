@@ -35,7 +35,6 @@ fn batch(origin: Origin, commit: Arc<Commit>) -> PeerMessage {
         wall_ns,
         commits,
         values: Vec::new(),
-        takes_tokens: true,
     })
 }
 
@@ -257,15 +256,8 @@ fn a_token_holds_despite_false_gossip_numbers() {
     cluster.write(0, &[("k", "old")]);
     cluster.settle();
     let (origin, commits) = (cluster.origin(0), Vec::new());
-    let many = GossipBatch {
-        origin,
-        first: 1,
-        last: 1 << 62,
-        wall_ns: 0,
-        commits,
-        values: Vec::new(),
-        takes_tokens: true,
-    };
+    let many =
+        GossipBatch { origin, first: 1, last: 1 << 62, wall_ns: 0, commits, values: Vec::new() };
     cluster.hear(1, PeerMessage::Commits(many));
     cluster.network(|_, message| !matches!(message, PeerMessage::Commits(_)));
     let token = cluster.write(0, &[("k", "new")]).expect("a token");

@@ -104,15 +104,7 @@ impl One {
         let origin = Origin { node: peer(number), incarnation: "1".into() };
         let wall_ns = noon_and(ahead_s) + self.elapsed.as_nanos() as u64;
         let last = commits.len() as u64;
-        let batch = GossipBatch {
-            origin,
-            first: 1,
-            last,
-            wall_ns,
-            commits,
-            values: Vec::new(),
-            takes_tokens: true,
-        };
+        let batch = GossipBatch { origin, first: 1, last, wall_ns, commits, values: Vec::new() };
         self.handle(Event::Peer(PeerMessage::Commits(batch)));
     }
 

@@ -323,15 +323,8 @@ fn commits_from_the_manager_can_be_read() {
 /// A heartbeat from the second node, in the name of one of its incarnations.
 fn word(incarnation: &str, first: u64, last: u64) -> Event {
     let origin = Origin { node: address(1), incarnation: incarnation.into() };
-    let batch = GossipBatch {
-        origin,
-        first,
-        last,
-        wall_ns: 0,
-        commits: Vec::new(),
-        values: Vec::new(),
-        takes_tokens: true,
-    };
+    let batch =
+        GossipBatch { origin, first, last, wall_ns: 0, commits: Vec::new(), values: Vec::new() };
     Event::Peer(PeerMessage::Commits(batch))
 }
 

@@ -34,11 +34,6 @@ impl ChainStep {
                 "the step needs the tokens of the steps before it",
             ));
         }
-        if tokens.iter().any(|token| token.waits_on.is_some()) {
-            let why =
-                "the transaction of this token waits on a node: give its first step a name, too";
-            return Err(Error::invalid("token", why));
-        }
         Self::named(name, tokens, is_last)
     }
 

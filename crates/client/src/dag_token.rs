@@ -24,24 +24,9 @@ pub struct Token {
     text: String,
     pub(crate) attempt: String,
     pub(crate) isolation: Isolation,
-    /// The node on which the transaction waits, while its cluster has members of release 0.5.0 or earlier.
-    pub(crate) waits_on: Option<String>,
 }
 
 impl Token {
-    /// The token of a transaction that waits on a node.
-    pub(crate) fn on_node(attempt: &str, node: &str, id: &str, isolation: Isolation) -> Self {
-        let level =
-            LEVELS.iter().find(|(level, _)| *level == isolation).map_or("", |(_, name)| name);
-        let mut bytes = vec![3];
-        for field in [attempt, node, id, level] {
-            bytes.extend(u16::try_from(field.len()).unwrap_or(u16::MAX).to_be_bytes());
-            bytes.extend(field.as_bytes());
-        }
-        let text = BASE64_URL_SAFE_NO_PAD.encode(bytes);
-        Self { text, attempt: attempt.to_owned(), isolation, waits_on: Some(node.to_owned()) }
-    }
-
     fn parse(text: &str) -> Option<Self> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
         let (&version @ 1..=4, mut rest) = bytes.split_first()? else { return None };
@@ -53,16 +38,12 @@ impl Token {
         }
         let (head, commits) = fields.split_at_checked(1 + usize::from(version))?;
         let text_at = |at: usize| std::str::from_utf8(head.get(at)?).ok();
+        let attempt = text_at(0)?;
         let level = text_at(3).unwrap_or("read-atomic");
+        let (isolation, _) = *LEVELS.iter().find(|(_, name)| *name == level)?;
         let is_sealed = commits.iter().any(|field| field.starts_with(SEALED));
-        Some(Self {
-            text: text.to_owned(),
-            attempt: text_at(0)
-                .filter(|attempt| !attempt.is_empty() && rest.is_empty())?
-                .to_owned(),
-            isolation: LEVELS.iter().find(|(_, name)| *name == level)?.0,
-            waits_on: text_at(1).filter(|_| !is_sealed).map(str::to_owned),
-        })
+        let is_whole = is_sealed && !attempt.is_empty() && rest.is_empty();
+        is_whole.then(|| Self { text: text.to_owned(), attempt: attempt.to_owned(), isolation })
     }
 }
 

@@ -216,6 +216,22 @@ def test_the_level_travels_with_a_hand_over(peers, steps, fields):
     assert other.ask(attempt=there.attempt, commit={}).error.code == "CONFLICT"
 
 
+def test_an_attempt_from_another_node_gets_no_token_and_can_still_commit(peers):
+    one, other = peers
+
+    def continued():
+        first = one.do(put("k"), begin={}, hand_on={})
+        reply = other.ask(attempt=first.attempt, from_node=first.node)
+        return reply if reply.state == v1.STATE_RUNNING else None
+
+    attempt = until(continued).attempt
+    refused = other.ask(attempt=attempt, hand_on={}, seal={})
+    assert (refused.error.code, refused.error.reason) == ("INVALID", "on_nodes")
+    assert refused.state == v1.STATE_RUNNING
+    other.do(attempt=attempt, commit={})
+    assert other.value("k") == b"v"
+
+
 def test_a_result_is_remembered_after_a_hand_over(peers):
     one, other = peers
 

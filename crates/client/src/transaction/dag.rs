@@ -1,10 +1,9 @@
 //! One transaction over several functions: a function goes on from tokens, and ends in a token or commits.
 
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 
 use aft_api::v1::transact_request::End;
-use aft_api::v1::{self, State, TransactRequest, TransactResponse};
+use aft_api::v1::{self, State, TransactRequest};
 
 use super::{Mode, Phase, Progress, Running, Transaction, cancelled};
 use crate::chain::ChainStep;
@@ -30,37 +29,14 @@ impl Client {
 
     async fn resume(&self, tokens: &[Token], is_last: bool) -> Result<Transaction, Error> {
         let is_of_one = |first: &&Token| tokens.iter().all(|token| token.attempt == first.attempt);
-        let Some(first) = tokens.first().filter(is_of_one) else {
+        if tokens.first().filter(is_of_one).is_none() {
             return Err(Error::new(
                 ErrorCode::Invalid,
                 "the tokens must be of one try of one transaction",
             ));
-        };
-        if first.waits_on.is_none() {
-            let step = ChainStep { name: String::new(), tokens: tokens.into(), is_last };
-            return self.begin_step(Mode::Stepwise, &Once::default(), step).await;
         }
-        self.check_takes_tokens()?;
-        let reply = self.take_from_nodes(first, tokens).await?;
-        let isolation = tokens.iter().map(|token| token.isolation).max().unwrap_or_default();
-        let once = Once::default().isolation(isolation);
-        let mut progress = Progress::new(v1::Once::default(), isolation);
-        let place = OnceLock::new();
-        progress.begun(&place, &reply);
-        Ok(Transaction::new(self, &once, Mode::Stepwise, place, progress))
-    }
-
-    async fn take_from_nodes(
-        &self,
-        first: &Token,
-        tokens: &[Token],
-    ) -> Result<TransactResponse, Error> {
-        let mut reply =
-            TransactResponse { attempt: first.attempt.clone(), ..TransactResponse::default() };
-        for upstream in tokens.iter().filter_map(|token| token.waits_on.as_ref()) {
-            reply.node = self.continue_from(&first.attempt, upstream).await?;
-        }
-        Ok(reply)
+        let step = ChainStep { name: String::new(), tokens: tokens.into(), is_last };
+        self.begin_step(Mode::Stepwise, &Once::default(), step).await
     }
 }
 
@@ -94,10 +70,6 @@ impl Transaction {
             Phase::Failed(Error::new(ErrorCode::Invalid, "the transaction was handed on"));
         // The next function goes on, so dropping this one must not abort.
         self.0.is_aborted.store(true, SeqCst);
-        if reply.next_token.is_empty() {
-            let Progress { name, isolation, .. } = &*progress;
-            return Ok(Token::on_node(self.attempt(), &reply.node, &name.id, *isolation));
-        }
         reply.next_token.parse()
     }
 

@@ -309,11 +309,7 @@ impl Door {
                 state.watches.wake_all();
                 state.wake_consumers();
             }
-            _ => {
-                let mut state = state();
-                let now = state.now.elapsed;
-                state.chains.older_clients.notice(now, event);
-            }
+            _ => {}
         }
     }
 
@@ -392,13 +388,6 @@ impl Door {
                 let task = self.new_task(now.elapsed);
                 self.spawn(task.id, None, async move {
                     watch::follow_tail(task).await;
-                    Done::default()
-                });
-            } else if let Some(id) = state.chains.older_clients.take_untold() {
-                drop(state);
-                let task = self.new_task(now.elapsed);
-                self.spawn(task.id, None, async move {
-                    dag::send_retry_to_nodes(&task, id).await;
                     Done::default()
                 });
             } else {

@@ -481,7 +481,7 @@ fn target(
             malformed("a request has begin or attempt, and not both")
         }
         (_, Some(begin)) => Ok(Target::New(wait(begin.wait_ms)?)),
-        // The attempt in such a request is only there to make an older sidecar refuse it.
+        // The clients of 0.9.0 also name an attempt in such a request, which means nothing.
         _ if resumes => Ok(Target::Resumed),
         _ if is_running => running(&request.attempt, &request.from_node, caller, shared),
         (Some(Ending::Commit(_)), _) if !request.steps.is_empty() || once.id.is_some() => {

@@ -556,8 +556,8 @@ impl Request<'_> {
         match &plan.end {
             End::Commit(commit) => self.commit(attempt, commit, &plan.steps).await,
             End::Abort { keeps_open } => self.abort(attempt, *keeps_open).await,
-            End::HandOn(Some(seal)) if Box::pin(self.seal(attempt, seal)).await? => Ok(()),
-            End::None | End::HandOn(_) => {
+            End::HandOn(Some(seal)) => Box::pin(self.seal(attempt, seal)).await,
+            End::None | End::HandOn(None) => {
                 if matches!(plan.end, End::HandOn(_))
                     && let Err(failure) =
                         Box::pin(additions::apply_now(&self.task, &attempt.stored)).await

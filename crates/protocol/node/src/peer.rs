@@ -77,8 +77,6 @@ pub struct GossipBatch {
     pub commits: Vec<Arc<Commit>>,
     /// Small values of these commits, for a receiver whose clients wait for them.
     pub values: Vec<AnnouncedValue>,
-    /// Whether the origin can resume a transaction from a token. Releases before 0.6.0 do not say so.
-    pub takes_tokens: bool,
 }
 
 /// A value that comes with the announcement of its commit.

@@ -98,9 +98,14 @@ pub enum Refusal {
     ParallelWrites(Key),
     /// The attempt has ended, and its transaction goes on in a token.
     #[error(
-        "the transaction has gone on in a token, so its attempt takes no more requests; go on from the token, or start it again under the same id, and it stays on its node"
+        "the transaction has gone on in a token, so its attempt takes no more requests; go on from the token"
     )]
     Sealed,
+    /// The attempt has gone on by its id, so no token can have all of it.
+    #[error(
+        "the transaction was handed over by its attempt id, so it cannot continue in a token; commit it, or hand it on without seal"
+    )]
+    OnNodes,
     /// The attempt has additions, which this way of committing or of going on would lose.
     #[error(
         "the transaction has additions that wait for its commit; let the client that has added commit it, or hand it on"
@@ -257,7 +262,7 @@ pub enum Refusal {
     NoSuchPeer(Arc<str>),
     /// An ephemeral node hands no transaction over, and takes none over.
     #[error(
-        "this sidecar is ephemeral and has no peers, so a transaction cannot be handed over to or from a node; hand it on in a token, as clients from 0.6.0 on do"
+        "this sidecar is ephemeral and has no peers, so a transaction cannot be handed over to or from a node; hand it on in a token"
     )]
     Ephemeral,
 
@@ -389,7 +394,7 @@ impl Refusal {
             | Self::ClockSkew(_)
             | Self::AheadOfTime(_)
             | Self::SettledAborted => Advice::Retry,
-            Self::HasAdditions => Advice::Correct,
+            Self::OnNodes | Self::HasAdditions => Advice::Correct,
             Self::OutdatedSum => Advice::AskAgain,
             Self::Conflict(_)
             | Self::BusySum(_)
@@ -455,6 +460,7 @@ impl Refusal {
             Self::NothingKnown => "nothing_known",
             Self::Fenced => "fenced",
             Self::Sealed => "sealed",
+            Self::OnNodes => "on_nodes",
             Self::HasAdditions => "has_additions",
             Self::OutdatedSum => "outdated_sum",
             Self::BusySum(_) => "busy_sum",

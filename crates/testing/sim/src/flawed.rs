@@ -131,15 +131,8 @@ impl World<'_> {
         let incarnation = self.incarnation(dead).to_string().into();
         let origin = Origin { node: self.address(dead), incarnation };
         let commits = Vec::new();
-        let nothing = GossipBatch {
-            origin,
-            first: 1,
-            last: 0,
-            wall_ns: 0,
-            commits,
-            values: Vec::new(),
-            takes_tokens: true,
-        };
+        let nothing =
+            GossipBatch { origin, first: 1, last: 0, wall_ns: 0, commits, values: Vec::new() };
         for site in (0..self.sites.len()).filter(|site| *site != dead) {
             self.deliver(site, PeerMessage::Commits(nothing.clone()));
         }

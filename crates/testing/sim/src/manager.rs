@@ -86,7 +86,6 @@ impl World<'_> {
                 wall_ns,
                 commits,
                 values: Vec::new(),
-                takes_tokens: true,
             })
         };
         self.deliver(to, message);

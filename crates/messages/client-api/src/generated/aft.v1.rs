@@ -343,8 +343,7 @@ pub struct TransactRequest {
     /// This and the next two fields need the feature `tokens`.
     #[prost(message, optional, tag = "24")]
     pub resume: ::core::option::Option<Resume>,
-    /// With `hand_on`: the attempt ends, and the reply has the transaction in `next_token`. If an older sidecar or client
-    /// needs that, a first attempt without a name stays on this node instead, with the warning `no_token`.
+    /// With `hand_on`: the attempt ends, and the reply has the transaction in `next_token`.
     #[prost(message, optional, tag = "25")]
     pub seal: ::core::option::Option<Seal>,
     /// With `abort`: only this run of a function ends, and its tokens serve another run. Otherwise the abort of a resumed
@@ -411,9 +410,8 @@ pub struct Function {
 ///
 /// If this sidecar knows that the id has an outcome, the reply is a replay or ABORTED. Otherwise the commit tells.
 ///
-/// An older sidecar would ignore this field. To make it refuse the request, also name an `attempt`, such as that of the
-/// transaction's beginning. With `begin`, the reads and writes go into a new transaction under `once`; this is only for the
-/// socket `call`.
+/// With `begin`, the reads and writes go into a new transaction under `once`; this is only for the socket `call`. An `attempt` in the
+/// same request is ignored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resume {
     /// The `next_token` of each function that comes directly before this one. All are of one try of one transaction.
@@ -462,7 +460,7 @@ pub struct Seal {
     /// waits in the store.
     #[prost(uint32, tag = "1")]
     pub chars_max: u32,
-    /// The caller knows that the next functions and their sidecars take tokens. So older members of the cluster do not count.
+    /// The caller keeps copies of values, so the sidecar begins to write the file `.aft.changes`. Only on the local sockets.
     #[prost(bool, tag = "2")]
     pub insists: bool,
 }
@@ -1291,7 +1289,7 @@ pub struct TransactResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {
-    /// `parallel_writes`, `bounds_replaced`, `late_fence` or `no_token`.
+    /// `parallel_writes`, `bounds_replaced` or `late_fence`.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
     /// The cause and the cure, in words.

@@ -749,7 +749,7 @@ pub struct TransactionList {
     /// Small values of the commits in `records`.
     #[prost(message, repeated, tag = "30")]
     pub values: ::prost::alloc::vec::Vec<AnnouncedValue>,
-    /// The sender and its clients can resume a transaction from a token. A node seals no first attempt while a member lacks this.
+    /// Always set. A node of 0.9.0 makes no token for a first function without a name while a member lacks this.
     #[prost(bool, tag = "31")]
     pub takes_tokens: bool,
 }

@@ -98,15 +98,7 @@ mod tests {
     fn word(node: &str, incarnation: &str, last: u64) -> GossipBatch {
         let origin = Origin { node: node.into(), incarnation: incarnation.into() };
         let first = last + 1;
-        GossipBatch {
-            origin,
-            first,
-            last,
-            wall_ns: 0,
-            commits: Vec::new(),
-            values: Vec::new(),
-            takes_tokens: true,
-        }
+        GossipBatch { origin, first, last, wall_ns: 0, commits: Vec::new(), values: Vec::new() }
     }
 
     fn names(nodes: &Nodes) -> Vec<&str> {

@@ -170,7 +170,8 @@ pub fn encode_commits(batch: &GossipBatch) -> Vec<u8> {
         last: batch.last,
         wall_ns: batch.wall_ns,
         values: batch.values.iter().map(encode_value).collect(),
-        takes_tokens: batch.takes_tokens,
+        // Otherwise a sidecar of 0.9.0 keeps some transactions on its node, in place of making tokens.
+        takes_tokens: true,
         ..TransactionList::default()
     }
     .encode_to_vec()
@@ -271,8 +272,7 @@ pub fn decode_list(message: Bytes) -> Result<PeerMessage, BadMessage> {
     let origin = Origin { node, incarnation };
     let wall_ns = list.wall_ns;
     let values = list.values.iter().map(decode_value).collect();
-    let takes_tokens = list.takes_tokens;
-    let batch = GossipBatch { origin, first, last, wall_ns, commits, values, takes_tokens };
+    let batch = GossipBatch { origin, first, last, wall_ns, commits, values };
     Ok(PeerMessage::Commits(batch))
 }
 
@@ -342,15 +342,7 @@ mod tests {
             Ok(PeerMessage::GraceReply(answer))
         );
         let values = vec![AnnouncedValue { commit: 0, position: 1, value: "v".into() }];
-        let batch = GossipBatch {
-            origin,
-            first: 3,
-            last: 9,
-            wall_ns: 11,
-            commits,
-            values,
-            takes_tokens: true,
-        };
+        let batch = GossipBatch { origin, first: 3, last: 9, wall_ns: 11, commits, values };
         assert_eq!(
             decode_list(encode_recovered_commits(&found).into()),
             Ok(PeerMessage::RecoveredCommits(found.clone()))

@@ -12,7 +12,7 @@
 //!   sessions, with `side_commits`. `failures` prepares the next try, which reads the `notes` and may wait for
 //!   `late_commits`. `aborts` ends all tries for a step that gives up.
 //! - **Out.** `record` makes the record of the run, with `contents`. `sealing` makes the token, and `layout` makes it fit.
-//! - **Older releases.** `flat` serves sidecars of 0.6.0, and `older_clients` serves programs that know no tokens.
+//! - **Older releases.** `flat` serves sidecars of 0.6.0.
 
 mod aborts;
 mod ancestry;
@@ -27,7 +27,6 @@ mod layout;
 mod lineage;
 mod loading;
 mod notes;
-mod older_clients;
 mod opening;
 mod overlaps;
 mod own_commits;
@@ -47,11 +46,10 @@ use std::time::Duration;
 pub(crate) use aborts::abort_by_step;
 pub(crate) use function::Function;
 pub(crate) use notes::why_aborted;
-pub(crate) use older_clients::send_retry_to_nodes;
 pub(crate) use opening::{Header, Opened, Tokens};
 pub(crate) use own_commits::Session;
 pub(crate) use role::check_role;
-pub(crate) use sealing::{Seal, no_token, seal};
+pub(crate) use sealing::{Seal, seal};
 pub(crate) use secrets::has_sealed;
 pub use secrets::system_entropy;
 pub(crate) use side_commits::SideCommits;
@@ -71,7 +69,6 @@ pub(crate) struct Chains {
     open_lineages: loading::Pool,
     shared_lineages: loading::SharedLineages,
     pub(crate) own_commits: own_commits::OwnCommits,
-    pub(crate) older_clients: older_clients::OlderClients,
     /// For each reason of a warning, when the log may get the next one.
     logs_from: BTreeMap<String, Duration>,
 }
@@ -85,7 +82,7 @@ impl Chains {
     }
 }
 
-/// Logs a warning, since older clients ignore it.
+/// Logs a warning, since a client that sends its own requests may ignore it.
 fn logged(task: &Task, warning: Warning) -> Warning {
     let mut state = task.state();
     let now = state.now.elapsed;

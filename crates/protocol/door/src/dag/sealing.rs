@@ -5,12 +5,11 @@ use prost::Message;
 use super::envelope::Envelope;
 use super::layout::Layout;
 use super::lineage::Lineage;
-use super::older_clients::Retry;
 use super::opening::Header;
 use super::record::{Ended, Increments, Record};
 use super::role::Kind;
 use super::secrets::{OVERHEAD_BYTES, Secret};
-use super::{Function, logged, notes, side_commits};
+use super::{Function, notes, side_commits};
 use crate::attempt::{Attempt, SUCCESSORS_MAX};
 use crate::caller::with_nonce;
 use crate::failure::invalid;
@@ -18,7 +17,7 @@ use crate::plan::{Plan, name_of};
 use crate::records::{AbortNote, Bundle, Sealed, SessionCommit, Way};
 use crate::task::{Task, failure_in};
 use aft_api::ids;
-use aft_api::v1::{self, Failure, Warning};
+use aft_api::v1::{self, Failure};
 use aft_core::{Timestamp, TransactionId};
 use aft_node::{ClientReply, Demands, Event, Packed, SessionToken, TokenRequest};
 
@@ -32,7 +31,6 @@ const CHARS: std::ops::RangeInclusive<usize> = 1_000..=4 << 20;
 /// What a request asks of its token.
 pub(crate) struct Seal {
     chars_max: Option<usize>,
-    insists: bool,
 }
 
 impl Seal {
@@ -44,7 +42,7 @@ impl Seal {
                 format!("chars_max is {chars_max}; a token may have {least} to {most} characters");
             return Err(invalid("chars_max", why));
         }
-        Ok(Self { chars_max, insists: seal.insists })
+        Ok(Self { chars_max })
     }
 
     fn chars_max(&self, task: &Task, kind: Kind) -> usize {
@@ -55,27 +53,16 @@ impl Seal {
     }
 }
 
-/// The warning for a step whose attempt stays on its node.
-pub(crate) fn no_token(task: &Task) -> Warning {
-    let detail = "the transaction stays on this node, for a sidecar or a client that takes no tokens. So a later function \
-                  counts again each time that it runs; a step with a name always gets a real token";
-    logged(
-        task,
-        Warning { reason: "no_token".to_owned(), detail: detail.to_owned(), key: String::new() },
-    )
-}
-
-/// Ends an attempt, and returns its token. `None` if the attempt stays on this node for an older release.
+/// Ends an attempt, and returns its token.
 pub(crate) async fn seal(
     task: &Task,
     plan: &Plan,
     attempt: &Attempt,
     function: Option<&Function>,
     seal: &Seal,
-) -> Result<Option<String>, Failure> {
+) -> Result<String, Failure> {
     let role = plan.role();
     let kind = Kind::of(role);
-    let insists = seal.insists || kind == Kind::Named || task.shared.node.is_ephemeral;
     let first = function.map_or(attempt, |function| &function.header.first);
     let (id, aborted) = id_in_use(plan, attempt);
     let note = match aborted.filter(|_| function.is_none()) {
@@ -84,18 +71,9 @@ pub(crate) async fn seal(
         }
         None => AbortNote::default(),
     };
-    let way = note.next_way();
-    let may_stay = function.is_none() && !insists;
-    if may_stay && (way == Way::OnNodes || is_expected(task, plan, attempt).await?) {
-        return Ok(None);
-    }
     // The door forgets the additions at the end of the attempt.
     let additions = task.state().additions.own(&attempt.stored);
-    let Some(packed) = pack(task, attempt, first, insists).await? else { return Ok(None) };
-    if !insists {
-        let retry = may_stay.then(|| retry_of(task, plan, &packed)).transpose()?;
-        task.state().chains.older_clients.note_sealed(&first.stored, retry);
-    }
+    let packed = pack(task, attempt, first).await?;
     let session = further_session(plan, function);
     let beside = plan.side_commits.iter().flat_map(|side_commits| &side_commits.session.tokens);
     let now =
@@ -116,7 +94,7 @@ pub(crate) async fn seal(
             fingerprint: plan.once.fingerprint.clone(),
             moment: now,
             has_several_moments: false,
-            way,
+            way: note.next_way(),
             read_delay_ms: note.read_delay_ms,
             has_passed_over: false,
             is_of_other_owner: false,
@@ -139,43 +117,15 @@ pub(crate) async fn seal(
     record.contents.updated = note.updated;
     record.contents.last_steps = note.last_steps;
     let layout = Layout::new(&function.map(Function::lineage).unwrap_or_default(), record);
-    text_of(task, &header, &demands, layout, seal.chars_max(task, kind)).await.map(Some)
+    text_of(task, &header, &demands, layout, seal.chars_max(task, kind)).await
 }
 
-async fn pack(
-    task: &Task,
-    attempt: &Attempt,
-    first: &Attempt,
-    insists: bool,
-) -> Result<Option<Packed>, Failure> {
-    let asked =
-        TokenRequest::Pack { txn: attempt.stored.clone(), first: first.stored.clone(), insists };
+async fn pack(task: &Task, attempt: &Attempt, first: &Attempt) -> Result<Packed, Failure> {
+    let asked = TokenRequest::Pack { txn: attempt.stored.clone(), first: first.stored.clone() };
     match task.ask(|request_id| Event::Token { request_id, asked }).await? {
-        ClientReply::Packed(packed) => Ok(Some(*packed)),
-        ClientReply::Continued => Ok(None),
+        ClientReply::Packed(packed) => Ok(*packed),
         other => Err(failure_in(other)),
     }
-}
-
-fn retry_of(task: &Task, plan: &Plan, first: &Packed) -> Result<Retry, Failure> {
-    Ok(match plan.past.once.as_ref().unwrap_or(&plan.once).chosen_id() {
-        Some(id) => Retry::Id(task.caller.stored_id(&name_of(id)?)?),
-        None => Retry::without_id(task.caller.connection, first),
-    })
-}
-
-/// Whether a first step is the retry of a program that takes no tokens.
-async fn is_expected(task: &Task, plan: &Plan, attempt: &Attempt) -> Result<bool, Failure> {
-    if !task.state().chains.older_clients.expects_any() {
-        return Ok(false);
-    }
-    let txn = attempt.stored.clone();
-    let Some(packed) = task.consult(move |now, node| node.packed(now, &txn)).await else {
-        return Ok(false);
-    };
-    let retry = retry_of(task, plan, &packed)?;
-    let now = task.now().elapsed;
-    Ok(task.state().chains.older_clients.expects(&retry, now, task.shared.node.lifetime_max))
 }
 
 /// The session tokens of this function that no earlier function has named.

@@ -480,8 +480,6 @@ pub enum Way {
     Usual = 0,
     AtMoment = 1,
     Newest = 2,
-    /// Without tokens, for a client before 0.6.0.
-    OnNodes = 3,
     /// At the moment. Functions without names also pass over what their own clients commit after it, as in release 0.6.0.
     WithoutSessions = 4,
 }
@@ -495,7 +493,6 @@ impl Way {
             Self::Usual => "WAY_USUAL",
             Self::AtMoment => "WAY_AT_MOMENT",
             Self::Newest => "WAY_NEWEST",
-            Self::OnNodes => "WAY_ON_NODES",
             Self::WithoutSessions => "WAY_WITHOUT_SESSIONS",
         }
     }
@@ -505,7 +502,6 @@ impl Way {
             "WAY_USUAL" => Some(Self::Usual),
             "WAY_AT_MOMENT" => Some(Self::AtMoment),
             "WAY_NEWEST" => Some(Self::Newest),
-            "WAY_ON_NODES" => Some(Self::OnNodes),
             "WAY_WITHOUT_SESSIONS" => Some(Self::WithoutSessions),
             _ => None,
         }

@@ -125,22 +125,23 @@ impl Request<'_> {
         inherited
     }
 
-    /// Ends an attempt in a token. Returns `false` if the attempt goes on here instead.
+    /// Ends an attempt in a token.
     pub(super) async fn seal(
         &mut self,
         attempt: &Attempt,
         seal: &dag::Seal,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(), Failure> {
         let sealed =
             dag::seal(&self.task, self.plan, attempt, self.function.as_deref(), seal).await;
-        let Some(token) = sealed.inspect_err(|_| self.reply.set_state(State::None))? else {
-            self.reply.warnings.push(dag::no_token(&self.task));
-            return Ok(false);
-        };
+        let token = sealed.inspect_err(|failure| {
+            // Such an attempt can still commit, or go on without a token.
+            let still_runs = failure.reason == Refusal::OnNodes.label();
+            self.reply.set_state(if still_runs { State::Running } else { State::None });
+        })?;
         self.contest.hand_on(&self.task, attempt);
         self.reply.next_token = token;
         self.reply.set_state(State::None);
-        Ok(true)
+        Ok(())
     }
 
     /// Ends a request that aborts. The abort of a step is that of all functions, unless the client wants to run it again.

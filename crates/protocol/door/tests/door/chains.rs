@@ -85,18 +85,12 @@ fn ten_times_the_functions_send_at_most_fifteen_times_the_bytes() {
 }
 
 #[test]
-fn an_old_hand_over_keeps_only_its_own_retry_on_the_node() {
-    for id in ["report", ""] {
-        let mut driver = Driver::new();
-        let sealed = driver.ask(1, first(id, "", put(["report"])));
-        assert_eq!(reason(&driver.ask(2, commit(&sealed, put(["more"])))), "sealed");
-        token_of(driver.ask(1, first("order", "", put(["order"]))));
-        token_of(driver.ask(1, first("", "", put(["order"]))));
-        let retry = driver.ask(1, first(id, "", put(["report"])));
-        assert_eq!((&*retry.next_token, &*retry.warnings[0].reason), ("", "no_token"));
-        assert_eq!(driver.ask(2, commit(&retry, put(["more"]))).state(), State::Committed);
-        token_of(driver.ask(1, first("", "", put(["report"]))));
-    }
+fn a_sealed_attempt_takes_no_request_and_its_retry_gets_a_token() {
+    let mut driver = Driver::new();
+    let sealed = driver.ask(1, first("report", "", put(["report"])));
+    assert_eq!(reason(&driver.ask(2, commit(&sealed, put(["more"])))), "sealed");
+    let retry = token_of(driver.ask(1, first("report", "", put(["report"]))));
+    assert_eq!(driver.ask(2, last(&retry)).state(), State::Committed);
 }
 
 #[test]

@@ -226,18 +226,6 @@ impl Gossip {
         nodes.filter(|node| heard.contains(&***node)).cloned().collect()
     }
 
-    /// Whether the latest incarnation of each member that is not silent takes tokens.
-    pub(crate) fn all_take_tokens(&self, now: Duration) -> bool {
-        let is_replaced = |node: &Address, at: Duration| {
-            self.heard.iter().any(|(other, heard)| other.node == *node && heard.at > at)
-        };
-        let objects = |(origin, heard): (&Origin, &OriginProgress)| {
-            let is_recent = now < heard.at + SILENT_MAX && self.is_member(&origin.node);
-            !heard.takes_tokens && is_recent && !is_replaced(&origin.node, heard.at)
-        };
-        !self.heard.iter().any(objects)
-    }
-
     /// Whether there are members or listeners that receive commits.
     fn has_audience(&self) -> bool {
         !self.members.is_empty() || !self.listeners.is_empty()
@@ -431,7 +419,6 @@ impl Gossip {
             wall_ns: turn.now.wall_ns,
             commits: Vec::new(),
             values: Vec::new(),
-            takes_tokens: true,
         };
         self.send_batch(turn, &nothing, &listeners);
         turn.timers.set(turn.now.elapsed + HEARTBEAT_EACH, Timer::Heartbeat);
@@ -473,7 +460,6 @@ impl Gossip {
             wall_ns: turn.now.wall_ns,
             commits: unsent,
             values: Vec::new(),
-            takes_tokens: true,
         };
         // Listeners compare the announcements with the store's log, which contains all commits. So they get the
         // complete batch. They have their own heartbeats and need no empty batch.
@@ -572,15 +558,7 @@ impl Gossip {
         let last = from - 1 + commits.len() as u64;
         let (origin, first) = (self.config.origin(), asked.first);
         let wall_ns = turn.now.wall_ns;
-        Some(GossipBatch {
-            origin,
-            first,
-            last,
-            wall_ns,
-            commits,
-            values: Vec::new(),
-            takes_tokens: true,
-        })
+        Some(GossipBatch { origin, first, last, wall_ns, commits, values: Vec::new() })
     }
 }
 
@@ -646,7 +624,6 @@ impl Replication {
         });
         heard.at = turn.now.elapsed;
         heard.wall_ns = batch.wall_ns;
-        heard.takes_tokens = batch.takes_tokens;
         match is_thinned {
             true => heard.thinned.add(batch.first.max(heard.prefix + 1), batch.last, heard.at),
             false => heard.thinned.fill(batch.first, batch.last),

@@ -28,8 +28,6 @@ pub(super) struct OriginProgress {
     pub(super) wall_ns: u64,
     /// See [`OriginStatus::lag_ms`](super::OriginStatus::lag_ms).
     pub(super) lag_ms: u64,
-    /// What the last message has said: see [`GossipBatch::takes_tokens`](crate::GossipBatch::takes_tokens).
-    pub(super) takes_tokens: bool,
 }
 
 impl OriginProgress {

@@ -82,7 +82,6 @@ impl Replication {
             wall_ns: turn.now.wall_ns,
             values: small_values(&self.values, &commits),
             commits,
-            takes_tokens: true,
         };
         receivers.iter().for_each(|member| self.gossip.pushed.note(member, &batch));
         self.gossip.send_batch(turn, &batch, &receivers);

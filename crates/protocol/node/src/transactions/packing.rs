@@ -104,18 +104,14 @@ impl Transactions {
         turn: &mut Turn<'_>,
         txn: &AttemptId,
         first: &AttemptId,
-        insists: bool,
     ) -> Result<ClientReply, Refusal> {
         let now = turn.now;
         self.attempts.end_overdue(turn, txn);
         self.attempts.use_attempt(turn, txn)?;
         let attempt = self.attempts.get(txn).ok_or(Refusal::Unknown)?;
-        let may_seal = || {
-            attempt.branch_clock.stayed_here()
-                && (insists || self.replication.gossip.all_take_tokens(now.elapsed))
-        };
-        if attempt.inherited.is_none() && !may_seal() {
-            return Ok(ClientReply::Continued);
+        // A token would lack what the other nodes hold of the attempt.
+        if attempt.inherited.is_none() && !attempt.branch_clock.stayed_here() {
+            return Err(Refusal::OnNodes);
         }
         let age = now.elapsed.saturating_sub(attempt.begun);
         let epoch = attempt.epoch;

@@ -30,15 +30,12 @@ pub enum TokenRequest {
         /// What the tokens have.
         unpacking: Box<Unpacking>,
     },
-    /// Ends an attempt. The reply is [`ClientReply::Packed`], or [`ClientReply::Continued`] if the attempt must stay on this node
-    /// for an older release.
+    /// Ends an attempt. The reply is [`ClientReply::Packed`].
     Pack {
         /// The running attempt.
         txn: AttemptId,
         /// The attempt of the first function.
         first: AttemptId,
-        /// The next functions are known to take tokens.
-        insists: bool,
     },
     /// Makes ABORTED the outcome of an id, although attempts of it may run: they may be siblings of the one that has failed. The
     /// reply has the form of the reply to a commit.
@@ -72,9 +69,8 @@ impl Transactions {
                     unpacked.map_or_else(ClientReply::Refused, |()| ClientReply::Continued);
                 turn.reply(request_id, answer);
             }
-            TokenRequest::Pack { txn, first, insists } => {
-                let answer =
-                    self.pack(turn, &txn, &first, insists).unwrap_or_else(ClientReply::Refused);
+            TokenRequest::Pack { txn, first } => {
+                let answer = self.pack(turn, &txn, &first).unwrap_or_else(ClientReply::Refused);
                 turn.reply(request_id, answer);
             }
             TokenRequest::Abort(id) => {
