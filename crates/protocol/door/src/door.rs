@@ -22,7 +22,7 @@ use crate::queue::{self, Queues};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
-use crate::{Caller, Config, content_types, dag, watch};
+use crate::{Caller, Config, content_types, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;

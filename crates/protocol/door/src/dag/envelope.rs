@@ -1,7 +1,7 @@
 //! The text of a token: Base64 for URLs of a version byte, and of fields that each begin with two bytes of length.
 //!
-//! The layout is that of release 0.5.0, so that its clients can parse a token and get an answer that makes them try again. The
-//! sealed part therefore stands among the session tokens, in chunks that look like one. docs/formats.md has the layout.
+//! The sealed part stands among the session tokens, in chunks that look like one, so that a client can treat all these fields
+//! alike. docs/formats.md has the layout.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,7 +11,7 @@ use aft_node::Isolation;
 
 /// A chunk is a session token of the id `0`, with a further field 15.
 const CHUNK_START: &[u8] = b"\x0a\x010\x7a";
-/// Older sidecars refuse a session token of more than 2,048 bytes.
+/// A session token has at most 2,048 bytes.
 const CHUNK_BYTES_MAX: usize = 2_000;
 const LEVELS: [(Isolation, &str); 3] = [
     (Isolation::ReadAtomic, "read-atomic"),

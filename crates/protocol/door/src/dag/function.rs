@@ -11,11 +11,11 @@ use super::contents::{key, keys};
 use super::lineage::Lineage;
 use super::loading::Loader;
 use super::opening::{Header, Opened, Tokens, of_two_transactions};
-use super::overlaps::{self, Tolerated};
+use super::overlaps;
 use super::record::{Ended, Increments, Record};
 use super::role::Kind;
 use super::{
-    flat, late_commits, logged, own_commits, read_commits, reads, side_commits, staging, writes,
+    late_commits, logged, own_commits, read_commits, reads, side_commits, staging, writes,
 };
 use crate::additions::{self, Addition};
 use crate::attempt::Attempt;
@@ -49,7 +49,7 @@ pub(crate) struct Function {
 struct Progress {
     lineage: Arc<Lineage>,
     /// The level at which the lineage was last judged, and what that has found.
-    judged: Option<(Isolation, Option<Tolerated>)>,
+    judged: Option<(Isolation, Option<Warning>)>,
     /// The staged values that the node does not have yet, each with its end.
     unfetched: BTreeMap<Key, (Staged, Timestamp)>,
     increments: Increments,
@@ -180,12 +180,9 @@ impl Function {
         opened: Opened,
         meets_reads: bool,
     ) -> Result<(Unpacking, Inheritance), Failure> {
-        let Opened { header, demands, session, mut lineage, .. } = opened;
+        let Opened { header, demands, session, lineage, .. } = opened;
         let is_join = lineage.heads().len() > 1;
         let reads = self.reads_of(task, &lineage, is_join, meets_reads).await?;
-        if let Some(flat) = flat::join_roots(&lineage)? {
-            lineage = Arc::new(flat);
-        }
         let inheritance = Inheritance::of(&lineage, header.beginning.as_of)?;
         *self.progress.lock() = Progress { lineage, ..Progress::default() };
         if is_join {
@@ -221,7 +218,7 @@ impl Function {
         reads::unite(lineage, &commits, ancestry.as_ref(), self.header.beginning.as_of)
     }
 
-    fn judge(&self, level: Isolation) -> Result<Option<Tolerated>, Failure> {
+    fn judge(&self, level: Isolation) -> Result<Option<Warning>, Failure> {
         let progress = &mut *self.progress.lock();
         if let Some((_, found)) = progress.judged.as_ref().filter(|(judged, _)| *judged >= level) {
             return Ok(found.clone());
@@ -242,7 +239,7 @@ impl Function {
         if self.has_relatives() && level < Isolation::Serializable {
             read_commits::check_not_undone(task, &self.lineage(), self.header.beginning).await?;
         }
-        let warning = tolerated.map(|tolerated| logged(task, tolerated.warning));
+        let warning = tolerated.map(|warning| logged(task, warning));
         Ok(warning.filter(|warning| task.caller.may_read(&warning.key).is_ok()))
     }
 
@@ -267,7 +264,7 @@ impl Function {
         let own = self.record(task, packed, additions)?;
         let contents = self.lineage().contents().cloned().chain([own.contents]).collect();
         let mut loader = Loader::new(task);
-        loader.add_token(own.format, Bundle { contents, ..Bundle::default() })?;
+        loader.add_token(Bundle { contents, ..Bundle::default() })?;
         let opened = tokens.open_with(task, loader).await?;
         if opened.header.first.stored != self.header.first.stored {
             return Err(of_two_transactions());
@@ -293,10 +290,6 @@ impl Function {
         }
         let mut record = Record::new(task, &progress.lineage, run, packed)?;
         record.contents.has_later_session = progress.has_later_session;
-        // A sidecar of release 0.6.0 judges no earlier join again.
-        if let Some((_, Some(Tolerated { lost: Some(lost), .. }))) = &progress.judged {
-            record.contents.lost.clone_from(lost);
-        }
         Ok(record)
     }
 

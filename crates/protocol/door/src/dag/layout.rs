@@ -9,7 +9,6 @@ use prost::encoding::message::{encoded_len, encoded_len_repeated};
 use super::contents::shorten_session;
 use super::lineage::{Lineage, Place};
 use super::record::Record;
-use super::secrets::Format;
 use super::staging::Stage;
 use crate::records::{Bundle, Contents, Staged, StagedBundle, Written};
 use crate::task::Task;
@@ -33,7 +32,6 @@ enum Entry {
 }
 
 pub(super) struct Layout {
-    pub(super) format: Format,
     /// The runs that are in no bundle, in order. The new run is the last one.
     entries: Vec<Entry>,
     bundles: Vec<StagedBundle>,
@@ -55,7 +53,7 @@ impl Layout {
             }
         }
         entries.push(Entry::InToken(Box::new(own.contents)));
-        Self { format: own.format, entries, bundles: earlier.bundles.clone(), own_reads: own.reads }
+        Self { entries, bundles: earlier.bundles.clone(), own_reads: own.reads }
     }
 
     /// Shortens the runs until `has_room` takes their bytes. Returns whether it does.
@@ -64,7 +62,7 @@ impl Layout {
         task: &Task,
         has_room: impl Fn(usize) -> bool,
     ) -> Result<bool, Failure> {
-        let fits = |layout: &Self| layout.suits_format() && has_room(layout.bytes());
+        let fits = |layout: &Self| has_room(layout.bytes());
         if fits(self) {
             return Ok(true);
         }
@@ -72,17 +70,13 @@ impl Layout {
         if fits(self) || self.name_commits_if(fits) {
             return Ok(true);
         }
-        if self.format > Format::Flat
-            && self.share_earlier_runs(task, &has_room).await?
-            && fits(self)
-        {
+        if self.share_earlier_runs(task, &has_room).await? && fits(self) {
             return Ok(true);
         }
         let mut stage = Stage::new(task)?;
-        let means: [fn(&mut Self, &mut Stage); 5] = [
+        let means: [fn(&mut Self, &mut Stage); 4] = [
             Self::stage_own_values,
             Self::stage_all_values,
-            Self::stage_each_run,
             Self::bundle_runs,
             Self::bundle_bundles,
         ];
@@ -132,12 +126,6 @@ impl Layout {
         runs
     }
 
-    /// Release 0.6.0 ignores staged runs beside one in the token.
-    fn suits_format(&self) -> bool {
-        let staged = self.entries.iter().filter(|entry| matches!(entry, Entry::Staged(_))).count();
-        self.format > Format::Flat || [0, self.entries.len()].contains(&staged)
-    }
-
     fn bytes(&self) -> usize {
         let bytes_of = |entry: &Entry| match entry {
             Entry::InToken(contents) => encoded_len(FIELD, &**contents),
@@ -182,21 +170,7 @@ impl Layout {
         self.in_token().for_each(|contents| stage_values(contents, stage));
     }
 
-    /// Release 0.6.0 knows no bundles.
-    fn stage_each_run(&mut self, stage: &mut Stage) {
-        for entry in self.entries.iter_mut().filter(|_| self.format == Format::Flat) {
-            if let Entry::InToken(contents) = entry {
-                *entry = Entry::Staged(stage.add_record(
-                    contents.encode_to_vec(),
-                    contents.run,
-                    contents.memory_bytes(),
-                ));
-            }
-        }
-    }
-
     fn bundle_runs(&mut self, stage: &mut Stage) {
-        self.format = Format::Lineage;
         let runs = self.take_runs();
         self.add_bundle(stage, &runs);
         let highest = self.bundles.iter().map(|bundle| bundle.height).max().unwrap_or_default();
@@ -221,7 +195,7 @@ impl Layout {
         let names = bundle.staged_contents.len() + bundle.bundles.len();
         let of_runs: usize = bundle.contents.iter().map(Contents::memory_bytes).sum();
         let pieces =
-            stage.add_record(bundle.encode_to_vec(), 0, of_runs + names * size_of::<Staged>());
+            stage.add_record(bundle.encode_to_vec(), of_runs + names * size_of::<Staged>());
         self.bundles.push(StagedBundle { pieces, height });
     }
 }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use super::loading::Budget;
 use super::role::{self, Kind};
-use super::secrets::Format;
 use crate::records::{Contents, Staged, StagedBundle};
 
 /// Where the next token finds a run.
 #[derive(Debug, Clone)]
 pub(super) enum Place {
     InToken,
+    /// Only sidecars of 0.9.0 stage a run outside of a bundle.
     Staged(Vec<Staged>),
     InBundle,
 }
@@ -61,8 +61,6 @@ pub(super) struct Lineage {
     pub(super) parents: Vec<Vec<usize>>,
     /// The bundles that no other bundle contains.
     pub(super) bundles: Vec<StagedBundle>,
-    /// The highest format of the tokens.
-    pub(super) format: Format,
     /// Counts the memory of the runs for as long as they exist.
     pub(super) budget: Budget,
 }

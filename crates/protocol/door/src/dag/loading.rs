@@ -8,8 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::lineage::{Lineage, Place, Run};
-use super::secrets::Format;
-use super::{flat, foreign, staging};
+use super::{foreign, staging};
 use crate::failure::{refused, too_large};
 use crate::records::{Bundle, Contents, Staged, StagedBundle};
 use crate::task::Task;
@@ -18,8 +17,6 @@ use aft_node::Refusal;
 
 /// The limits of transactions count keys and values. A lineage may take this much more, for its reads and its records.
 const OVERHEAD_BYTES: usize = 64 << 20;
-/// Release 0.6.0 does not tell the memory of staged contents. Small entries take about this multiple of their encoding.
-const UNTOLD_FACTOR: usize = 12;
 
 /// The memory of all lineages that the door has open.
 pub(super) type Pool = Arc<AtomicUsize>;
@@ -88,12 +85,11 @@ enum Wanted {
 pub(super) struct Loader<'a> {
     task: &'a Task,
     budget: Budget,
-    format: Format,
     runs: BTreeMap<u64, Run>,
     /// Each bundle that was met. `None` if another bundle contains it.
     bundles: BTreeMap<Address, Option<StagedBundle>>,
-    /// The staged runs that were met, by their numbers. Those of release 0.6.0 have only an address.
-    staged_runs: BTreeSet<(u64, Option<Address>)>,
+    /// The staged runs that were met, by their numbers.
+    staged_runs: BTreeSet<u64>,
     wanted: Vec<(Vec<Staged>, Wanted)>,
 }
 
@@ -102,7 +98,6 @@ impl<'a> Loader<'a> {
         Self {
             task,
             budget: Budget { pool: task.state().chains.open_lineages.clone(), bytes: 0 },
-            format: Format::default(),
             runs: BTreeMap::new(),
             bundles: BTreeMap::new(),
             staged_runs: BTreeSet::new(),
@@ -111,8 +106,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Adds the runs that a token has or names.
-    pub(super) fn add_token(&mut self, format: Format, runs: Bundle) -> Result<(), Failure> {
-        self.format = self.format.max(format);
+    pub(super) fn add_token(&mut self, runs: Bundle) -> Result<(), Failure> {
         let new = runs.contents.iter().filter(|contents| !self.runs.contains_key(&contents.run));
         self.budget.spend(self.task, new.map(Contents::memory_bytes).sum())?;
         self.add(runs, true);
@@ -125,7 +119,7 @@ impl<'a> Loader<'a> {
         }
         for pieces in runs.staged_contents.chunk_by(|_, next| next.run == 0) {
             let number = pieces.first().map_or(0, |piece| piece.run);
-            if self.staged_runs.insert((number, (number == 0).then(|| address_of(pieces)))) {
+            if self.staged_runs.insert(number) {
                 let place = if is_token { Place::Staged(pieces.to_vec()) } else { Place::InBundle };
                 self.wanted.push((pieces.to_vec(), Wanted::Run(place)));
             }
@@ -139,13 +133,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn add_run(&mut self, mut contents: Contents, mut place: Place) {
-        if contents.run == 0 {
-            contents.run = flat::number_of(&contents);
-        }
-        if let Place::Staged(pieces) = &mut place {
-            pieces.iter_mut().take(1).for_each(|piece| piece.run = contents.run);
-        }
+    fn add_run(&mut self, contents: Contents, place: Place) {
         let run = self.runs.entry(contents.run).or_insert(Run { contents, place: Place::InToken });
         // The next token names a run in the shortest way that any of these tokens has.
         if matches!(run.place, Place::InToken) || matches!(place, Place::InBundle) {
@@ -158,9 +146,12 @@ impl<'a> Loader<'a> {
         while !self.wanted.is_empty() {
             self.fetch_wanted().await?;
         }
+        // Runs without numbers are in tokens of 0.6.0. A join would take them for one run, and drop the writes of all others.
+        if self.runs.contains_key(&0) {
+            return Err(foreign());
+        }
         let mut lineage = Lineage::of(self.runs).ok_or_else(foreign)?;
         lineage.bundles = self.bundles.into_values().flatten().collect();
-        lineage.format = self.format;
         lineage.budget = self.budget;
         Ok(lineage)
     }
@@ -206,8 +197,5 @@ impl<'a> Loader<'a> {
 }
 
 fn memory_of(pieces: &[Staged]) -> usize {
-    match pieces.first().map_or(0, |piece| piece.memory_bytes) {
-        0 => pieces.iter().map(|piece| piece.length as usize * UNTOLD_FACTOR).sum(),
-        told => told as usize,
-    }
+    pieces.first().map_or(0, |piece| piece.memory_bytes as usize)
 }

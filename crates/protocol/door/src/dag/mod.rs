@@ -12,7 +12,6 @@
 //!   sessions, with `side_commits`. `failures` prepares the next try, which reads the `notes` and may wait for
 //!   `late_commits`. `aborts` ends all tries for a step that gives up.
 //! - **Out.** `record` makes the record of the run, with `contents`. `sealing` makes the token, and `layout` makes it fit.
-//! - **Older releases.** `flat` serves sidecars of 0.6.0.
 
 mod aborts;
 mod ancestry;
@@ -20,7 +19,6 @@ mod contents;
 mod cycles;
 mod envelope;
 mod failures;
-mod flat;
 mod function;
 mod late_commits;
 mod layout;

@@ -12,7 +12,7 @@ use super::envelope::Envelope;
 use super::lineage::Lineage;
 use super::loading::Loader;
 use super::role::Kind;
-use super::secrets::{Format, unseal};
+use super::secrets::unseal;
 use super::{foreign, overlaps, side_commits};
 use crate::Caller;
 use crate::attempt::Attempt;
@@ -91,7 +91,7 @@ impl Tokens {
     /// The header of the try, also if the tokens are too old to be opened.
     pub(crate) async fn header(&self, task: &Task) -> Option<Header> {
         let (envelope, sealed) = self.0.first()?;
-        let (_, sealed) = decrypt(task, envelope, sealed).await.ok()?;
+        let sealed = decrypt(task, envelope, sealed).await.ok()?;
         Header::of(&task.caller, envelope, &sealed).ok()
     }
 
@@ -108,7 +108,7 @@ impl Tokens {
         let has_only_tokens = loader.is_empty();
         let mut opened: Option<Opened> = None;
         for (envelope, sealed) in &self.0 {
-            let (format, sealed) = decrypt(task, envelope, sealed).await?;
+            let sealed = decrypt(task, envelope, sealed).await?;
             let header = Header::of(&task.caller, envelope, &sealed)?;
             let opened = match &mut opened {
                 Some(opened) => opened,
@@ -120,7 +120,7 @@ impl Tokens {
             opened.add_header(task, envelope, &header);
             opened.demands.reads_fresh |= sealed.reads_fresh;
             let Sealed { contents, staged_contents, bundles, .. } = sealed;
-            loader.add_token(format, Bundle { contents, staged_contents, bundles })?;
+            loader.add_token(Bundle { contents, staged_contents, bundles })?;
         }
         let lineage = match has_only_tokens {
             true => loader.finish_shared(|| self.hash()).await?,
@@ -137,13 +137,9 @@ impl Tokens {
     }
 }
 
-async fn decrypt(
-    task: &Task,
-    envelope: &Envelope,
-    sealed: &[u8],
-) -> Result<(Format, Sealed), Failure> {
-    let (format, text) = unseal(task, envelope.head(), sealed).await?;
-    Ok((format, Sealed::decode(text).map_err(|_| foreign())?))
+async fn decrypt(task: &Task, envelope: &Envelope, sealed: &[u8]) -> Result<Sealed, Failure> {
+    let text = unseal(task, envelope.head(), sealed).await?;
+    Sealed::decode(text).map_err(|_| foreign())
 }
 
 pub(super) fn of_two_transactions() -> Failure {
@@ -174,7 +170,7 @@ impl Header {
             fingerprint: sealed.fingerprint.clone(),
             moment: after_beginning(sealed.moment_ns),
             has_several_moments: false,
-            way: if sealed.prefers_newest { Way::Newest } else { sealed.way() },
+            way: sealed.way(),
             read_delay_ms: sealed.read_delay_ms,
             has_passed_over: sealed.has_passed_over,
             is_of_other_owner: caller.owner().is_none() && !sealed.stored_attempt.is_empty(),

@@ -77,14 +77,6 @@ struct Overlap<'a> {
     runs: [usize; 2],
 }
 
-/// An overlap that does not keep the transaction from committing at its present level.
-#[derive(Clone)]
-pub(super) struct Tolerated {
-    pub(super) warning: Warning,
-    /// The key, if a higher level would refuse the overlap in release 0.6.0.
-    pub(super) lost: Option<String>,
-}
-
 /// Refuses two parallel runs of one function, as after a second delivery before a fork. A loop repeats a name in a row.
 pub(super) fn check_names(lineage: &Lineage, ancestry: &Ancestry) -> Result<(), Failure> {
     let mut last_runs = BTreeMap::new();
@@ -113,9 +105,9 @@ fn conflict(reason: &str, why: String, run: &Run) -> Failure {
     Failure { culprit, ..Failure::new(ErrorCode::Conflict, reason, why) }
 }
 
-/// Judges all runs of a lineage at a level.
-pub(super) fn judge(lineage: &Lineage, level: Isolation) -> Result<Option<Tolerated>, Failure> {
-    let mut found: Vec<_> = lost_before_root(lineage, level).into_iter().collect();
+/// Judges all runs of a lineage at a level. The warning is for an overlap that commits at that level.
+pub(super) fn judge(lineage: &Lineage, level: Isolation) -> Result<Option<Warning>, Failure> {
+    let mut found: Vec<Overlap<'_>> = Vec::new();
     if lineage.has_branches() {
         let ancestry = Ancestry::of(lineage)?;
         let uses = uses_of(lineage);
@@ -141,14 +133,6 @@ pub(super) fn judge(lineage: &Lineage, level: Isolation) -> Result<Option<Tolera
         check_passed_over(lineage)?;
     }
     Ok(tolerated)
-}
-
-/// A lost update that a join by the rules of release 0.6.0 has found.
-fn lost_before_root(lineage: &Lineage, level: Isolation) -> Option<Overlap<'_>> {
-    let key = &lineage.contents().next().filter(|root| !root.lost.is_empty())?.lost;
-    let sanction =
-        if level > Isolation::ReadAtomic { Sanction::Refusal } else { Sanction::Warning };
-    Some(Overlap { sanction, harm: Harm::LostUpdate, key, runs: [0, 0] })
 }
 
 /// The keys that were written after a read had passed over their newest version, each with the run of that read.
@@ -369,7 +353,7 @@ impl Judge<'_> {
 }
 
 impl Overlap<'_> {
-    fn verdict(self, lineage: &Lineage) -> Result<Tolerated, Failure> {
+    fn verdict(self, lineage: &Lineage) -> Result<Warning, Failure> {
         let [left, right] = self.runs.map(|run| &lineage.runs[run]);
         let who = match left.kind().max(right.kind()) {
             Kind::Unnamed => "parallel functions of this transaction".to_owned(),
@@ -399,10 +383,6 @@ impl Overlap<'_> {
         let detail = format!(
             "{who} {what}; it commits all the same, which steps with a name refuse: {CURE}"
         );
-        let warning = Warning { reason: failure.reason, detail, key: failure.key };
-        Ok(Tolerated {
-            warning,
-            lost: (self.harm == Harm::LostUpdate).then(|| self.key.to_owned()),
-        })
+        Ok(Warning { reason: failure.reason, detail, key: failure.key })
     }
 }

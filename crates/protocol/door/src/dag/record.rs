@@ -7,11 +7,9 @@ use dashu_int::IBig;
 use sha2::{Digest, Sha256};
 
 use super::contents::texts;
-use super::flat;
 use super::lineage::Lineage;
 use super::role::Kind;
-use super::secrets::{Format, random};
-use super::staging::rank_of;
+use super::secrets::random;
 use crate::records::{Contents, ReadCommit, Writer, Written};
 use crate::task::Task;
 use aft_api::reserved;
@@ -36,8 +34,6 @@ pub(super) struct Record {
     pub(super) contents: Contents,
     /// The reads that no earlier function has made.
     pub(super) reads: PackedReads,
-    /// The lowest format of a token with this record.
-    pub(super) format: Format,
 }
 
 impl Record {
@@ -75,7 +71,6 @@ impl Record {
             read_again: texts(&shown.stored),
             passed_over: texts(&packed.passed_over),
             guarded: texts(packed.demands.guarded.iter().filter(|key| !is_guarded_earlier(key))),
-            lost: packed.lost.iter().map(ToString::to_string).collect(),
             additions: run.additions,
             ..Contents::of(&reads)
         };
@@ -95,11 +90,7 @@ impl Record {
         if kind == Kind::Unnamed && !is_first {
             contents.rank = rank_of_writes(&contents.writes);
         }
-        let format = flat::format_for(earlier, &contents);
-        if format == Format::Flat && !is_first {
-            flat::complete(&mut contents, earlier, packed.beginning.as_of)?;
-        }
-        Ok(Self { contents, reads, format })
+        Ok(Self { contents, reads })
     }
 }
 
@@ -122,13 +113,14 @@ fn without_earlier(mut reads: PackedReads, earlier: &Lineage) -> PackedReads {
     reads
 }
 
-/// Of two runs that put one key, the greater value wins, as in release 0.6.0. The keys of messages differ in each try.
+/// Of two runs that put one key, the greater value wins. The keys of messages differ in each try.
 fn rank_of_writes(writes: &[Written]) -> Bytes {
     let mut of_users: Vec<_> =
         writes.iter().filter(|written| reserved::prefix_of(&written.key).is_none()).collect();
     of_users.sort_unstable_by_key(|written| &written.key);
     let Some(least) = of_users.first() else { return Bytes::new() };
-    let (beginning, _) = rank_of(&least.value);
+    let beginning: [u8; 8] =
+        std::array::from_fn(|at| least.value.get(at).copied().unwrap_or_default());
     let mut hash = Sha256::new();
     for written in of_users {
         let is_deletion = u8::from(written.expires_ns == Some(0));
@@ -140,5 +132,5 @@ fn rank_of_writes(writes: &[Written]) -> Bytes {
         ));
         hash.update(&written.value);
     }
-    [&beginning.to_be_bytes(), &hash.finalize()[..8]].concat().into()
+    [&beginning, &hash.finalize()[..8]].concat().into()
 }

@@ -14,7 +14,7 @@ use crate::attempt::{Attempt, SUCCESSORS_MAX};
 use crate::caller::with_nonce;
 use crate::failure::invalid;
 use crate::plan::{Plan, name_of};
-use crate::records::{AbortNote, Bundle, Sealed, SessionCommit, Way};
+use crate::records::{AbortNote, Bundle, Sealed, SessionCommit};
 use crate::task::{Task, failure_in};
 use aft_api::ids;
 use aft_api::v1::{self, Failure};
@@ -207,7 +207,7 @@ async fn text_of(
     }
     let Bundle { contents, staged_contents, bundles } = layout.take_all();
     let text = Sealed { contents, staged_contents, bundles, ..sealed }.encode_to_vec();
-    Ok(envelope.text(&secret.seal(task, layout.format, envelope.head(), text)?))
+    Ok(envelope.text(&secret.seal(task, envelope.head(), text)?))
 }
 
 fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Sealed {
@@ -219,7 +219,6 @@ fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Seal
         as_of_ns: since_beginning(beginning.as_of),
         moment_ns: since_beginning(header.moment),
         history: beginning.history,
-        prefers_newest: header.way == Way::Newest,
         way: header.way.into(),
         read_delay_ms: header.read_delay_ms,
         fingerprint: header.fingerprint.clone(),

@@ -34,20 +34,14 @@ const CHECKED_EACH: Duration = Duration::from_secs(1);
 const LOOKED_UP_EACH: Duration = Duration::from_secs(30);
 
 /// The first byte of the sealed part.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Format {
-    /// Release 0.6.0 can read the token.
-    #[default]
-    Flat = 1,
-    Lineage = 2,
-}
+const FORMAT: u8 = 2;
+/// The format that 0.9.0 writes for functions without names. Its runs read like any others, but the seal does not cover this byte.
+const FLAT_FORMAT: u8 = 1;
 
-impl Format {
-    /// What the seal covers beside the plain text. A holder that lowered the format would make an older sidecar misread the token.
-    fn with(self, mut shown: Vec<u8>) -> Aad<Vec<u8>> {
-        shown.extend((self > Self::Flat).then_some(self as u8));
-        Aad::from(shown)
-    }
+/// What the seal covers beside the plain text.
+fn covered(format: u8, mut shown: Vec<u8>) -> Aad<Vec<u8>> {
+    shown.extend((format != FLAT_FORMAT).then_some(format));
+    Aad::from(shown)
 }
 
 type Name = [u8; NAME_BYTES];
@@ -229,37 +223,30 @@ impl Secret {
     pub(super) fn seal(
         &self,
         task: &Task,
-        format: Format,
         shown: Vec<u8>,
         mut text: Vec<u8>,
     ) -> Result<Vec<u8>, Failure> {
         let nonce = random::<NONCE_LEN>(task)?;
         let once = Nonce::assume_unique_for_key(nonce);
         self.key
-            .seal_in_place_append_tag(once, format.with(shown), &mut text)
+            .seal_in_place_append_tag(once, covered(FORMAT, shown), &mut text)
             .map_err(|_| mismatch())?;
-        Ok([&[format as u8][..], &self.name, &nonce, &text].concat())
+        Ok([&[FORMAT][..], &self.name, &nonce, &text].concat())
     }
 }
 
 /// The plain text of a sealed part.
-pub(super) async fn unseal(
-    task: &Task,
-    shown: Vec<u8>,
-    sealed: &[u8],
-) -> Result<(Format, Bytes), Failure> {
-    let (first, rest) = sealed.split_first().ok_or_else(foreign)?;
-    let format = [Format::Flat, Format::Lineage]
-        .into_iter()
-        .find(|format| *format as u8 == *first)
-        .ok_or_else(foreign)?;
+pub(super) async fn unseal(task: &Task, shown: Vec<u8>, sealed: &[u8]) -> Result<Bytes, Failure> {
+    let Some((&format @ (FLAT_FORMAT | FORMAT), rest)) = sealed.split_first() else {
+        return Err(foreign());
+    };
     let (name, rest) = rest.split_first_chunk().ok_or_else(foreign)?;
     let (nonce, text) = rest.split_first_chunk().ok_or_else(foreign)?;
     let secret = Secret::named(task, *name).await?;
     let mut text = text.to_vec();
     let once = Nonce::assume_unique_for_key(*nonce);
-    let opened = secret.key.open_in_place(once, format.with(shown), &mut text);
+    let opened = secret.key.open_in_place(once, covered(format, shown), &mut text);
     let length = opened.map_err(|_| foreign())?.len();
     text.truncate(length);
-    Ok((format, text.into()))
+    Ok(text.into())
 }

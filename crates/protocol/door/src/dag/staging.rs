@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::secrets::random;
 use crate::failure::mismatch;
@@ -141,23 +141,16 @@ impl Stage {
     }
 
     pub(super) fn add_value(&mut self, value: Bytes) -> Staged {
-        let (beginning, hash) = rank_of(&value);
-        Staged { beginning, hash, ..self.add(value, false) }
+        self.add(value, false)
     }
 
-    /// Adds an encoded run or bundle of any size.
-    pub(super) fn add_record(
-        &mut self,
-        record: Vec<u8>,
-        run: u64,
-        memory_bytes: usize,
-    ) -> Vec<Staged> {
+    /// Adds an encoded bundle of any size.
+    pub(super) fn add_record(&mut self, record: Vec<u8>, memory_bytes: usize) -> Vec<Staged> {
         let record = Bytes::from(record);
         let pieces = record.chunks(self.value_bytes_max.max(1));
         let mut pieces: Vec<_> =
             pieces.map(|piece| self.add(record.slice_ref(piece), true)).collect();
         if let Some(first) = pieces.first_mut() {
-            first.run = run;
             first.memory_bytes = memory_bytes as u64;
         }
         pieces
@@ -215,12 +208,6 @@ pub(super) fn joined(pieces: Vec<Bytes>) -> Bytes {
         [only] => only.clone(),
         several => several.concat().into(),
     }
-}
-
-/// Orders values in a way that does not depend on whether they are staged.
-pub(super) fn rank_of(value: &[u8]) -> (u64, u64) {
-    let beginning = std::array::from_fn(|at| value.get(at).copied().unwrap_or_default());
-    (u64::from_be_bytes(beginning), xxh3_64(value))
 }
 
 fn key_of(stage: &[u8], part: u32) -> Result<Key, Failure> {

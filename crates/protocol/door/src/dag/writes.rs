@@ -28,6 +28,7 @@ impl Written {
 }
 
 impl Contents {
+    /// Without the entries that 0.9.0 adds to a token of format 1 for keys that the run has not written.
     pub(super) fn own_writes(&self) -> impl Iterator<Item = &Written> {
         self.writes.iter().filter(|written| !written.is_joined)
     }

@@ -200,8 +200,7 @@ pub struct History {
 }
 /// The plain text of a token. The id and the isolation level stand in the token's envelope.
 ///
-/// A token has one Contents for each run of a function. Release 0.6.0 merges them into one message, in which the last write of a
-/// key counts. So a token of format 1 has its runs in order, and either all in `contents` or all in `staged_contents`.
+/// A token has one Contents for each run of a function.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Sealed {
     /// The beginning of the transaction, by the clock on which the sidecars agree.
@@ -218,12 +217,9 @@ pub struct Sealed {
     pub history: u32,
     #[prost(message, repeated, tag = "5")]
     pub contents: ::prost::alloc::vec::Vec<Contents>,
-    /// The pieces of the encoded runs that wait in the store.
+    /// The pieces of encoded runs that wait in the store outside of a bundle. Only release 0.9.0 stages runs in this way.
     #[prost(message, repeated, tag = "6")]
     pub staged_contents: ::prost::alloc::vec::Vec<Staged>,
-    /// Functions without names ignore the moment in this try.
-    #[prost(bool, tag = "7")]
-    pub prefers_newest: bool,
     /// A read has passed over a newer version because of the moment.
     #[prost(bool, tag = "8")]
     pub has_passed_over: bool,
@@ -234,10 +230,10 @@ pub struct Sealed {
     /// The first attempt as the node names it, if the transaction has an owner.
     #[prost(string, tag = "11")]
     pub stored_attempt: ::prost::alloc::string::String,
-    /// Further runs. Only in format 2.
+    /// Further runs.
     #[prost(message, repeated, tag = "12")]
     pub bundles: ::prost::alloc::vec::Vec<StagedBundle>,
-    /// How this try runs. Release 0.6.0 knows only `prefers_newest`.
+    /// How this try runs.
     #[prost(enumeration = "Way", tag = "13")]
     pub way: i32,
     /// That of the first function. Another try of the id may commit other work.
@@ -265,7 +261,7 @@ pub struct StagedBundle {
     #[prost(uint32, tag = "2")]
     pub height: u32,
 }
-/// What one run of a function has added to its transaction. A run without parents stands for all functions before it, too.
+/// What one run of a function has added to its transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Contents {
     #[prost(message, repeated, tag = "1")]
@@ -292,10 +288,7 @@ pub struct Contents {
     /// Keys that were deleted after a commit, and have left the store. Each entry has one key in `read`.
     #[prost(message, repeated, tag = "10")]
     pub forgotten: ::prost::alloc::vec::Vec<ReadCommit>,
-    /// A key that parallel branches have read and written. Empty if there is none.
-    #[prost(string, tag = "11")]
-    pub lost: ::prost::alloc::string::String,
-    /// A random number. 0 in a token of release 0.6.0.
+    /// A random number.
     #[prost(fixed64, tag = "12")]
     pub run: u64,
     /// The runs that come directly before this one.
@@ -432,11 +425,10 @@ pub struct Written {
     /// Absent if the value stays. 0 if the write deletes the key.
     #[prost(uint64, optional, tag = "4")]
     pub expires_ns: ::core::option::Option<u64>,
-    /// The runs of functions that have written the key. The value is that of the last one. All tokens come after the first
-    /// function, so that function has no entry. Format 2 has only the run's own entry, and only if it has an amount.
+    /// The run's own entry, if it has an amount. In a token of format 1, the earlier writers of the key come before it.
     #[prost(message, repeated, tag = "5")]
     pub writers: ::prost::alloc::vec::Vec<Writer>,
-    /// The run has not written the key. The entry tells release 0.6.0 what a join has made of parallel writes.
+    /// The run has not written the key, so the entry is skipped. Only in a token of format 1.
     #[prost(bool, tag = "6")]
     pub is_joined: bool,
 }
@@ -462,15 +454,10 @@ pub struct Staged {
     pub offset: u32,
     #[prost(uint32, tag = "4")]
     pub length: u32,
-    /// The first bytes and a hash of the bytes. With them, a join chooses between two values without reading them.
-    #[prost(fixed64, tag = "5")]
-    pub beginning: u64,
-    #[prost(fixed64, tag = "6")]
-    pub hash: u64,
     /// In the first piece of a run: its number.
     #[prost(fixed64, tag = "7")]
     pub run: u64,
-    /// In the first piece of a run or a bundle: about its memory when it is decoded. 0 in a token of release 0.6.0.
+    /// In the first piece of a run or a bundle: about its memory when it is decoded.
     #[prost(uint64, tag = "8")]
     pub memory_bytes: u64,
 }

@@ -14,8 +14,7 @@ use aft_api::{ErrorCode, ids};
 use aft_node::{Refusal, SessionToken, ValueSource};
 
 /// The reasons of aborts that each further run with the same tokens would meet, too.
-const FINAL_REASONS: [&str; 5] =
-    ["failed_over", "lifetime", "lost_write", "older_sidecar", "settled_aborted"];
+const FINAL_REASONS: [&str; 4] = ["failed_over", "lifetime", "lost_write", "settled_aborted"];
 
 impl Request<'_> {
     /// Ends a request of a later function that has failed.

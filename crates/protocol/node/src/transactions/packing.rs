@@ -50,8 +50,6 @@ pub struct Packed {
     pub writes: Vec<(Key, Write)>,
     /// What the transaction has asked for.
     pub demands: Demands,
-    /// A key that parallel branches have read and written.
-    pub lost: Option<Key>,
     /// What this function has read. `None` for a first function, which has made all reads.
     pub shown: Option<Shown>,
     /// The keys whose newer version this function has passed over because of its moment.
@@ -88,7 +86,6 @@ impl Transactions {
             reads: attempt.packed_reads(),
             writes: attempt.own_writes(),
             demands: attempt.demands(),
-            lost: attempt.updates.lost().cloned(),
             shown: inherited.map(|inherited| inherited.shown.clone()),
             passed_over: inherited
                 .iter()
@@ -109,8 +106,9 @@ impl Transactions {
         self.attempts.end_overdue(turn, txn);
         self.attempts.use_attempt(turn, txn)?;
         let attempt = self.attempts.get(txn).ok_or(Refusal::Unknown)?;
-        // A token would lack what the other nodes hold of the attempt.
-        if attempt.inherited.is_none() && !attempt.branch_clock.stayed_here() {
+        // A token would lack what other nodes hold of the attempt, and would hide an update that one of its branches has lost.
+        let has_branches = !attempt.branch_clock.stayed_here() || attempt.updates.lost().is_some();
+        if attempt.inherited.is_none() && has_branches {
             return Err(Refusal::OnNodes);
         }
         let age = now.elapsed.saturating_sub(attempt.begun);
