@@ -70,7 +70,7 @@ async fn an_abort_is_final_in_each_step() {
 async fn a_step_of_an_earlier_attempt_ends_the_retry_by_an_abort_and_not_by_a_drop() {
     for (_sidecar, client) in all_ways() {
         for (id, aborts) in [("cancelled", true), ("dropped", false)] {
-            let straggler = client.step(&reserved(&client, id).await).await.unwrap();
+            let straggler = client.next_step("charge", &reserved(&client, id).await).await.unwrap();
             reserve(&client, id).await.abort().await.unwrap();
             let retry = reserved(&client, id).await;
             if aborts {
@@ -113,7 +113,9 @@ async fn mistakes_are_refused_and_not_retried() {
         let tokens = reserved(&client, "order").await;
         let twice = [reserved(&client, "twice").await, reserved(&client, "twice").await].concat();
         let nothing = async |_| Ok::<_, Error>(());
+        let plain = client.begin(&Options::default()).await.unwrap();
         let errors = [
+            (plain.hand_on().await.unwrap_err(), "name"),
             (client.first_step("reserve", &Once::default()).await.unwrap_err(), "id"),
             (client.next_step("charge", &[]).await.unwrap_err(), "token"),
             (client.next_step("", &tokens).await.unwrap_err(), "name"),
@@ -132,12 +134,12 @@ async fn mistakes_are_refused_and_not_retried() {
 }
 
 #[tokio::test]
-async fn a_step_without_a_name_sees_the_commits_of_its_client() {
+async fn a_step_sees_the_commits_of_its_client() {
     for (_sidecar, client) in all_ways() {
         put(&client, "wallet", "100").await;
-        let token = client.begin(&Options::default()).await.unwrap().hand_on().await.unwrap();
+        let tokens = reserved(&client, "order").await;
         put(&client, "wallet", "150").await;
-        let later = client.step(&[token]).await.unwrap();
+        let later = client.next_step("charge", &tokens).await.unwrap();
         assert_eq!(later.get("wallet").await.unwrap().unwrap(), "150");
     }
 }

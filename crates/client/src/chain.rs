@@ -12,7 +12,6 @@ use crate::{Client, Done, Error, ErrorCode, Once, SessionToken, Token, Transacti
 /// The place of a function in a chain.
 #[derive(Debug, Clone)]
 pub(crate) struct ChainStep {
-    /// Empty for a step without a name.
     pub(crate) name: String,
     /// The tokens of the functions before this one. Empty for the first function.
     pub(crate) tokens: Arc<[Token]>,
@@ -35,10 +34,6 @@ impl ChainStep {
             ));
         }
         Self::named(name, tokens, is_last)
-    }
-
-    pub(crate) fn is_named(&self) -> bool {
-        !self.name.is_empty()
     }
 
     /// Whether the step may prefer the versions on which branches agree.
@@ -82,7 +77,7 @@ impl Client {
         if once.options.id.is_none() {
             return Err(Error::invalid("id", "the first step of a chain needs an id"));
         }
-        self.begin_step(Mode::Batched, once, ChainStep::named(name, &[], false)?).await
+        self.begin_step(once, ChainStep::named(name, &[], false)?).await
     }
 
     /// Goes on with a chain in a named step, on any sidecar of the same store. Several tokens join their branches.
@@ -91,7 +86,7 @@ impl Client {
     /// runs have one name (`duplicate_step`).
     pub async fn next_step(&self, name: &str, tokens: &[Token]) -> Result<Transaction, Error> {
         let step = ChainStep::later(name, tokens, false)?;
-        self.begin_step(Mode::Batched, &Once::default(), step).await
+        self.begin_step(&Once::default(), step).await
     }
 
     /// Runs the last step of a chain as [`run_once`](Self::run_once) does. A duplicate gets the same result. If only the reads of
@@ -118,14 +113,9 @@ impl Client {
         self.run_once(&once.in_step(ChainStep::later(name, tokens, true)?), work).await
     }
 
-    pub(crate) async fn begin_step(
-        &self,
-        mode: Mode,
-        once: &Once,
-        step: ChainStep,
-    ) -> Result<Transaction, Error> {
+    async fn begin_step(&self, once: &Once, step: ChainStep) -> Result<Transaction, Error> {
         self.check_takes_tokens()?;
-        let beginning = self.begin_in(mode, &once.in_step(step), once.name()?).await;
+        let beginning = self.begin_in(Mode::Batched, &once.in_step(step), once.name()?).await;
         match beginning.map_err(|refusal| refusal.error)? {
             Beginning::Running(transaction) => Ok(transaction),
             Beginning::Replay(reply) => {
@@ -149,7 +139,7 @@ impl Client {
         })
     }
 
-    pub(crate) fn check_takes_tokens(&self) -> Result<(), Error> {
+    fn check_takes_tokens(&self) -> Result<(), Error> {
         if self.owner.is_some() {
             let why = "a client with an owner takes no tokens: use the owner's bearer token";
             return Err(Error::new(ErrorCode::Unsupported, why));

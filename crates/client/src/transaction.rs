@@ -109,7 +109,7 @@ struct Progress {
     phase: Phase,
     /// The work has aborted by itself, and must not run again.
     has_given_up: bool,
-    /// Only in a named step: the number of the client's commits before it.
+    /// Only in a step of a chain: the number of the client's commits before it.
     session_changes: Option<u64>,
 }
 
@@ -148,9 +148,7 @@ impl Client {
         name: v1::Once,
     ) -> Result<Beginning, Refusal> {
         let mut progress = Progress::new(name, once.options.isolation);
-        // Programs of 0.6.0 rely on steps without names that pass over the commits of their client's other tasks.
-        let is_named = once.step.as_ref().is_some_and(ChainStep::is_named);
-        progress.session_changes = is_named.then(|| self.session_changes());
+        progress.session_changes = once.step.is_some().then(|| self.session_changes());
         let place = OnceLock::new();
         // Under an id, the work must not run before the sidecar has said that this is no replay.
         let get = (!once.keys.is_empty()).then(|| get_step(&once.keys));
@@ -190,7 +188,7 @@ impl Transaction {
             calls: AtomicUsize::new(0),
             doubtful_writes: AtomicUsize::new(0),
             is_aborted: AtomicBool::new(false),
-            keeps_open: AtomicBool::new(once.step.as_ref().is_some_and(ChainStep::is_named)),
+            keeps_open: AtomicBool::new(once.step.is_some()),
         }))
     }
 

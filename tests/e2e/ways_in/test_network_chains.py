@@ -90,10 +90,18 @@ def test_the_advice_for_parallel_writes_is_no_retry(transact):
     assert "`accumulate` over HTTP" in refused["detail"]
 
 
-def test_overlapping_steps_without_names_commit_with_a_warning(transact):
+def test_overlapping_steps_without_names_are_refused(transact):
     first = {"tokens": [transact(begin={}, **SEAL)["next_token"]]}
     branches = [transact(increment("visits"), resume=first, **SEAL)["next_token"] for _ in range(2)]
-    (warning,) = transact(resume={"tokens": branches}, commit={})["warnings"]
+    refused = transact(resume={"tokens": branches}, commit={})
+    assert (refused["reason"], refused["key"]) == ("parallel_writes", "visits")
+
+
+def test_parallel_increments_of_a_plan_commit_with_a_warning(transact):
+    first = {"tokens": [transact(begin={}, **SEAL)["next_token"]]}
+    calls = [{"name": "count", "call": call} for call in (1, 2)]
+    ends = [transact(increment("visits"), resume=first, function=call, **SEAL) for call in calls]
+    (warning,) = transact(resume={"tokens": [end["next_token"] for end in ends]}, commit={})["warnings"]
     assert (warning["reason"], warning["key"]) == ("parallel_writes", "visits")
 
 

@@ -1,4 +1,4 @@
-//! One transaction over several functions: a function goes on from tokens, and ends in a token or commits.
+//! One transaction over several functions: how a step ends in a token, or aborts.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -6,54 +6,26 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, State, TransactRequest};
 
 use super::{Mode, Phase, Progress, Running, Transaction, cancelled};
-use crate::chain::ChainStep;
 use crate::retries::{Refusal, Retries};
-use crate::{Client, Error, ErrorCode, Isolation, Once, SessionToken, Token};
-
-impl Client {
-    /// Goes on with the transaction of earlier functions, on any sidecar of the same store. Several tokens of parallel functions
-    /// join their branches. End the function with [`Transaction::hand_on`].
-    ///
-    /// The function sees the writes in its tokens and no others. So it may run several times, and only the run whose token goes on
-    /// counts. Dropping the transaction aborts all functions, unless [`Transaction::keep_open`] was called.
-    ///
-    /// This step has no name. [`next_step`](Self::next_step) has the safer defaults.
-    pub async fn step(&self, tokens: &[Token]) -> Result<Transaction, Error> {
-        self.resume(tokens, false).await
-    }
-
-    /// Like [`step`](Self::step), for the last function. End it with [`Transaction::commit`].
-    pub async fn join(&self, tokens: &[Token]) -> Result<Transaction, Error> {
-        self.resume(tokens, true).await
-    }
-
-    async fn resume(&self, tokens: &[Token], is_last: bool) -> Result<Transaction, Error> {
-        let is_of_one = |first: &&Token| tokens.iter().all(|token| token.attempt == first.attempt);
-        if tokens.first().filter(is_of_one).is_none() {
-            return Err(Error::new(
-                ErrorCode::Invalid,
-                "the tokens must be of one try of one transaction",
-            ));
-        }
-        let step = ChainStep { name: String::new(), tokens: tokens.into(), is_last };
-        self.begin_step(Mode::Stepwise, &Once::default(), step).await
-    }
-}
+use crate::{Error, ErrorCode, Isolation, SessionToken, Token};
 
 impl Transaction {
-    /// Ends this function, and returns the token for the next ones. Its text has at most 2,000 characters, or 6,000 if the step has no name.
+    /// Ends a step of a chain, and returns the token for the next ones. Its text has at most 2,000 characters.
     pub async fn hand_on(&self) -> Result<Token, Error> {
         self.hand_on_within(0).await
     }
 
     /// Like [`hand_on`](Self::hand_on), with a token of up to 1,000 to 4,194,304 characters. What does not fit waits in the store.
     pub async fn hand_on_within(&self, chars_max: u32) -> Result<Token, Error> {
+        if self.0.once.step.is_none() {
+            let why = "only a step of a chain can be handed on: begin it with first_step";
+            return Err(Error::invalid("name", why));
+        }
         let mut progress = self.0.progress.lock().await;
         if self.0.doubtful_writes.load(SeqCst) > 0 {
             progress.fail(cancelled());
         }
-        let is_named = self.0.once.step.as_ref().is_some_and(ChainStep::is_named);
-        if is_named && !self.0.callbacks.is_empty() {
+        if !self.0.callbacks.is_empty() {
             let why = "a callback cannot travel with a token: use it in finish, or use emit";
             progress.fail(Error::invalid("on_commit", why));
         }
@@ -78,12 +50,7 @@ impl Transaction {
         self.0.client.side_commits_since(progress.session_changes?)
     }
 
-    /// Lets a drop end only this run of the function, so that a platform can run it again with the same tokens.
-    pub fn keep_open(&self) {
-        self.0.keeps_open.store(true, SeqCst);
-    }
-
-    /// Ends the transaction without effect, and its work does not run again. In a named step or after tokens, no attempt of the
+    /// Ends the transaction without effect, and its work does not run again. In a step of a chain, no attempt of the
     /// id that has begun before can commit afterwards. If a duplicate has committed first, the error is [`ErrorCode::AlreadyCommitted`].
     ///
     /// Above read-atomic, [`Client::run_once`] and [`Client::finish`] first check the reads, and run the work again if one is outdated.

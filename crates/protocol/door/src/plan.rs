@@ -304,7 +304,7 @@ impl Plan {
 
     /// Raises the level of a named step that takes a lock. The earlier steps have read without that lock, and bind later reads to old
     /// versions. So only guards on all reads show that the chain has seen the commits of earlier holders.
-    /// A step without a name keeps the level that release 0.6.0 has given it, and gets a warning.
+    /// A plan has chosen the level of all its calls, so they and other functions without a name only get a warning.
     pub(crate) fn guard_reads_before_lock(&mut self) -> Option<v1::Warning> {
         let is_later_step = self.resume.is_some() || self.past.function.is_some();
         if !is_later_step || !self.steps.iter().any(|step| matches!(step, Step::Fence(_))) {

@@ -392,9 +392,9 @@ pub mod transact_request {
 /// One function of a chain.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Function {
-    /// The name of the step, at most 200 bytes. A named step needs `resume` or `once.id`, and always ends in a token. It reads the
-    /// newest versions, unless branches of its last try have disagreed. A join fails with CONFLICT if the step has overlapped with
-    /// a parallel one (`parallel_writes`), or if two parallel runs have one name (`duplicate_step`).
+    /// The name of the step, at most 200 bytes. A named step needs `resume` or `once.id`. It reads the
+    /// newest versions, unless branches of its last try have disagreed. A join fails with CONFLICT if two parallel runs have one name
+    /// (`duplicate_step`), or if they have overlapped, with or without names (`parallel_writes`).
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The number of the call, from 1, if a plan owns the order of the functions. Overlaps that a run in a row would cure then have

@@ -177,12 +177,6 @@ impl Function {
             return (is_of_earlier_read || self.has_passed_over())
                 .then(|| after_conflict(way, &lineage, &failure.key));
         }
-        // Released branches agree beside a writer that shares their client. With its commits, they might never do so.
-        if has_reason(failure, Refusal::Fractured)
-            && lineage.contents().any(|contents| contents.has_later_session)
-        {
-            return Some(Way::WithoutSessions.into());
-        }
         let has_disagreed = has_reason(failure, Refusal::Fractured) && !self.branches_have_moment();
         (has_disagreed && self.isolation < Isolation::Serializable).then(|| Way::AtMoment.into())
     }
@@ -200,7 +194,7 @@ fn after_conflict(way: Way, lineage: &Lineage, key: &str) -> AbortNote {
     if !is_of_last_step {
         updated.extend(overlaps::outdated_updates(lineage).into_iter().map(|(key, _)| key));
     }
-    let has_disagreed = matches!(way, Way::AtMoment | Way::WithoutSessions);
+    let has_disagreed = way == Way::AtMoment;
     if !has_disagreed || !has_cure || updated.len() + last_steps.len() > NAMES_MAX {
         return Way::Newest.into();
     }

@@ -56,8 +56,6 @@ struct Progress {
     listed: Vec<ScanRange>,
     /// Whether this run has passed over a newer version because of the moment.
     has_passed_over: bool,
-    /// As in the record of the run.
-    has_later_session: bool,
 }
 
 /// What the earlier functions have written.
@@ -133,12 +131,10 @@ impl Function {
         }
         let has_siblings = self.role.as_ref().is_some_and(|role| role.has_siblings);
         match Kind::of(self.role.as_deref()) {
-            // Released programs rely on the moment for their branches.
+            // Such a chain may have no id, and then no note could tell its retry that the branches have disagreed.
             Kind::Unnamed => self.header.way != Way::Newest,
             // A step cannot know of its siblings. So it reads as one block does, until branches have disagreed.
-            Kind::Planned | Kind::Named => {
-                has_siblings || matches!(self.header.way, Way::AtMoment | Way::WithoutSessions)
-            }
+            Kind::Planned | Kind::Named => has_siblings || self.header.way == Way::AtMoment,
         }
     }
 
@@ -159,13 +155,8 @@ impl Function {
         unpack(task, txn, unpacking, inheritance).await?;
         let Some(resume) = plan.resume.as_ref().filter(|_| has_moment) else { return Ok(()) };
         let updated = keys(self.lineage().updated_keys().iter())?;
-        let is_unnamed = Kind::of(self.role.as_deref()) == Kind::Unnamed;
-        let written = match self.header.way {
-            Way::WithoutSessions if is_unnamed => Some(Vec::new()),
-            _ => own_commits::written_after(task, moment, &resume.session, &self.session).await,
-        };
-        self.progress.lock().has_later_session =
-            is_unnamed && written.as_ref().is_none_or(|keys| !keys.is_empty());
+        let written =
+            own_commits::written_after(task, moment, &resume.session, &self.session).await;
         let beside = side_commits::keys_in(&self.lineage())?;
         let newest = written.map(|written| [written, updated, beside].concat());
         let txn = txn.clone();
@@ -279,18 +270,12 @@ impl Function {
     pub(super) fn record(
         &self,
         task: &Task,
-        mut packed: Packed,
+        packed: Packed,
         additions: Vec<v1::Accumulate>,
     ) -> Result<Record, Failure> {
         let progress = self.progress.lock();
         let run = Ended { role: self.role.as_deref(), increments: &progress.increments, additions };
-        // Released programs update keys from the moment. Only the try that overrules their sessions must not.
-        if Kind::of(run.role) == Kind::Unnamed && self.header.way != Way::WithoutSessions {
-            packed.passed_over.clear();
-        }
-        let mut record = Record::new(task, &progress.lineage, run, packed)?;
-        record.contents.has_later_session = progress.has_later_session;
-        Ok(record)
+        Record::new(task, &progress.lineage, run, packed)
     }
 
     /// Gives the node what it needs for the steps and the end of a request.

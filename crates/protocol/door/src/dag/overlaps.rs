@@ -1,7 +1,6 @@
 //! Finds parallel runs whose work cannot both count, and decides what happens in place of a wrong answer.
 //!
-//! Named steps are refused. A plan runs again in a row where release 0.6.0 has committed a wrong result. Steps without names
-//! commit what that release has promised, with a warning.
+//! A plan can run its calls again in a row, so it is told to do that. All other functions are refused.
 
 use std::collections::BTreeMap;
 
@@ -48,16 +47,6 @@ enum Sanction {
 }
 
 impl Sanction {
-    /// For what release 0.6.0 has committed, with a wrong answer.
-    fn for_released_fault(kind: Kind) -> Self {
-        match kind {
-            Kind::Unnamed => Self::Warning,
-            Kind::Planned => Self::Row,
-            Kind::Named => Self::Refusal,
-        }
-    }
-
-    /// For what no release has promised to commit.
     fn for_fault(kind: Kind) -> Self {
         if kind == Kind::Planned { Self::Row } else { Self::Refusal }
     }
@@ -122,7 +111,7 @@ pub(super) fn judge(lineage: &Lineage, level: Isolation) -> Result<Option<Warnin
             let misses = cycles::unexplained_misses(lineage, &ancestry, &uses)?;
             let strictest = misses.into_iter().max_by_key(|(_, runs)| judge.kind_of(*runs));
             found.extend(strictest.map(|(key, runs)| {
-                let sanction = Sanction::for_released_fault(judge.kind_of(runs));
+                let sanction = Sanction::for_fault(judge.kind_of(runs));
                 Overlap { sanction, harm: Harm::NoOrder, key, runs }
             }));
         }
@@ -315,34 +304,30 @@ impl Judge<'_> {
             (Effect::Addition, _) | (_, Effect::Addition) => {
                 Some((Sanction::for_fault(kind), Harm::LostUpdate))
             }
-            // Release 0.6.0 refuses a put beside an increment, also in a plan.
+            // A put beside an increment is a fault of the program, also in a plan.
             _ => Some((Sanction::Refusal, Harm::LostUpdate)),
         }
     }
 
     fn for_puts(&self, kind: Kind, left: &Writer, right: &Writer) -> Option<Sanction> {
-        // Release 0.6.0 refuses these above read-atomic, whichever function has read the key.
+        // Above read-atomic, a plan is refused and not repaired, whichever of its calls has read the key.
         let is_read = left.is_read_elsewhere || right.is_read_elsewhere;
-        if is_read && kind < Kind::Named && self.level > Isolation::ReadAtomic {
+        if is_read && kind == Kind::Planned && self.level > Isolation::ReadAtomic {
             return Some(Sanction::Refusal);
         }
         // Blind writes lose nothing: the later one wins, as in a row.
-        (left.is_informed || right.is_informed).then(|| Sanction::for_released_fault(kind))
+        (left.is_informed || right.is_informed).then(|| Sanction::for_fault(kind))
     }
 
     fn for_increments(&self, kind: Kind, left: &Writer, right: &Writer) -> Sanction {
-        // Release 0.6.0 has promised to count the increments only of branches that have not read the key.
+        // A branch that has read the key before may have decided on a sum that lacks the other amount.
         let has_checked = |own: &Writer, other: &Writer| {
             self.readers_beside(own, other).any(|reader| reader < own.run)
         };
-        if has_checked(left, right) || has_checked(right, left) {
-            return Sanction::for_fault(kind);
-        }
+        let is_blind = !has_checked(left, right) && !has_checked(right, left);
         // The stored sum is right, and most plans ignore the returned one. A row would only make them slow.
-        if kind == Kind::Planned && self.level < Isolation::Serializable {
-            return Sanction::Warning;
-        }
-        Sanction::for_released_fault(kind)
+        let is_tolerable = kind == Kind::Planned && self.level < Isolation::Serializable;
+        if is_blind && is_tolerable { Sanction::Warning } else { Sanction::for_fault(kind) }
     }
 
     /// The readers in the branch of `own` that are parallel to `other`.
@@ -380,9 +365,8 @@ impl Overlap<'_> {
         if self.sanction > Sanction::Warning {
             return Err(failure);
         }
-        let detail = format!(
-            "{who} {what}; it commits all the same, which steps with a name refuse: {CURE}"
-        );
+        let detail =
+            format!("{who} {what}; it commits all the same, which only a plan does: {CURE}");
         Ok(Warning { reason: failure.reason, detail, key: failure.key })
     }
 }

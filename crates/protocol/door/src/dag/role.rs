@@ -6,10 +6,10 @@ use aft_api::v1::{self, Culprit, Failure};
 
 const NAME_BYTES_MAX: usize = 200;
 
-/// Who has written a function. A greater kind has stricter rules.
+/// Who has written a function. Of two runs that overlap, the greater kind decides what follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// A step as release 0.6.0 has it.
+    /// A part of a plan or of a call of Cloudburst that needs no name, such as its first step, a merge or its commit.
     Unnamed,
     /// The call of a plan, which can run its functions again in a row.
     Planned,

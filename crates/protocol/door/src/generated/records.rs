@@ -311,9 +311,6 @@ pub struct Contents {
     /// Only in the first run: see AbortNote.
     #[prost(string, repeated, tag = "19")]
     pub updated: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The run has no name, and its client had committed since the moment.
-    #[prost(bool, tag = "20")]
-    pub has_later_session: bool,
     /// Only in the first run: see AbortNote.
     #[prost(string, repeated, tag = "21")]
     pub last_steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -467,8 +464,6 @@ pub enum Way {
     Usual = 0,
     AtMoment = 1,
     Newest = 2,
-    /// At the moment. Functions without names also pass over what their own clients commit after it, as in release 0.6.0.
-    WithoutSessions = 4,
 }
 impl Way {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -480,7 +475,6 @@ impl Way {
             Self::Usual => "WAY_USUAL",
             Self::AtMoment => "WAY_AT_MOMENT",
             Self::Newest => "WAY_NEWEST",
-            Self::WithoutSessions => "WAY_WITHOUT_SESSIONS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -489,7 +483,6 @@ impl Way {
             "WAY_USUAL" => Some(Self::Usual),
             "WAY_AT_MOMENT" => Some(Self::AtMoment),
             "WAY_NEWEST" => Some(Self::Newest),
-            "WAY_WITHOUT_SESSIONS" => Some(Self::WithoutSessions),
             _ => None,
         }
     }

@@ -94,6 +94,34 @@ fn a_sealed_attempt_takes_no_request_and_its_retry_gets_a_token() {
 }
 
 #[test]
+fn no_token_hides_an_update_that_a_branch_of_the_first_attempt_has_lost() {
+    let mut driver = Driver::new();
+    let attempt = driver.ask(1, begin(Isolation::ReadAtomic, put(["order"]))).attempt;
+    let running = |request| TransactRequest { attempt: attempt.clone(), ..request };
+    for step in [get(["total"]), put(["total"])] {
+        for branch in [7, 8] {
+            let request = TransactRequest { branch, ..running(alone(step.clone())) };
+            assert_eq!(driver.ask(1, request).error, None);
+        }
+    }
+    let request = sealing("", running(TransactRequest::default()));
+    let refused = driver.ask(1, TransactRequest { function: None, ..request });
+    assert_eq!((reason(&refused), refused.state()), ("on_nodes", State::Running));
+}
+
+#[test]
+fn parallel_updates_are_refused_with_and_without_names() {
+    for names in [["left", "right"], ["", ""]] {
+        let mut driver = Driver::new();
+        let tokens = token_of(driver.ask(1, first("order", "", get(["total"]))));
+        let update = |name| sealing(name, resuming(&tokens, put(["total"])));
+        let branches = names.map(|name| token_of(driver.ask(1, update(name)))).concat();
+        assert_eq!(reason(&driver.ask(1, last(&branches))), "parallel_writes", "{names:?}");
+        assert_eq!(value(&mut driver, "total"), None);
+    }
+}
+
+#[test]
 fn a_reader_cannot_fill_the_store_with_stages() {
     let mut driver = Driver::new();
     let rights = Some(Arc::new(Rights { is_read_only: true, ..Rights::all() }));

@@ -6,11 +6,11 @@ use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Begin, Commit, Isolation, Mark, Resume, Seal, State, TransactRequest};
 
-use super::Platform;
 use super::record::{
     ACCOUNT, FAILING_STRAGGLER, REVENUE, Run, SOLD, STOCK, SUPPLY, TWINS, mark_of, pair_of, sum_of,
     tally_of,
 };
+use super::{Platform, WIDTH_MAX};
 use crate::door::line::Line;
 use crate::door::record::Exchange;
 use crate::door::requests::{get, put, with_steps};
@@ -187,7 +187,16 @@ impl Function {
     }
 
     fn function(&self) -> Option<v1::Function> {
-        self.is_named.then(|| v1::Function { name: self.role.name(), ..v1::Function::default() })
+        let named = v1::Function { name: self.role.name(), ..v1::Function::default() };
+        match self.role {
+            _ if self.is_named => Some(named),
+            // A plan numbers its calls. Its first step and its commit have no name.
+            Role::Middle { depth, branch } => {
+                let call = (1 + depth * WIDTH_MAX + branch) as u32;
+                Some(v1::Function { call, has_siblings: true, ..named })
+            }
+            _ => None,
+        }
     }
 
     fn entry(&self) -> TransactRequest {

@@ -32,6 +32,8 @@ const CHAINS: usize = 2;
 const BUYERS: usize = 2;
 /// How often a platform tries a chain, and a function within a try.
 const TRIES: usize = 3;
+/// The most branches of a fork.
+const WIDTH_MAX: usize = 3;
 /// How often each probe runs. Few of them meet a commit in flight in two tries in a row.
 const PROBES: usize = 6;
 /// The commits of the writer beside the chains.
@@ -172,7 +174,8 @@ impl Platform {
         }
         let depths = self.line.rng().usize(1..4);
         for depth in 0..depths {
-            let width = if self.line.chance(50) { 1 } else { self.line.rng().usize(2..4) };
+            let width =
+                if self.line.chance(50) { 1 } else { self.line.rng().usize(2..WIDTH_MAX + 1) };
             last = self.fork(last, depth, width).await?;
         }
         if self.is_named && self.line.chance(15) {

@@ -61,7 +61,7 @@ pub(crate) struct Report {
 pub(crate) struct Chain {
     pub(crate) once: Once,
     pub(crate) isolation: Isolation,
-    /// Whether its requests tell the names of the functions.
+    /// Whether all its functions are named steps. Otherwise it runs as a plan does.
     pub(crate) is_named: bool,
     /// Whether its first function sells an item.
     pub(crate) sells: bool,

@@ -101,7 +101,8 @@ impl Judge<'_> {
         let is_wrong = match exchange.reason() {
             "parallel_writes" => !rule::may_overlap(all, number),
             "duplicate_step" => !rule::has_duplicate(all, &all.committed_with(number)),
-            "needs_row" | "not_a_number" | "token" | "request" => true,
+            "needs_row" => !rule::may_need_row(all, number),
+            "not_a_number" | "token" | "request" => true,
             "foreign_token" => !may_lack_secret,
             _ => exchange.code() == Some(ErrorCode::Internal),
         };

@@ -201,6 +201,14 @@ pub(super) fn may_overlap(all: &Chains, last: usize) -> bool {
     chain.is_named && (may_lack_order || has_parallel_updates(all, last))
 }
 
+/// Whether a plan has parallel runs at serializable. Each of its runs increments one sum, so no order explains their answers.
+pub(super) fn may_need_row(all: &Chains, last: usize) -> bool {
+    let chain = &all.chains[all.runs[last].chain];
+    let runs: Vec<_> = all.committed_with(last).into_iter().collect();
+    let has_branches = runs.windows(2).any(|pair| !all.precedes(pair[0], pair[1]));
+    !chain.is_named && chain.isolation == Isolation::Serializable && has_branches
+}
+
 /// Whether the runs could have run in a row: each after its tokens, and before the runs whose marks it has missed.
 /// The `winner` of a key comes after the other writers of that key.
 fn has_order(all: &Chains, mut open: BTreeSet<usize>, winner: Option<(usize, &str)>) -> bool {
