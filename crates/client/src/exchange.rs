@@ -70,7 +70,6 @@ impl Client {
     }
 
     async fn send(&self, mut request: TransactRequest) -> Result<TransactResponse, Lost> {
-        request.branch = self.branch;
         request.traceparent = traceparent();
         request.wants_limits |= self.learned.lock().limits.is_none();
         let letter = request

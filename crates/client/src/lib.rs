@@ -120,8 +120,6 @@ pub use watch::{Watch, WatchState};
 pub struct Client {
     transport: Arc<dyn Transport>,
     learned: Arc<Mutex<Learned>>,
-    /// The branch that requests name. 0 for none.
-    branch: u64,
     owner: Option<Owner>,
     session: Option<Arc<Mutex<Session>>>,
     is_fresh: bool,
@@ -162,14 +160,7 @@ impl Client {
 
     fn over(transport: Arc<dyn Transport>) -> Self {
         let session = Some(Arc::default());
-        Self {
-            transport,
-            learned: Arc::default(),
-            branch: 0,
-            owner: None,
-            session,
-            is_fresh: false,
-        }
+        Self { transport, learned: Arc::default(), owner: None, session, is_fresh: false }
     }
 
     /// Creates a client on the same connection whose reads and transactions see each commit that was acknowledged before
@@ -188,12 +179,6 @@ impl Client {
     /// for, and serves all connections in turns.
     pub fn separate(&self) -> Self {
         Self { transport: self.transport.separate(), ..self.clone() }
-    }
-
-    /// Creates a client on the same connection for one function of a transaction whose functions may run in parallel.
-    /// `branch` is a random number other than 0. By this number, the node notices an update that one function loses to another.
-    pub fn in_branch(&self, branch: u64) -> Self {
-        Self { branch, ..self.clone() }
     }
 
     /// Creates a client on the same connection that reaches only the transactions of an owner. With `None`, the client

@@ -141,17 +141,6 @@ impl Client {
         Ok(Page::of(last_result(self.ask(self.single(attempt, range.step())?).await?)?))
     }
 
-    /// Continues a transaction that ran on the node `upstream`. Returns the address of this node.
-    pub async fn continue_from(&self, attempt: &str, upstream: &str) -> Result<String, Error> {
-        let request = TransactRequest {
-            from_node: upstream.to_owned(),
-            after: self.session_with(&[]),
-            fresh: self.is_fresh,
-            ..of(attempt, None)?
-        };
-        Ok(self.ask(request).await?.node)
-    }
-
     /// Commits an attempt, together with the branches on other nodes. After
     /// [`OutcomeUnknown`](crate::ErrorCode::OutcomeUnknown), send the same commit again. The error
     /// [`AlreadyCommitted`](crate::ErrorCode::AlreadyCommitted) says that another attempt at the id has taken effect.

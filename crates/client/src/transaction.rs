@@ -192,9 +192,9 @@ impl Transaction {
         }))
     }
 
-    /// The attempt id. With it and [`node`](Self::node), a function on another node can continue the transaction.
+    /// The attempt id, by which single requests such as [`Client::get`] name the transaction.
     ///
-    /// In [`Client::run_once`], call [`flush`](Self::flush) first: both texts are empty before the first request.
+    /// In [`Client::run_once`], call [`flush`](Self::flush) first: the id and the node are empty before the first request.
     pub fn attempt(&self) -> &str {
         self.0.place.get().map_or("", |(attempt, _)| attempt)
     }

@@ -508,22 +508,6 @@ class Merge(_message.Message):
     members: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, key: _Optional[str] = ..., members: _Optional[_Iterable[bytes]] = ..., claims: _Optional[_Iterable[bytes]] = ..., is_update: bool = ..., is_ordered: bool = ...) -> None: ...
 
-class MigrateRequest(_message.Message):
-    __slots__ = ["attempt", "node"]
-    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
-    NODE_FIELD_NUMBER: _ClassVar[int]
-    attempt: str
-    node: str
-    def __init__(self, attempt: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
-
-class MigrateResponse(_message.Message):
-    __slots__ = ["attempt", "node"]
-    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
-    NODE_FIELD_NUMBER: _ClassVar[int]
-    attempt: str
-    node: str
-    def __init__(self, attempt: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
-
 class Once(_message.Message):
     __slots__ = ["fingerprint", "id", "is_generated", "operation", "remember_ms", "scope"]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]

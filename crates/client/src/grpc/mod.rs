@@ -20,5 +20,3 @@ pub const ERROR_SESSION_TOKEN: &str = "session_token";
 pub const ERROR_ID: &str = "id";
 /// The name of the session token in the metadata of the reply to a put without a transaction.
 pub const SESSION_TOKEN: &str = "aft-session-token";
-/// The name of the header with which a request names its [branch](crate::Client::in_branch), over gRPC and HTTP.
-pub const BRANCH: &str = "aft-branch";

@@ -16,8 +16,6 @@ use crate::shared::Shared;
 use crate::single_steps::Place;
 use crate::token;
 
-/// The header with which a request names its branch.
-pub(crate) const BRANCH: &str = "aft-branch";
 /// The header with which a request asks to see all acknowledged commits.
 const FRESH: &str = "aft-fresh";
 /// A longer header `traceparent` is ignored. Today's form has 55 bytes.
@@ -32,7 +30,6 @@ pub(crate) struct Caller {
     authorization: Option<HeaderValue>,
     request: Arc<OpenRequest>,
     after: Vec<Bytes>,
-    branch: u64,
     is_fresh: bool,
     traceparent: String,
 }
@@ -48,20 +45,10 @@ impl Caller {
         let traceparent = headers.get("traceparent").and_then(|text| text.to_str().ok());
         let traceparent = traceparent.filter(|text| text.len() <= TRACEPARENT_BYTES_MAX);
         let traceparent = traceparent.unwrap_or_default().to_owned();
-        let (after, branch) = (session(headers)?, branch(headers)?);
+        let after = session(headers)?;
         let is_fresh = is_fresh(headers)?;
         let authorization = headers.get(AUTHORIZATION).cloned();
-        Ok(Self {
-            door,
-            sender,
-            shared,
-            authorization,
-            request,
-            after,
-            branch,
-            is_fresh,
-            traceparent,
-        })
+        Ok(Self { door, sender, shared, authorization, request, after, is_fresh, traceparent })
     }
 
     /// The sender of the request with these extensions. Fails if the request has no valid token, and needs one.
@@ -157,13 +144,8 @@ impl Caller {
         if let Some(resume) = &mut request.resume {
             resume.session.extend(self.after.iter().cloned());
         }
-        if has_steps || request.begin.is_some() {
-            if request.resume.is_none() {
-                request.after.extend(self.after.iter().cloned());
-            }
-            if request.branch == 0 {
-                request.branch = self.branch;
-            }
+        if request.resume.is_none() && (has_steps || request.begin.is_some()) {
+            request.after.extend(self.after.iter().cloned());
         }
         let arrives =
             request.begin.is_some() || request.resume.is_some() || !request.from_node.is_empty();
@@ -201,14 +183,6 @@ fn session(headers: &HeaderMap) -> Result<Vec<Bytes>, Error> {
     let lists = headers.get_all(token::HEADER).iter().map(|list| list.to_str().unwrap_or("?"));
     let texts = lists.flat_map(|list| list.split(',')).map(str::trim);
     texts.filter(|text| !text.is_empty()).map(token::parse).collect()
-}
-
-fn branch(headers: &HeaderMap) -> Result<u64, Error> {
-    let Some(branch) = headers.get(BRANCH) else { return Ok(0) };
-    branch.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
-        let why = format!("the header {BRANCH} must be a decimal number below 2^64");
-        Error::invalid("bad_header", why)
-    })
 }
 
 fn is_fresh(headers: &HeaderMap) -> Result<bool, Error> {

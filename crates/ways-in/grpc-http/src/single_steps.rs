@@ -77,21 +77,6 @@ impl Caller {
         first_time(self.call(TransactRequest { begin: Some(begin), ..request }).await?)
     }
 
-    /// Continues an attempt that ran on another node.
-    pub(crate) async fn migrate(
-        &self,
-        attempt: &str,
-        from_node: &str,
-        isolation: i32,
-    ) -> Result<TransactResponse, Error> {
-        if attempt.is_empty() || from_node.is_empty() {
-            let why = "the request needs an attempt, and the node on which it ran before";
-            return Err(Error::invalid("no_attempt", why));
-        }
-        let (attempt, from_node) = (attempt.to_owned(), from_node.to_owned());
-        self.call(TransactRequest { attempt, from_node, isolation, ..Default::default() }).await
-    }
-
     /// Commits an attempt, and returns its session token. It is an error if another attempt at the id has taken effect.
     pub(crate) async fn commit(
         &self,

@@ -17,32 +17,12 @@ pub struct StartResponse {
     /// Names this attempt at the transaction. All further requests of the transaction carry this text without changes.
     #[prost(string, tag = "1")]
     pub attempt: ::prost::alloc::string::String,
-    /// The address of the node on which the transaction runs. Requests of the transaction must go to this node, unless
-    /// another node continues the transaction.
+    /// The address of the node on which the transaction runs. Requests of the transaction must go to this node.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
     /// The transaction id in use: the id of the request, an id that the sidecar has derived from it, or a new id.
     #[prost(string, tag = "3")]
     pub id: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MigrateRequest {
-    /// The `attempt` from the reply to Start, or to an earlier Migrate.
-    #[prost(string, tag = "1")]
-    pub attempt: ::prost::alloc::string::String,
-    /// The address of the node on which the transaction ran before. Empty if `attempt` is from a gRPC reply, because such an
-    /// `attempt` names its node.
-    #[prost(string, tag = "2")]
-    pub node: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MigrateResponse {
-    /// Names the attempt on this node. Use this text in all further requests to this node.
-    #[prost(string, tag = "1")]
-    pub attempt: ::prost::alloc::string::String,
-    /// The address of this node.
-    #[prost(string, tag = "2")]
-    pub node: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
@@ -1690,28 +1670,6 @@ pub mod aft_client {
             req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Start"));
             self.inner.unary(req, path, codec).await
         }
-        /// Continues, on this node, a transaction that ran on another node.
-        pub async fn migrate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MigrateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MigrateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/aft.v1.Aft/Migrate");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Migrate"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Reads keys. All values belong to one state of the store.
         pub async fn get(
             &mut self,
@@ -1913,11 +1871,6 @@ pub mod aft_server {
             &self,
             request: tonic::Request<super::StartRequest>,
         ) -> std::result::Result<tonic::Response<super::StartResponse>, tonic::Status>;
-        /// Continues, on this node, a transaction that ran on another node.
-        async fn migrate(
-            &self,
-            request: tonic::Request<super::MigrateRequest>,
-        ) -> std::result::Result<tonic::Response<super::MigrateResponse>, tonic::Status>;
         /// Reads keys. All values belong to one state of the store.
         async fn get(
             &self,
@@ -2131,49 +2084,6 @@ pub mod aft_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StartSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/aft.v1.Aft/Migrate" => {
-                    #[allow(non_camel_case_types)]
-                    struct MigrateSvc<T: Aft>(pub Arc<T>);
-                    impl<T: Aft> tonic::server::UnaryService<super::MigrateRequest>
-                    for MigrateSvc<T> {
-                        type Response = super::MigrateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MigrateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Aft>::migrate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MigrateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

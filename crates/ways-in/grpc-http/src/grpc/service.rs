@@ -11,7 +11,6 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{opened, place, scan, status, watch};
-use crate::single_steps::split;
 use crate::token;
 
 /// Holds the most keys in one request.
@@ -41,18 +40,6 @@ impl Aft for Service {
         let v1::TransactResponse { attempt, node, id, .. } =
             caller.start(Begin::default(), request).await?;
         Ok(Response::new(v1::StartResponse { attempt, node, id }))
-    }
-
-    async fn migrate(
-        &self,
-        request: Request<v1::MigrateRequest>,
-    ) -> Result<Response<v1::MigrateResponse>, Status> {
-        let (caller, v1::MigrateRequest { attempt, node }) = opened(request)?;
-        let (attempt, named) = split(&attempt);
-        let upstream = if node.is_empty() { named } else { &node };
-        let v1::TransactResponse { attempt, node, .. } =
-            caller.migrate(attempt, upstream, 0).await?;
-        Ok(Response::new(v1::MigrateResponse { attempt, node }))
     }
 
     async fn get(

@@ -94,11 +94,6 @@ fn with_common_parameters(path: &str, mut operation: Operation) -> Operation {
             "The request sees the commits of these tokens, on any node",
         ),
         (
-            "Aft-Branch",
-            ParameterIn::Header,
-            "A random number that tells parallel functions of a transaction apart",
-        ),
-        (
             "Aft-Fresh",
             ParameterIn::Header,
             "With true, the request sees each commit that was acknowledged before it, on any node",

@@ -1,4 +1,4 @@
-//! Begins, continues and ends transactions.
+//! Begins and ends transactions.
 
 use std::sync::Arc;
 
@@ -24,7 +24,6 @@ use crate::token;
 
 pub(super) fn add_to(api: Api) -> Api {
     api.route(__path_begin, begin)
-        .route(__path_migrate, migrate)
         .route(__path_commit, commit)
         .route(__path_abort, abort)
         .route(__path_outcome, outcome)
@@ -80,18 +79,6 @@ impl From<Isolation> for Level {
     }
 }
 
-/// A transaction that ran on another node.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Migration {
-    /// The member `attempt` of the transaction.
-    attempt: String,
-    /// The member `node` of the transaction.
-    node: String,
-    #[serde(default)]
-    isolation: Level,
-}
-
 /// How a transaction commits. Every member may be left out.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -134,14 +121,12 @@ struct NewTransaction {
     transaction: String,
     /// The URL of the transaction, at the host that the request names. All requests of the transaction go there.
     url: String,
-    /// The attempt id, with which another node can continue the transaction.
+    /// The attempt id, by which `POST /v1/transact` names the transaction.
     attempt: String,
     /// The address of this node among the nodes of its cluster.
     node: String,
-    /// Only at a start: the id of the request, an id that the sidecar has derived from an aborted one, or a new id.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    id: Option<String>,
+    /// The id of the request, an id that the sidecar has derived from an aborted one, or a new id.
+    id: String,
 }
 
 /// A commit.
@@ -185,21 +170,6 @@ async fn begin(
     Ok(created(&site, &site.address.as_asked(&uri, &headers), reply, isolation))
 }
 
-/// Continue a transaction on this node
-#[utoipa::path(post, path = "/v1/migrations", tag = "Transactions", request_body = Migration,
-    responses((status = 201, description = "The transaction runs here", body = NewTransaction,
-        headers(("Location" = String, description = "The URL of the transaction")))))]
-async fn migrate(
-    State(site): State<Arc<Site>>,
-    (uri, headers): (Uri, HeaderMap),
-    caller: Caller,
-    Json(Migration { attempt, node, isolation }): Json<Migration>,
-) -> Result<Response, Problem> {
-    let reply = caller.migrate(split(&attempt).0, &node, isolation as i32).await?;
-    let reply = TransactResponse { id: String::new(), ..reply };
-    Ok(created(&site, &site.address.as_asked(&uri, &headers), reply, isolation))
-}
-
 fn created(site: &Site, origin: &str, reply: TransactResponse, isolation: Level) -> Response {
     let attempt = split(&reply.attempt).0.to_owned();
     let running = Running { attempt, isolation, node: site.address.address };
@@ -208,8 +178,7 @@ fn created(site: &Site, origin: &str, reply: TransactResponse, isolation: Level)
     let encoded = transaction.replace('[', "%5B").replace(']', "%5D");
     let url = format!("{origin}/v1/transactions/{encoded}");
     let headers = [(LOCATION, url.clone())];
-    let id = Some(reply.id).filter(|id| !id.is_empty());
-    let body = NewTransaction { transaction, url, attempt, node: reply.node, id };
+    let body = NewTransaction { transaction, url, attempt, node: reply.node, id: reply.id };
     (StatusCode::CREATED, headers, axum::Json(body)).into_response()
 }
 
