@@ -10,7 +10,6 @@ use aft_client::{
     Change, Client, DeadLetters, Error, ErrorCode, Lifetime, NoValue, Once, Outcome, Owner,
     Transaction,
 };
-use aft_wire::anna::{KeyResponse, Limits};
 use prost::Message;
 use tempfile::TempDir;
 
@@ -34,11 +33,13 @@ pub async fn count(transaction: Transaction) -> Result<i128, Error> {
 #[tokio::test]
 async fn a_put_under_an_id_is_one_round_trip() {
     for (sidecar, client) in all_ways() {
+        client.limits().await.unwrap();
+        let before = trips(&sidecar);
         let once = Once::new("put");
         let put = |value: &'static str| vec![("key".to_owned(), Change::Value(value.into()))];
         assert!(!client.change_once(&once, put("first")).await.unwrap().replayed);
         assert!(client.change_once(&once, put("first")).await.unwrap().replayed);
-        assert_eq!(trips(&sidecar), 2);
+        assert_eq!(trips(&sidecar) - before, 2);
         let error = client.change_once(&once, put("other")).await.unwrap_err();
         assert_eq!((error.code, error.reason()), (ErrorCode::IdReused, "steps"), "{error}");
         assert_eq!(value_of(&client, "key").await.unwrap(), "first");
@@ -223,7 +224,7 @@ pub fn editing(
 async fn work_takes_effect_once_whichever_reply_is_lost() {
     let sidecar = Sidecar::start(&[]);
     let (new, mut expected) = (Once::default(), 1..);
-    for lost in 1..=3 {
+    for lost in 1..=4 {
         let proxies = [(); 4].map(|()| losing(sidecar.directory(), lost));
         let [a, b, c, d] = proxies.each_ref().map(Client::new);
         let values = [
@@ -249,8 +250,8 @@ async fn work_goes_on_when_its_generated_id_is_aborted() {
         let mut upstream = UnixStream::connect(sidecar.directory().join("call")).unwrap();
         let mut is_first = true;
         serve(move |request| {
-            if std::mem::take(&mut is_first) {
-                let once = TransactRequest::decode(&request[9..]).unwrap().once;
+            let once = TransactRequest::decode(&request[9..]).unwrap().once;
+            if once.is_some() && std::mem::take(&mut is_first) {
                 let end = Some(End::Outcome(v1::Outcome::default()));
                 let body = TransactRequest { once, end, ..Default::default() }.encode_to_vec();
                 let length = u32::try_from(5 + body.len()).unwrap().to_be_bytes();
@@ -265,18 +266,6 @@ async fn work_goes_on_when_its_generated_id_is_aborted() {
     assert_eq!(a.increment(&new, "n", 1, Lifetime::default()).await.unwrap().value, Ok(1));
     b.run_once(&new, async |it: Transaction| it.put("key", "value").await).await.unwrap();
     assert_eq!(value_of(&b, "key").await.unwrap(), "value");
-}
-
-#[tokio::test]
-async fn a_sidecar_without_the_batched_request_is_refused_by_name() {
-    // Release 0.2.0 reports this version, and closes the connection on an unknown kind.
-    let limits = Some(Limits { version: "0.1.0".into(), ..Limits::default() });
-    let body = KeyResponse { limits, ..KeyResponse::default() }.encode_to_vec();
-    let length = u32::try_from(4 + body.len()).unwrap().to_be_bytes();
-    let old =
-        serve(move |request| (request[8] == 2).then(|| [&length, &request[4..8], &body].concat()));
-    let error = Client::new(&old).run_once(&Once::default(), count).await.unwrap_err();
-    assert_eq!((error.code, error.reason()), (ErrorCode::Unsupported, "old_sidecar"), "{error}");
 }
 
 #[test]

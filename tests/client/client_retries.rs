@@ -240,25 +240,31 @@ async fn each_read_carries_the_session_and_the_wish_to_be_fresh() {
     }
     let read = async |transaction: Transaction| transaction.get("key").await.map(drop);
     client.run_once(&Once::default().fresh(), read).await.unwrap();
-    let seen = Vec::from_iter(requests.try_iter().skip(1).take(5));
+    let seen = Vec::from_iter(requests.try_iter().skip(2).take(5));
     assert_eq!(seen, [(1, false), (1, false), (1, true), (1, true), (1, true)]);
 }
 
 #[tokio::test]
-async fn an_older_sidecar_gets_no_request_that_it_would_misread() {
+async fn an_older_sidecar_gets_only_the_greeting_until_it_is_upgraded() {
     let sidecar = Sidecar::start(&[]);
-    let forget = |reply: &mut TransactResponse| {
-        reply.limits.iter_mut().for_each(|limits| limits.features.clear());
+    let mut old_replies = 0..2;
+    let downgrade = move |reply: &mut TransactResponse| {
+        if let Some((limits, _)) = reply.limits.as_mut().zip(old_replies.next()) {
+            limits.features.retain(|feature| feature != "lag");
+            limits.version = "0.8.0".into();
+        }
     };
-    let proxy = editing(sidecar.directory(), |_| {}, forget);
+    let proxy = editing(sidecar.directory(), |_| {}, downgrade);
     let client = Client::new(&proxy);
-    let week = Once::new("event").remember(Duration::from_secs(7 * 86_400));
+    let once = Once::new("event");
     let errors = [
-        client.fresh().get(None, &["n"]).await.unwrap_err(),
-        client.increment(&week, "n", 1, Lifetime::default()).await.unwrap_err(),
-        client.run_once(&week, never::<()>).await.unwrap_err(),
+        client.increment(&once, "n", 1, Lifetime::default()).await.unwrap_err(),
+        client.run_once(&once, never::<()>).await.unwrap_err(),
     ];
-    assert_eq!(errors.map(|error| error.code), [ErrorCode::Unsupported; 3]);
+    for error in errors {
+        assert_eq!((error.code, error.reason()), (ErrorCode::Unsupported, "old_sidecar"));
+        assert!(error.detail.contains("version 0.8.0, but this client needs 0.9.0"), "{error}");
+    }
     assert_eq!(value_of(&client, "n").await, None);
 }
 

@@ -144,6 +144,8 @@ async fn the_shared_scenarios_hold_on_each_way() {
     let scenarios = BTreeMap::<String, Vec<Call>>::deserialize(&file["scenarios"]).unwrap();
     for (name, calls) in scenarios {
         for (sidecar, client) in all_ways() {
+            // The greeting is no part of a call.
+            client.limits().await.unwrap();
             for call in &calls {
                 let before = trips(&sidecar);
                 let expected = match &call.error {

@@ -27,7 +27,7 @@ impl Confirmation {
         match (has_id && reply.replayed, &reply.result) {
             (false, _) => Self::Stands,
             (true, Some(_)) => Self::Replay(Box::new(reply)),
-            // An older sidecar tells the result only to a beginning.
+            // The id has committed between the check and the abort. The next beginning gets the result.
             (true, None) => {
                 Self::Refused(Error::already_committed(SessionToken::of(&reply.token)).into())
             }

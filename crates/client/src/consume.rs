@@ -101,7 +101,7 @@ pub struct Messages {
 }
 
 impl Consumer {
-    /// Begins a loop over the group's messages. It needs a sidecar of 0.4.0 or newer.
+    /// Begins a loop over the group's messages.
     ///
     /// # Errors
     /// If the system gives no random bytes for the name of the consumer, or if the options contradict each other.
@@ -187,7 +187,7 @@ impl Messages {
         self.step.failed.extend(receipt);
     }
 
-    /// As [`fail`](Self::fail), and notes the cause in the message's history. A sidecar before 0.6.0 keeps no history.
+    /// As [`fail`](Self::fail), and notes the cause in the message's history.
     pub fn fail_with(&mut self, error: impl Display) {
         if self.present.is_some() {
             self.step.error = error_text(&error);

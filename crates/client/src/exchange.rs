@@ -10,8 +10,8 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::trace::traceparent;
-use crate::transport::{Lost, lacks};
-use crate::{Client, Error, ErrorCode, SessionToken, dead_letters, features};
+use crate::transport::Lost;
+use crate::{Client, Error, ErrorCode, SessionToken, dead_letters};
 
 /// The most session tokens that a sidecar takes in a request.
 const TOKENS_MAX: usize = 1_024;
@@ -37,41 +37,20 @@ impl Client {
         &self,
         request: TransactRequest,
     ) -> Result<TransactResponse, Lost> {
-        let features = features::needed_by(&request);
-        match features.is_empty() {
-            true => self.send(request).await,
-            false => Box::pin(self.send_if_obeyed(request, features)).await,
-        }
-    }
-
-    /// Whether the sidecar of the last reply with limits obeys a field that older ones ignore.
-    pub(crate) fn has_feature(&self, name: &str) -> bool {
-        let learned = self.learned.lock();
-        learned.limits.as_ref().is_some_and(|limits| limits.features.iter().any(|one| one == name))
-    }
-
-    async fn send_if_obeyed(
-        &self,
-        request: TransactRequest,
-        features: Vec<&'static str>,
-    ) -> Result<TransactResponse, Lost> {
-        let lacking = || features.iter().copied().find(|name| !self.has_feature(name));
-        if lacking().is_some() {
-            let probe = TransactRequest { wants_limits: true, ..TransactRequest::default() };
-            let reply = self.send(probe).await.map_err(Lost::before_sending)?;
-            if let Some(feature) = lacking() {
-                return Ok(if reply.error.is_some() { reply } else { lacks(feature) });
+        if !self.is_greeted() {
+            let greeting = Box::pin(self.greet()).await.map_err(Lost::before_sending)?;
+            if greeting.limits.is_none() {
+                return Ok(greeting);
             }
         }
-        // An older sidecar may have taken the place of the known one.
-        let commits = matches!(request.end, Some(End::Commit(_)));
-        let reply = self.send(TransactRequest { wants_limits: true, ..request }).await?;
-        Ok(lacking().filter(|_| !commits).map_or(reply, lacks))
+        self.send(request).await
     }
 
-    async fn send(&self, mut request: TransactRequest) -> Result<TransactResponse, Lost> {
+    pub(crate) async fn send(
+        &self,
+        mut request: TransactRequest,
+    ) -> Result<TransactResponse, Lost> {
         request.traceparent = traceparent();
-        request.wants_limits |= self.learned.lock().limits.is_none();
         let letter = request
             .once
             .as_ref()
@@ -169,9 +148,6 @@ impl Client {
     fn learn(&self, reply: &mut TransactResponse) {
         if let Some((session, commit)) = self.session.as_ref().zip(SessionToken::of(&reply.token)) {
             session.lock().add(&commit);
-        }
-        if reply.limits.is_some() {
-            self.learned.lock().limits.clone_from(&reply.limits);
         }
         if !reply.next_id.is_empty() {
             self.learned.lock().next_id =

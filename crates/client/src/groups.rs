@@ -21,8 +21,7 @@ impl GroupOptions {
         Self(v1::Declare { shared: true, ..self.0 })
     }
 
-    /// The most messages that all consumers of a shared group hold together. 0, the default, sets no limit. It needs a sidecar of
-    /// 0.6.0 or newer.
+    /// The most messages that all consumers of a shared group hold together. 0, the default, sets no limit.
     pub fn limit(self, limit: u32) -> Self {
         Self(v1::Declare { limit, ..self.0 })
     }
@@ -49,7 +48,7 @@ impl GroupOptions {
 pub struct GroupDetails {
     /// The group's settings and its backlog.
     pub status: GroupStatus,
-    /// The jobs that still run, although they have timed out or have lost their messages. 0 from a sidecar before 0.7.0.
+    /// The jobs that still run, although they have timed out or have lost their messages.
     pub overdue: u64,
 }
 
@@ -140,8 +139,7 @@ impl Consumer {
         self.show(v1::Peek { dead_letters: true, ..v1::Peek::default() }, limit).await
     }
 
-    /// Shows one message or dead letter with its last deliveries. `None` if the group has handled it, or never had it. This call,
-    /// and those that pause, resume, purge and drop, need a sidecar of 0.6.0 or newer.
+    /// Shows one message or dead letter with its last deliveries. `None` if the group has handled it, or never had it.
     pub async fn explain(&self, id: &str) -> Result<Option<Message>, Error> {
         // To the sidecar, an empty id stands for all.
         if id.is_empty() {

@@ -14,9 +14,10 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 use tokio::time::timeout;
 
+use crate::greeting::too_old;
 use crate::port::{Credentials, NETWORK_DELAY, Port, Stream};
 use crate::runtimes::{Closing, PerRuntime};
-use crate::transport::{Lost, Transport, reply_within, too_old};
+use crate::transport::{Lost, Transport, reply_within};
 use crate::{Error, ErrorCode};
 
 const PROTOBUF: &str = "application/x-protobuf";
@@ -106,7 +107,7 @@ impl Http {
         let text = |member: &str| problem[member].as_str().unwrap_or_default();
         let code = ErrorCode::named(text("code"))?;
         Some(match response.status() {
-            StatusCode::NOT_FOUND => too_old(&self.port),
+            StatusCode::NOT_FOUND => too_old(""),
             _ => Failure::new(code, text("reason"), text("detail")).into(),
         })
     }

@@ -32,8 +32,8 @@
 //!   `transaction/dag` hands it to other functions, in a `dag_token`, and `chain` begins named steps. `addition` adds at the commit.
 //! - `requests`: single requests. `values` and `range` have the types of keys and values.
 //! - `emit`, `messages`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
-//!   `outage` keeps the loops of all three going. `features` says which requests need a newer sidecar.
-//! - `exchange`: what all requests share. `session` has the commits that later transactions must see, and `owned` keeps
+//!   `outage` keeps the loops of all three going.
+//! - `exchange`: what all requests share, after the `greeting`. `session` has the commits that later transactions must see, and `owned` keeps
 //!   the transaction ids of different owners apart.
 //! - `transport`: what carries a request. The transports are `socket` with `connection`, and [`grpc`] and `http` with `port`.
 //!   `runtimes` keeps their connections.
@@ -54,7 +54,7 @@ mod emit;
 mod errors;
 mod exact;
 mod exchange;
-mod features;
+mod greeting;
 mod groups;
 pub mod grpc;
 mod http;
@@ -113,7 +113,8 @@ pub use watch::{Watch, WatchState};
 
 /// A client of one sidecar. All clones share one connection in each Tokio runtime, which any number of tasks can use at the same time.
 ///
-/// The client connects with its first request, and again after the connection has ended.
+/// The client connects with its first request, and again after the connection has ended. Before that first request, it asks for
+/// the limits, and refuses a sidecar before 0.9.0 as [`ErrorCode::Unsupported`].
 ///
 /// Each read and each transaction of a client sees the earlier commits of the client and its clones, on every node.
 #[derive(Clone)]
@@ -164,7 +165,7 @@ impl Client {
     }
 
     /// Creates a client on the same connection whose reads and transactions see each commit that was acknowledged before
-    /// the call, on any node. This costs a question to the store. A sidecar before 0.4.0 gives [`ErrorCode::Unsupported`].
+    /// the call, on any node. This costs a question to the store.
     pub fn fresh(&self) -> Self {
         Self { is_fresh: true, ..self.clone() }
     }

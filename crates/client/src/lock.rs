@@ -194,7 +194,7 @@ impl Holder {
                 Ok(_) => outage = Outage::default(),
                 Err(refusal) => {
                     // A wrong address must not look like a lock that is taken.
-                    let has_reply = refusal.advice.is_some() || self.client.has_feature("locks");
+                    let has_reply = refusal.advice.is_some() || self.client.is_greeted();
                     if !has_reply || !refusal.may_pass() || left().is_zero() {
                         return Err(refusal.error);
                     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::exchange::last_result;
 use crate::outage::alone;
 use crate::pool::Job;
-use crate::{Client, Error, PastDelivery, dead_letters};
+use crate::{Client, Error, PastDelivery};
 
 /// A message of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,6 @@ pub struct Message {
 
 impl Message {
     pub(crate) fn of(message: v1::QueuedMessage, topic: &str, group: &str) -> Self {
-        let idempotency_key = dead_letters::idempotency_key(&message);
         let v1::QueuedMessage {
             id,
             payload,
@@ -51,6 +50,7 @@ impl Message {
             due_ms,
             consumer,
             history,
+            idempotency_key,
             ..
         } = message;
         let delivery = (!receipt.is_empty()).then(|| [topic.to_owned(), group.to_owned(), receipt]);
@@ -130,8 +130,13 @@ impl Consumer {
     pub async fn receive(&mut self, limit: u32, wait: Duration) -> Result<Vec<Message>, Error> {
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let message = |entry: v1::Entry| {
-            let (id, payload) = (entry.key, entry.value.unwrap_or_default());
-            Message::of(v1::QueuedMessage { id, payload, ..v1::QueuedMessage::default() }, "", "")
+            let found = v1::QueuedMessage {
+                idempotency_key: entry.key.clone(),
+                id: entry.key,
+                payload: entry.value.unwrap_or_default(),
+                ..v1::QueuedMessage::default()
+            };
+            Message::of(found, "", "")
         };
         loop {
             let receive = v1::Receive { limit, wait_ms, ..self.reception() };

@@ -120,8 +120,7 @@ impl Once {
         self
     }
 
-    /// The id protects, and its result stays, for at least this time, up to 366 days. A sidecar before 0.4.0 gives
-    /// [`ErrorCode::Unsupported`].
+    /// The id protects, and its result stays, for at least this time, up to 366 days.
     pub fn remember(mut self, time: Duration) -> Self {
         self.name.remember_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
         self

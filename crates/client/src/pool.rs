@@ -141,7 +141,7 @@ async fn renew(client: Client, mut step: v1::Consume, held: Arc<Mutex<Held>>) {
 
 impl Client {
     /// Acknowledges a message without a transaction. If another consumer has taken it over, the error has the reason
-    /// `message_lost`. It needs a sidecar of 0.5.0 or newer.
+    /// `message_lost`.
     pub async fn ack(&self, message: &Message) -> Result<(), Error> {
         let (receipt, step) = about(message)?;
         let step = v1::Consume { handled: vec![receipt], ..step };
@@ -153,13 +153,12 @@ impl Client {
         Error::check(v1::TransactResponse { error, ..v1::TransactResponse::default() }).map(drop)
     }
 
-    /// Gives a message back as failed, in any loop. It comes again after `delay`, or else after the pause of its group. It needs
-    /// a sidecar of 0.5.0 or newer.
+    /// Gives a message back as failed, in any loop. It comes again after `delay`, or else after the pause of its group.
     pub async fn fail(&self, message: &Message, delay: Option<Duration>) -> Result<(), Error> {
         self.fail_with(message, delay, "").await
     }
 
-    /// As [`fail`](Self::fail), and notes the cause in the message's history. A sidecar before 0.6.0 keeps no history.
+    /// As [`fail`](Self::fail), and notes the cause in the message's history.
     pub async fn fail_with(
         &self,
         message: &Message,

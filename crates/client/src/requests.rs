@@ -190,8 +190,7 @@ impl Client {
 
     /// Asks what the sidecar and its store can do.
     pub async fn limits(&self) -> Result<Limits, Error> {
-        let request = TransactRequest { wants_limits: true, ..TransactRequest::default() };
-        let reply = self.exchange(request).await.map_err(|lost| lost.unavailable())?;
+        let reply = self.greet().await.map_err(|lost| lost.unavailable())?;
         let Some(limits) = reply.limits else {
             return Err(Error::in_reply(&reply).unwrap_or_else(Error::incomplete_reply));
         };

@@ -1,4 +1,4 @@
-//! When work runs again. The sidecar advises. The client's own rules are for lost replies and for older sidecars.
+//! When work runs again. The sidecar advises. The client's own rules are for lost replies.
 
 use std::time::Duration;
 

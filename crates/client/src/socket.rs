@@ -2,23 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use aft_api::TRANSACT_KIND;
 use aft_api::v1::{TransactRequest, TransactResponse};
-use aft_wire::anna::KeyResponse;
 use async_trait::async_trait;
 use prost::Message;
 
 use crate::connection::{Connection, NoReply};
 use crate::runtimes::{Closing, PerRuntime};
-use crate::transport::{Lost, Transport, reply_within, too_old};
+use crate::transport::{Lost, Transport, reply_within};
 
 /// The name of the socket in the sidecar's directory.
 const SOCKET_NAME: &str = "call";
-/// Each release answers an empty request of this kind with its limits.
-const GET_KIND: u8 = 2;
-const LIMITS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The socket `call` of one sidecar. The first request connects, and so does the first one after a connection has ended.
 pub(crate) struct Socket {
@@ -46,7 +41,6 @@ impl Transport for Socket {
             Ok(reply) => TransactResponse::decode(reply)
                 .map_err(|why| Lost::sent(says(&format!("sent an unreadable reply: {why}")))),
             Err(NoReply::Late) => Err(Lost::sent(says("did not reply in time"))),
-            Err(_) if self.is_too_old().await => Ok(too_old(self.path.display())),
             Err(NoReply::NotSent) => Err(Lost::unsent(says("takes no more requests"))),
             Err(NoReply::Closed) => Err(Lost::sent(says("has closed the connection"))),
         }
@@ -73,16 +67,5 @@ impl Socket {
         let opened = Arc::new(opened.map_err(|why| format!("cannot be reached: {why}"))?);
         self.connections.keep(opened.clone(), 1);
         Ok(opened)
-    }
-
-    /// Whether the sidecar is a release before 0.3.0. Such a release closes the connection on a kind that it lacks.
-    async fn is_too_old(&self) -> bool {
-        let Ok(connection) = Connection::open(&self.path).await else { return false };
-        let Ok(reply) = connection.call(GET_KIND, &[], LIMITS_WITHIN).await else { return false };
-        let limits = KeyResponse::decode(reply).ok().and_then(|reply| reply.limits);
-        limits.is_some_and(|limits| {
-            limits.version.is_empty()
-                || ["0.1.", "0.2."].iter().any(|old| limits.version.starts_with(old))
-        })
     }
 }

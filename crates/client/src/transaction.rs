@@ -439,17 +439,14 @@ impl Transaction {
         self.check_open(&progress)?;
         // The reply may show a key that was missing.
         progress.read_ahead.retain(|_, entry| entry.value.is_some());
-        let mut needs_turn = false;
         if let Step::Add(add) = &step {
             progress.read_ahead.remove(&add.key);
             progress.isolation = progress.isolation.max(Isolation::UpdateAtomic);
-            // In an older sidecar, concurrent increments read the same number.
-            needs_turn = !self.0.client.has_feature("confirm");
         }
         if !progress.buffer.is_empty() && !self.fits(&progress, &step) {
             self.send(&mut progress, None, None).await?;
         }
-        if needs_turn || !progress.buffer.is_empty() || self.0.place.get().is_none() {
+        if !progress.buffer.is_empty() || self.0.place.get().is_none() {
             return last_result(self.send(&mut progress, Some(step), None).await?);
         }
         let writes = usize::from(!matches!(step, Step::Get(_) | Step::Scan(_)));

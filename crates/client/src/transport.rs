@@ -1,10 +1,9 @@
 //! What carries requests to a sidecar.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_api::v1::{Failure, TransactRequest, TransactResponse, step::Step};
+use aft_api::v1::{TransactRequest, TransactResponse, step::Step};
 use async_trait::async_trait;
 
 use crate::{Error, ErrorCode};
@@ -78,26 +77,4 @@ pub(crate) fn reply_within(request: &TransactRequest) -> Duration {
         is_alone && !matches!(first, None | Some(Step::Get(_) | Step::Scan(_) | Step::Watch(_)));
     let end = if request.end.is_some() || commits { END_WITHIN } else { Duration::ZERO };
     STEPS_WITHIN + end + Duration::from_millis(wait_ms.into())
-}
-
-/// Stands for the reply of a sidecar that would ignore a field.
-pub(crate) fn lacks(feature: &str) -> TransactResponse {
-    let release = match feature {
-        "steps" | "additions" => "0.7.0",
-        "tokens" | "jobs" => "0.6.0",
-        "workers" => "0.5.0",
-        _ => "0.4.0",
-    };
-    let why = format!(
-        "the sidecar is older than {release}, and lacks the feature {feature:?}: upgrade the sidecar first"
-    );
-    Failure::new(ErrorCode::Unsupported, "old_sidecar", why).into()
-}
-
-/// Stands for the reply of a sidecar that does not know the request `Transact`.
-pub(crate) fn too_old(address: impl Display) -> TransactResponse {
-    let why = format!(
-        "the sidecar at {address} is older than 0.3.0, which this client needs: upgrade the sidecar first"
-    );
-    Failure::new(ErrorCode::Unsupported, "old_sidecar", why).into()
 }

@@ -15,9 +15,10 @@ use super::ERROR_DOMAIN;
 use super::connect::{Connection, handshake, origin, service};
 use super::v1::aft_client::AftClient;
 use super::v1::{Failure, TransactRequest, TransactResponse};
+use crate::greeting::too_old;
 use crate::port::{Credentials, NETWORK_DELAY, Port};
 use crate::runtimes::{Closing, PerRuntime};
-use crate::transport::{Lost, Transport, reply_within, too_old};
+use crate::transport::{Lost, Transport, reply_within};
 use crate::{Error, ErrorCode};
 
 /// The trailer of a failed call that has the whole reply.
@@ -92,7 +93,7 @@ impl Channel {
             return Ok(reply);
         }
         if status.code() == Code::Unimplemented {
-            return Ok(too_old(&self.port));
+            return Ok(too_old(""));
         }
         let Some(info) = status.get_details_error_info().filter(|info| info.domain == ERROR_DOMAIN)
         else {

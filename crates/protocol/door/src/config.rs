@@ -20,7 +20,7 @@ pub(crate) const NAMES_MAX: usize = 1_024;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest time for which work may ask to be remembered.
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
-/// The fields of a request that some releases ignore.
+/// The clients of 0.9.0 refuse a request unless its words are here. Later clients look only for `lag`, which that release has added.
 const FEATURES: &[&str] = &[
     "additions",
     "confirm",

@@ -118,11 +118,11 @@ pub struct ScanRequest {
     /// Whether the stream ends after its first message. The client can ask for the next page with `start_after`.
     #[prost(bool, tag = "6")]
     pub single_page: bool,
-    /// The keys come before this one. Empty for no such bound. Needs the feature `ranges`.
+    /// The keys come before this one. Empty for no such bound.
     #[prost(string, tag = "7")]
     pub end_before: ::prost::alloc::string::String,
     /// Whether the keys come in descending order. The bounds keep their meaning, so a client asks for the next page with
-    /// `end_before`. Needs the feature `ranges`.
+    /// `end_before`.
     #[prost(bool, tag = "8")]
     pub reverse: bool,
 }
@@ -242,7 +242,7 @@ pub struct LimitsResponse {
     /// Whether a repeated read returns the newest value, as with `--consistency lww`. A client must then keep no values.
     #[prost(bool, tag = "13")]
     pub reads_newest: bool,
-    /// What this sidecar obeys, and older ones ignore or refuse: `confirm`, `fresh`, `remember` and others, which the fields name.
+    /// With `lag`, the sidecar is of release 0.9.0 or newer, and obeys all fields of this file. The clients of 0.9.0 look for further words.
     /// `commits_only` says that no other program reads or writes the store's keys directly.
     #[prost(string, repeated, tag = "14")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -320,7 +320,6 @@ pub struct TransactRequest {
     /// value then becomes a plain value, and no commit. A repetition must have the same value.
     #[prost(bool, tag = "23")]
     pub is_future: bool,
-    /// This and the next two fields need the feature `tokens`.
     #[prost(message, optional, tag = "24")]
     pub resume: ::core::option::Option<Resume>,
     /// With `hand_on`: the attempt ends, and the reply has the transaction in `next_token`.
@@ -331,10 +330,10 @@ pub struct TransactRequest {
     #[prost(bool, tag = "26")]
     pub keep_open: bool,
     /// With `begin`, `resume` or `abort`: the attempt is a step of a chain. The abort of a first step then makes ABORTED the
-    /// outcome of the id, too. Needs the feature `steps`.
+    /// outcome of the id, too.
     #[prost(message, optional, tag = "27")]
     pub function: ::core::option::Option<Function>,
-    /// With `attempt`, in a step of a chain. Needs the feature `steps`.
+    /// With `attempt`, in a step of a chain.
     #[prost(message, optional, tag = "28")]
     pub side_commits: ::core::option::Option<SideCommits>,
     /// With `abort`: the client only cleans up after a failure of the step, so a newer attempt under a successor of the id
@@ -342,7 +341,7 @@ pub struct TransactRequest {
     #[prost(bool, tag = "29")]
     pub is_cleanup: bool,
     /// The reads see each commit that was acknowledged more than this many milliseconds before the request, on any node. That
-    /// costs a look at the store only if the sidecar has not read the log for so long. 0 for no bound. Needs the feature `lag`.
+    /// costs a look at the store only if the sidecar has not read the log for so long. 0 for no bound.
     #[prost(uint32, tag = "30")]
     pub lag_max_ms: u32,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
@@ -556,7 +555,7 @@ pub struct Get {
     #[prost(fixed64, repeated, tag = "3")]
     pub known_versions: ::prost::alloc::vec::Vec<u64>,
     /// A key may have a set: see Merge. Its entry then has `lattice`, and as its value a message whose field 1 repeats the members.
-    /// Each get shows the newest members, so it is not repeatable. An empty set counts as missing. Needs the feature `sets`.
+    /// Each get shows the newest members, so it is not repeatable. An empty set counts as missing.
     #[prost(bool, tag = "4")]
     pub sets: bool,
 }
@@ -579,10 +578,10 @@ pub struct Scan {
     /// The page ends before it has more bytes than this, but not before its first entry. 0 for 64 MiB.
     #[prost(uint64, tag = "5")]
     pub bytes_max: u64,
-    /// Only keys that are less than this one, in either direction. Empty for no upper bound. Needs the feature `ranges`.
+    /// Only keys that are less than this one, in either direction. Empty for no upper bound.
     #[prost(string, tag = "6")]
     pub end_before: ::prost::alloc::string::String,
-    /// The page has the greatest keys of the range, in descending order. Needs the feature `ranges`.
+    /// The page has the greatest keys of the range, in descending order.
     #[prost(bool, tag = "7")]
     pub reverse: bool,
 }
@@ -631,8 +630,8 @@ pub struct Add {
     pub keep_ttl: bool,
 }
 /// Adds to a number at the commit, and to its newest value. So the step conflicts with no other addition, and its result is empty.
-/// A transaction that also reads the key sees the sum, and is guarded as after Add. A later put replaces the addition. Needs the
-/// feature `additions`, and a store with isolation levels. The transaction becomes at least update-atomic.
+/// A transaction that also reads the key sees the sum, and is guarded as after Add. A later put replaces the addition. Needs
+/// a store with isolation levels. The transaction becomes at least update-atomic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Accumulate {
     #[prost(string, tag = "1")]
@@ -658,7 +657,7 @@ pub struct Accumulate {
 /// step must be in the request that commits, once for each key, and no get of that request sees its members. The result is empty.
 /// If the key has another kind of value, the commit fails with INVALID and the reason `other_kind`.
 ///
-/// Needs the feature `sets`, and a store with isolation levels. The transaction becomes at least update-atomic. On Anna, a request
+/// Needs a store with isolation levels. The transaction becomes at least update-atomic. On Anna, a request
 /// that has only this step, without an id, `claims` and `is_update`, needs no levels: it writes to Anna's set, and has no `token`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Merge {
@@ -677,8 +676,7 @@ pub struct Merge {
     #[prost(bool, tag = "5")]
     pub is_ordered: bool,
 }
-/// Adds a message to a topic of the queue. The message exists if and only if the transaction commits. `key`, `delay_ms` and
-/// `at_ms` need the feature `queue`.
+/// Adds a message to a topic of the queue. The message exists if and only if the transaction commits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Emit {
     #[prost(string, tag = "1")]
@@ -705,8 +703,8 @@ pub struct Cancel {
     #[prost(string, tag = "2")]
     pub message_id: ::prost::alloc::string::String,
 }
-/// Reports what a consumer has done with its messages, renews its lease, and takes further messages. It needs the feature
-/// `queue`. Any Consume may be sent again, also to another node. A group that was not declared exists from its first request
+/// Reports what a consumer has done with its messages, renews its lease, and takes further messages.
+/// Any Consume may be sent again, also to another node. A group that was not declared exists from its first request
 /// until 7 days after its last one.
 ///
 /// A loop over messages makes a random `consumer`, and names it and `lease_ms` in each request:
@@ -721,8 +719,6 @@ pub struct Cancel {
 /// A loop for a pool of threads or for batches acknowledges nothing. It names `held_max` in each request, and in `holding` each
 /// receipt that no result has called `ended`. It sends `limit` 0 each third of the lease while it has such a receipt, after its end
 /// with `closes`. Any process ends a delivery: by an Ack, or by a Consume without `consumer`.
-///
-/// `held_max`, `job_timeout_ms`, `delay_ms` and an empty `consumer` need the feature `workers`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Consume {
     #[prost(string, tag = "1")]
@@ -778,8 +774,7 @@ pub struct Consume {
     /// The messages in `failed` come again after this many milliseconds, at most 86,400,000. Absent for the pause of the group.
     #[prost(uint32, optional, tag = "15")]
     pub delay_ms: ::core::option::Option<u32>,
-    /// Why the messages in `failed` have failed, for their histories. The sidecar keeps the first 1,000 bytes. This field and the
-    /// next three need the feature `jobs`.
+    /// Why the messages in `failed` have failed, for their histories. The sidecar keeps the first 1,000 bytes.
     #[prost(string, tag = "16")]
     pub error: ::prost::alloc::string::String,
     /// Where the consumer runs, such as `HOST:PID`, for the histories. The sidecar keeps the first 100 bytes.
@@ -795,7 +790,7 @@ pub struct Consume {
     #[prost(bool, tag = "19")]
     pub renews_while_running: bool,
     /// The consumer is one of several in a process, runs one job at a time, and obeys `must_run_alone`. Its own renewal ends a
-    /// delivery that has timed out. Sidecars before 0.7.0 ignore this field and the next two.
+    /// delivery that has timed out.
     #[prost(bool, tag = "20")]
     pub is_worker: bool,
     /// The job in `holding` had `must_run_alone`, and begins now.
@@ -832,8 +827,7 @@ pub struct QueuedMessage {
     /// Only in a Peek: the last five deliveries that have ended without an acknowledgement, oldest first.
     #[prost(message, repeated, tag = "8")]
     pub history: ::prost::alloc::vec::Vec<PastDelivery>,
-    /// The transaction id under which the handling takes effect once. It is `id`, but each dead letter has a key of its own. Empty
-    /// from a sidecar before 0.7.0.
+    /// The transaction id under which the handling takes effect once. It is `id`, but each dead letter has a key of its own.
     #[prost(string, tag = "9")]
     pub idempotency_key: ::prost::alloc::string::String,
     /// Only for a consumer with `is_worker`: a worker has died during the last delivery, and this is the last try. The consumer waits
@@ -847,7 +841,7 @@ pub struct PastDelivery {
     /// The `host` of the consumer. Empty if it has named none.
     #[prost(string, tag = "1")]
     pub host: ::prost::alloc::string::String,
-    /// When the delivery began and ended, in milliseconds since the Unix epoch. The beginning is 0 if an older sidecar made it.
+    /// When the delivery began and ended, in milliseconds since the Unix epoch. The beginning is 0 if a release before 0.6.0 has stored it.
     #[prost(uint64, tag = "2")]
     pub began_ms: u64,
     #[prost(uint64, tag = "3")]
@@ -884,7 +878,7 @@ pub struct Groups {
     #[prost(string, tag = "2")]
     pub start_after: ::prost::alloc::string::String,
     /// Lists the topics that have messages and no group instead, each with an empty `group`. Dead letters do not count, since their
-    /// groups show them. Needs the feature `workers`.
+    /// groups show them.
     #[prost(bool, tag = "3")]
     pub without_group: bool,
 }
@@ -956,7 +950,7 @@ pub struct Peek {
     /// The `next` of the last page. Empty for the first page.
     #[prost(string, tag = "5")]
     pub start_after: ::prost::alloc::string::String,
-    /// Shows only the message with this id. A page may be empty and still have a `next`. Needs the feature `jobs`.
+    /// Shows only the message with this id. A page may be empty and still have a `next`.
     #[prost(string, tag = "6")]
     pub message_id: ::prost::alloc::string::String,
 }
@@ -975,7 +969,7 @@ pub struct Redrive {
     pub start_after: ::prost::alloc::string::String,
 }
 /// Pauses or resumes a group, or drops messages that it has not handled. Repeat the step with the `next` of its result, until
-/// that is empty. Needs the feature `jobs`, and the right to consume. A group that does not exist is INVALID, with the reason
+/// that is empty. Needs the right to consume. A group that does not exist is INVALID, with the reason
 /// `unknown_group`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Manage {
@@ -996,7 +990,7 @@ pub struct Manage {
     #[prost(string, tag = "6")]
     pub start_after: ::prost::alloc::string::String,
 }
-/// Consume for a client without a name and a lease of its own, as in release 0.3.0. It acknowledges messages of a topic for a
+/// Consume for a client without a name and a lease of its own. It acknowledges messages of a topic for a
 /// group, and takes further ones. The caller holds them for 30 s. A request without `start_after` begins a new loop: the messages
 /// of an earlier loop count as failed, unless that loop is on another open connection of the socket `call`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1033,7 +1027,7 @@ pub struct Declare {
     #[prost(bool, tag = "5")]
     pub removes: bool,
     /// The consumers share the messages. Otherwise one consumer is active and gets them in order, and the others stand by. A store
-    /// without isolation levels refuses this as UNSUPPORTED. This field and the next two need the feature `queue`.
+    /// without isolation levels refuses this as UNSUPPORTED.
     #[prost(bool, tag = "6")]
     pub shared: bool,
     /// A message comes again this many milliseconds after its first failure. Each further failure doubles the pause. 0 for 1,000.
@@ -1042,7 +1036,7 @@ pub struct Declare {
     /// The longest pause, at most 86,400,000 (a day). 0 for 300,000, or `pause_ms` if that is more.
     #[prost(uint32, tag = "8")]
     pub pause_max_ms: u32,
-    /// The most messages that all consumers of a shared group hold together, up to 4,096. 0 for no limit. Needs the feature `jobs`.
+    /// The most messages that all consumers of a shared group hold together, up to 4,096. 0 for no limit.
     #[prost(uint32, tag = "9")]
     pub limit: u32,
 }
@@ -1098,7 +1092,7 @@ pub struct Release {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// In place of `holder`: releases the lock by force, if its holder has this token. Needs the feature `workers`.
+    /// In place of `holder`: releases the lock by force, if its holder has this token.
     #[prost(uint64, tag = "3")]
     pub token: u64,
     /// An Acquire of this holder may still be on its way, and must not take the lock. It fails with LOCK_HELD for the next 10 s.
@@ -1106,7 +1100,7 @@ pub struct Release {
     pub gives_up: bool,
 }
 /// Lists one page of the locks that have a holder or a waiter, and whose names the caller may read. The result has `locks` and
-/// `next`. A page may be empty without being the last one. Needs the feature `workers`.
+/// `next`. A page may be empty without being the last one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Locks {
     /// Shows only this lock, also if it is free. Empty for all locks.
@@ -1146,7 +1140,7 @@ pub struct Fence {
     pub token: u64,
 }
 /// Waits for the next state of some keys, or of all keys with a prefix. Each state is read-atomic. A watch may skip states,
-/// never goes back, and always arrives at the last one. An expiry is a change. Needs the feature `watch`.
+/// never goes back, and always arrives at the last one. An expiry is a change.
 ///
 /// A client sends this step in a loop, one request at a time: first without `cursor`, and then with the `cursor` of the last
 /// result. All other fields stay the same. A result without entries and flags says that nothing has changed in `wait_ms`.
@@ -1315,7 +1309,7 @@ pub struct StepResult {
     /// Of a `groups` step.
     #[prost(message, repeated, tag = "8")]
     pub groups: ::prost::alloc::vec::Vec<GroupStatus>,
-    /// One for each of `groups`. Empty with `without_group`, and from a sidecar before 0.7.0.
+    /// One for each of `groups`. Empty with `without_group`.
     #[prost(message, repeated, tag = "20")]
     pub group_details: ::prost::alloc::vec::Vec<GroupDetails>,
     /// Of a redrive: the number of messages that were sent again.
