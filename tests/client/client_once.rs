@@ -1,4 +1,4 @@
-//! What the shared scenarios leave out of the Rust client: results, lifetimes, buffers, owners and lost replies.
+//! What the shared scenarios leave out of the Rust client: results, lifetimes, buffers and lost replies.
 
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use aft_api::v1::{self, TransactRequest, TransactResponse, transact_request::End};
 use aft_client::{
-    Change, Client, DeadLetters, Error, ErrorCode, Lifetime, NoValue, Once, Outcome, Owner,
-    Transaction,
+    Change, Client, DeadLetters, Error, ErrorCode, Lifetime, NoValue, Once, Transaction,
 };
 use prost::Message;
 use tempfile::TempDir;
@@ -151,21 +150,6 @@ async fn a_message_that_keeps_failing_becomes_a_dead_letter() {
     assert_eq!(mail.receive(1, Duration::ZERO).await.unwrap(), []);
     assert_eq!(dead.receive(1, Duration::ZERO).await.unwrap()[0].payload, "poison");
     mail.remove().await.unwrap();
-}
-
-#[tokio::test]
-async fn each_owner_has_ids_and_successors_of_its_own() {
-    let [(_sidecar, client), ..] = all_ways();
-    let [first, second] = ["a", "b"].map(|name| client.with_owner(Some(Owner::named(name))));
-    assert_eq!(first.outcome("order").await.unwrap(), Outcome::Aborted);
-    let once = Once::new("order");
-    let done = first.run_once(&once, count).await.unwrap();
-    assert_eq!((done.value, done.id), (Ok(1), aft_api::ids::successor("order")));
-    assert_eq!(second.run_once(&once, count).await.unwrap().value, Ok(2));
-    assert_eq!(first.run_once(&once, never::<i128>).await.unwrap().value, Ok(1));
-    assert!(matches!(first.peek("order").await, Ok(Some(Outcome::Committed(_)))));
-    assert_eq!(client.peek("order").await, Ok(None));
-    assert_eq!(first.run_once(&Once::default(), count).await.unwrap().value, Ok(3));
 }
 
 /// A request or a reply, with its length.

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::transaction::{Beginning, Mode};
-use crate::{Client, Done, Error, ErrorCode, Once, SessionToken, Token, Transaction};
+use crate::{Client, Done, Error, Once, SessionToken, Token, Transaction};
 
 /// The place of a function in a chain.
 #[derive(Debug, Clone)]
@@ -50,12 +50,11 @@ impl ChainStep {
         let fresh = once.is_fresh || client.is_fresh;
         // A fresh function reads the newest versions, as the last one does.
         let is_alone = self.is_last || fresh;
-        let timed_session = client.session.as_ref().filter(|_| !is_alone);
         let resume = v1::Resume {
             tokens: self.tokens.iter().map(Token::to_string).collect(),
             is_alone,
             session: client.session_with(&once.options.after),
-            session_times: timed_session.map(|session| session.lock().times()),
+            session_times: (!is_alone).then(|| client.session.lock().times()),
         };
         TransactRequest {
             resume: Some(resume),
@@ -72,7 +71,7 @@ impl Client {
     /// Begins a chain with a named step. `once` needs an id. End the step with [`Transaction::hand_on`].
     ///
     /// Dropping a named step leaves the transaction open for the platform's retry, and [`Transaction::abort`] ends it. If the
-    /// id has taken effect, the error is [`ErrorCode::AlreadyCommitted`].
+    /// id has taken effect, the error is [`AlreadyCommitted`](crate::ErrorCode::AlreadyCommitted).
     pub async fn first_step(&self, name: &str, once: &Once) -> Result<Transaction, Error> {
         if once.options.id.is_none() {
             return Err(Error::invalid("id", "the first step of a chain needs an id"));
@@ -82,7 +81,7 @@ impl Client {
 
     /// Goes on with a chain in a named step, on any sidecar of the same store. Several tokens join their branches.
     ///
-    /// The join fails with [`ErrorCode::Conflict`] if branches have overlapped on a key (`parallel_writes`), or if two parallel
+    /// The join fails with [`Conflict`](crate::ErrorCode::Conflict) if branches have overlapped on a key (`parallel_writes`), or if two parallel
     /// runs have one name (`duplicate_step`).
     pub async fn next_step(&self, name: &str, tokens: &[Token]) -> Result<Transaction, Error> {
         let step = ChainStep::later(name, tokens, false)?;
@@ -109,12 +108,10 @@ impl Client {
             let why = "only the first step takes an id, an operation, a fingerprint and a wait";
             return Err(Error::invalid("id", why).into());
         }
-        self.check_takes_tokens()?;
         self.run_once(&once.in_step(ChainStep::later(name, tokens, true)?), work).await
     }
 
     async fn begin_step(&self, once: &Once, step: ChainStep) -> Result<Transaction, Error> {
-        self.check_takes_tokens()?;
         let beginning = self.begin_in(Mode::Batched, &once.in_step(step), once.name()?).await;
         match beginning.map_err(|refusal| refusal.error)? {
             Beginning::Running(transaction) => Ok(transaction),
@@ -126,24 +123,16 @@ impl Client {
 
     /// How many commits the session has got so far.
     pub(crate) fn session_changes(&self) -> u64 {
-        self.session.as_ref().map_or(0, |session| session.lock().changes)
+        self.session.lock().changes
     }
 
     /// The field of a running step, if this client has committed since `changes`.
     pub(crate) fn side_commits_since(&self, changes: u64) -> Option<v1::SideCommits> {
-        let mut session = self.session.as_ref()?.lock();
+        let mut session = self.session.lock();
         (session.changes > changes).then(|| v1::SideCommits {
             session: session.tokens().map(SessionToken::bytes).collect(),
             session_times: Some(session.times()),
             checked_keys: Vec::new(),
         })
-    }
-
-    fn check_takes_tokens(&self) -> Result<(), Error> {
-        if self.owner.is_some() {
-            let why = "a client with an owner takes no tokens: use the owner's bearer token";
-            return Err(Error::new(ErrorCode::Unsupported, why));
-        }
-        Ok(())
     }
 }

@@ -57,10 +57,7 @@ impl Client {
             .map(|once| &once.id)
             .filter(|id| dead_letters::has_id(id))
             .cloned();
-        let mut reply = match &self.owner {
-            None => self.transport.exchange(request).await?,
-            Some(owner) => Box::pin(self.exchange_as(owner, request)).await?,
-        };
+        let mut reply = self.transport.exchange(request).await?;
         // Attempt ids are the same on all transports, so they do not name their node.
         reply.attempt.truncate(reply.attempt.find('@').unwrap_or(reply.attempt.len()));
         for v1::Warning { reason, detail, key } in &reply.warnings {
@@ -117,20 +114,11 @@ impl Client {
         }
     }
 
-    /// Aborts an attempt without waiting for the reply.
-    pub(crate) fn abandon(&self, abort: TransactRequest) {
-        if let Ok(attempt) = self.stored_attempt(&abort.attempt) {
-            self.transport.tell(TransactRequest { attempt, ..abort });
-        }
-    }
-
     /// The tokens for a beginning: `after`, and the session of this client.
     pub(crate) fn session_with(&self, after: &[SessionToken]) -> Vec<Bytes> {
         let mut tokens: Vec<_> = after.iter().map(SessionToken::bytes).collect();
-        if let Some(session) = &self.session {
-            let room = TOKENS_MAX.saturating_sub(after.len());
-            tokens.extend(session.lock().tokens().take(room).map(SessionToken::bytes));
-        }
+        let room = TOKENS_MAX.saturating_sub(after.len());
+        tokens.extend(self.session.lock().tokens().take(room).map(SessionToken::bytes));
         tokens
     }
 
@@ -146,8 +134,8 @@ impl Client {
     }
 
     fn learn(&self, reply: &mut TransactResponse) {
-        if let Some((session, commit)) = self.session.as_ref().zip(SessionToken::of(&reply.token)) {
-            session.lock().add(&commit);
+        if let Some(commit) = SessionToken::of(&reply.token) {
+            self.session.lock().add(&commit);
         }
         if !reply.next_id.is_empty() {
             self.learned.lock().next_id =
@@ -201,7 +189,7 @@ pub(crate) fn checked_id(id: Option<&str>) -> Result<String, Error> {
 
 /// Makes an id that tells its age.
 #[allow(clippy::disallowed_methods)] // A client is no part of the simulated protocol.
-pub(crate) fn new_id() -> Result<String, Error> {
+fn new_id() -> Result<String, Error> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(uuid7(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), random()?))
 }

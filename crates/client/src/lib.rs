@@ -33,8 +33,7 @@
 //! - `requests`: single requests. `values` and `range` have the types of keys and values.
 //! - `emit`, `messages`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
 //!   `outage` keeps the loops of all three going.
-//! - `exchange`: what all requests share, after the `greeting`. `session` has the commits that later transactions must see, and `owned` keeps
-//!   the transaction ids of different owners apart.
+//! - `exchange`: what all requests share, after the `greeting`. `session` has the commits that later transactions must see.
 //! - `transport`: what carries a request. The transports are `socket` with `connection`, and [`grpc`] and `http` with `port`.
 //!   `runtimes` keeps their connections.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -63,7 +62,6 @@ mod lock;
 mod messages;
 mod once;
 mod outage;
-mod owned;
 mod pool;
 mod port;
 mod range;
@@ -85,7 +83,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-pub use aft_api::{ErrorCode, Owner};
+pub use aft_api::ErrorCode;
 pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
@@ -121,8 +119,7 @@ pub use watch::{Watch, WatchState};
 pub struct Client {
     transport: Arc<dyn Transport>,
     learned: Arc<Mutex<Learned>>,
-    owner: Option<Owner>,
-    session: Option<Arc<Mutex<Session>>>,
+    session: Arc<Mutex<Session>>,
     is_fresh: bool,
 }
 
@@ -160,8 +157,7 @@ impl Client {
     }
 
     fn over(transport: Arc<dyn Transport>) -> Self {
-        let session = Some(Arc::default());
-        Self { transport, learned: Arc::default(), owner: None, session, is_fresh: false }
+        Self { transport, learned: Arc::default(), session: Arc::default(), is_fresh: false }
     }
 
     /// Creates a client on the same connection whose reads and transactions see each commit that was acknowledged before
@@ -170,21 +166,9 @@ impl Client {
         Self { is_fresh: true, ..self.clone() }
     }
 
-    /// Creates a client on the same connection that does not remember its commits. This is for a program that passes on
-    /// the requests of other programs, which have sessions of their own.
-    pub fn without_session(&self) -> Self {
-        Self { session: None, ..self.clone() }
-    }
-
     /// Creates a client of the same sidecar with a connection of its own. The sidecar limits what one connection may ask
     /// for, and serves all connections in turns.
     pub fn separate(&self) -> Self {
         Self { transport: self.transport.separate(), ..self.clone() }
-    }
-
-    /// Creates a client on the same connection that reaches only the transactions of an owner. With `None`, the client
-    /// reaches all transactions.
-    pub fn with_owner(&self, owner: Option<Owner>) -> Self {
-        Self { owner, ..self.clone() }
     }
 }

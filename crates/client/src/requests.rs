@@ -28,8 +28,6 @@ pub enum Started {
         /// The session token of that commit, if it is known.
         token: Option<SessionToken>,
     },
-    /// The id can never take effect. A sidecar of 0.3.0 or newer goes on under the id's successor instead.
-    Aborted(Error),
 }
 
 /// What is known about a transaction id or an attempt.
@@ -85,15 +83,6 @@ impl Client {
             true => Started::Committed { id, token: SessionToken::of(&token) },
             false => Started::Running { id, attempt, node },
         })
-    }
-
-    /// The same as [`start`](Self::start).
-    pub async fn start_next(
-        &self,
-        id: Option<&str>,
-        after: &[SessionToken],
-    ) -> Result<Started, Error> {
-        self.start(id, after).await
     }
 
     /// Reads keys, in a transaction or as a transaction of its own. Returns the values in the order of the keys.

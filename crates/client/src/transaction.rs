@@ -656,7 +656,9 @@ impl Drop for Running {
         let phase = std::mem::replace(&mut self.progress.get_mut().phase, Phase::Open);
         let may_run = self.may_run(&phase);
         if let Some((attempt, _)) = self.place.get().filter(|_| may_run) {
-            self.client.abandon(TransactRequest { is_cleanup: true, ..self.abortion(attempt) });
+            self.client
+                .transport
+                .tell(TransactRequest { is_cleanup: true, ..self.abortion(attempt) });
         }
     }
 }

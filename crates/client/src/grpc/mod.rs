@@ -14,9 +14,3 @@ pub use crate::port::Credentials;
 
 /// The `domain` in the google.rpc.ErrorInfo of a sidecar.
 pub const ERROR_DOMAIN: &str = "aft";
-/// The name of the session token in the metadata of a google.rpc.ErrorInfo.
-pub const ERROR_SESSION_TOKEN: &str = "session_token";
-/// The name of the transaction id in the metadata of a google.rpc.ErrorInfo.
-pub const ERROR_ID: &str = "id";
-/// The name of the session token in the metadata of the reply to a put without a transaction.
-pub const SESSION_TOKEN: &str = "aft-session-token";
