@@ -11,7 +11,7 @@
 //!   includes every process that ever commits or settles the id, dead or alive.
 //! - **Most commits use no new name**, because Anna keeps each name for ever. The log entry of a first attempt at a generated
 //!   id holds that object (`outcomes/held.rs`), a search finds it by its id (`outcomes/catalog.rs`), and buckets take turns with their names
-//!   (`log/buckets.rs`). Sidecars of the format 1 know none of this (`upgrade.rs`).
+//!   (`log/buckets.rs`). Sidecars of the format 1 knew none of this (`upgrade.rs`).
 //! - **Logs replace listing.** A set names the nodes. A set for each node names its incarnations. The log of each
 //!   incarnation is a chain of numbered buckets (`log/read.rs`).
 //! - **Deletion** writes an empty value with a greater timestamp. Anna treats an empty value as no value.
@@ -615,7 +615,6 @@ impl Storage for AnnaStore {
         let (registered, signalled, (), ()) =
             join4(self.keep_registered(), signal, self.probe_new_names(), self.look_ahead()).await;
         registered?;
-        self.follow_upgrade().await?;
         self.tombstones().flush(&*self.kv).await.and(signalled)
     }
 

@@ -12,8 +12,7 @@
 //! - **Synchronous standbys** have each outcome before the store reports it. A decision waits for them in the server, and
 //!   `standbys` explains how a read does.
 //! - **Garbage.** The function `collect` deletes a version only if a newer one is stored. A commit whose last version is
-//!   deleted leaves the log in the same step. A sweep deletes versions that have ended in the same way. Only
-//!   sidecars before 0.4.0 call the function `forget_keys`.
+//!   deleted leaves the log in the same step. A sweep deletes versions that have ended in the same way.
 //! - **Guards.** The first guarded commit of a store sets a mark. From then on, each commit locks its keys in the function
 //!   `find_refusal`, and compares its timestamp with the floors of these keys. Without the mark, no commit does that.
 //! - **Ready lists** are the tables and functions of `ready.sql`, `ready_entries.sql` and `pick.sql`.

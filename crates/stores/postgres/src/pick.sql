@@ -366,32 +366,5 @@ BEGIN
 END
 $$;
 
--- What version 0.5.0 calls in place of the procedure of pick.sql. Returns a row for each key, with the columns of the function
--- read_latest. The last row has the answer of the pick.
-CREATE OR REPLACE FUNCTION aft.pick_and_read(
-    its_list text, its_topic bytea, its_group bytea, purpose text, as_shared boolean, now_ms bigint,
-    count_max integer, reserved_until_ms bigint, judged bytea[], tickets bigint[], findings text[], ends_ms bigint[], lanes text[],
-    names bytea[], messages_max integer, bytes_max bigint
-) RETURNS TABLE (
-    found_record bytea, found_entry bigint, found_on bigint, found_value bytea,
-    is_behind boolean, ids bytea[], has_more boolean, has_paused boolean, has_reserved boolean,
-    has_successor boolean, next_ms bigint, handled bytea[], oldest bytea
-) LANGUAGE plpgsql AS $$
-DECLARE
-    picked record := aft.pick($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13);
-BEGIN
-    -- That version takes the oldest entry for the oldest message.
-    picked.is_behind := picked.is_behind OR purpose = 'inspect' AND picked.next_ms IS NOT NULL;
-    names := names || aft.ready_names(its_topic, its_group, picked.ids[1:messages_max]);
-    IF cardinality(names) > 0 THEN
-        FOR found_record, found_entry, found_on, found_value IN SELECT * FROM aft.read_latest(names, bytes_max) LOOP
-            RETURN NEXT;
-        END LOOP;
-    END IF;
-    RETURN QUERY SELECT NULL::bytea, NULL::bigint, NULL::bigint, NULL::bytea, picked.is_behind, picked.ids, picked.has_more,
-        picked.has_paused, picked.has_reserved, picked.has_successor, picked.next_ms, picked.handled, picked.oldest;
-END
-$$;
-
 GRANT EXECUTE ON ROUTINE aft.ready_waiting, aft.ready_marks_of, aft.ready_distribute, aft.ready_catch_up, aft.ready_take, aft.ready_take_handled,
-    aft.ready_inspect, aft.ready_drop, aft.ready_create, aft.pick, aft.ready_names, aft.pick_and_look_up, aft.pick_and_read TO PUBLIC;
+    aft.ready_inspect, aft.ready_drop, aft.ready_create, aft.pick, aft.ready_names, aft.pick_and_look_up TO PUBLIC;

@@ -538,56 +538,6 @@ BEGIN
 END
 $$;
 
--- Looks at the next commits, in the order of their attempts, that have deleted a key or written a value that expires.
--- Deletes those whose stored versions have all ended before a time, and leave no older version of a key behind.
-CREATE OR REPLACE FUNCTION aft.forget_keys(
-    after_attempt text, ended_before bigint, commits_max integer,
-    OUT versions_deleted bigint, OUT records_deleted bigint, OUT commits_examined bigint, OUT last_attempt text
-) LANGUAGE plpgsql SET lock_timeout = '2s' SET plan_cache_mode = force_custom_plan AS $$
-DECLARE
-    -- The part also ends with the commit of this many versions. Then it counts as full.
-    versions_max CONSTANT integer := 2000;
-    cut_at CONSTANT text := (
-        SELECT attempt FROM aft.versions WHERE expires IS NOT NULL AND attempt > after_attempt
-        ORDER BY attempt OFFSET versions_max LIMIT 1
-    );
-    ended text[];
-BEGIN
-    PERFORM set_config('synchronous_commit', 'off', true);
-    SELECT count(*), max(next.attempt), array_agg(next.attempt) FILTER (WHERE next.last_end < ended_before)
-    INTO commits_examined, last_attempt, ended
-    FROM (
-        SELECT attempt, max(expires) AS last_end FROM aft.versions
-        WHERE expires IS NOT NULL AND attempt > after_attempt AND (cut_at IS NULL OR attempt <= cut_at)
-        GROUP BY attempt ORDER BY attempt LIMIT commits_max
-    ) AS next;
-    IF cut_at IS NOT NULL THEN
-        commits_examined := commits_max;
-    END IF;
-    PERFORM FROM aft.outcomes
-    WHERE id IN (SELECT split_part(one.attempt, '.', 1) COLLATE "C" FROM unnest(ended) AS one (attempt))
-    ORDER BY id FOR NO KEY UPDATE;
-    WITH gone AS (
-        SELECT one.attempt FROM aft.versions AS one
-        WHERE one.attempt = ANY (ended) AND one.expires < ended_before AND one."timestamp" < ended_before
-            AND NOT EXISTS (
-                SELECT FROM aft.versions AS older
-                WHERE older.key = one.key AND (older."timestamp", older.attempt) < (one."timestamp", one.attempt)
-            )
-        GROUP BY one.attempt
-        HAVING count(*) = (SELECT versions FROM aft.outcomes WHERE id = split_part(one.attempt, '.', 1))
-    ), deleted AS (
-        DELETE FROM aft.versions USING gone WHERE versions.attempt = gone.attempt AND expires IS NOT NULL
-        RETURNING versions.attempt
-    ), changed AS (
-        UPDATE aft.outcomes SET versions = 0, entry = NULL, write_set = NULL
-        WHERE id IN (SELECT split_part(gone.attempt, '.', 1) FROM gone)
-        RETURNING id
-    )
-    SELECT (SELECT count(*) FROM deleted), (SELECT count(*) FROM changed) INTO versions_deleted, records_deleted;
-END
-$$;
-
 -- Forgets some outcomes that settled before a time, except those of commits with versions. Returns their number.
 CREATE OR REPLACE FUNCTION aft.forget(settled_before bigint, new_late_before bigint, count_max integer) RETURNS bigint
 LANGUAGE plpgsql SET lock_timeout = '2s' AS $$

@@ -121,13 +121,8 @@ impl AnnaStore {
         self.prepare_registration(&next).await?;
         self.announce(&next.log).await?;
         *left += 1;
-        {
-            let upgrade = self.upgrade.lock();
-            if !upgrade.is_waiting() {
-                next.reuse_names();
-            }
-            *self.own_log.current.lock() = next;
-        }
+        next.reuse_names();
+        *self.own_log.current.lock() = next;
         tracing::warn!(
             event = "log.begun_again",
             "other sidecars have retired the commit log {} because this sidecar did not renew its lease; it continues in a new \

@@ -2,15 +2,12 @@
 
 use super::held::generated;
 use super::*;
-use crate::upgrade::QUIET_RUNS;
 
 type Store = Arc<AnnaStore>;
 
 async fn node(kv: &Arc<Objects>, name: &str) -> Store {
     let store = open_as(kv, name, "1").await;
-    for _ in 0..=QUIET_RUNS {
-        store.maintain().await.unwrap();
-    }
+    store.maintain().await.unwrap();
     store
 }
 

@@ -2,7 +2,6 @@
 
 use super::garbage::{FAR, assert_readable, garbage, open_small, sweep, sweep_twice};
 use super::*;
-use crate::upgrade::QUIET_RUNS;
 use aft_storage::remains;
 
 const MS: u64 = 1_000_000;
@@ -204,23 +203,15 @@ async fn a_sweep_writes_no_bucket_that_is_unchanged() {
 }
 
 #[tokio::test]
-async fn no_log_holds_an_outcome_while_an_older_sidecar_renews_its_lease() {
+async fn no_log_holds_the_outcome_of_an_id_that_an_older_sidecar_may_have_met() {
     let kv = Arc::new(Objects::default());
     kv.put("aft~nodes", Lattice::Set(vec!["older".into()])).await.unwrap();
     kv.put("aft~n~older", Lattice::Set(vec!["1".into()])).await.unwrap();
     let store = open(&kv, "1").await;
-    for timestamp in 1..=u64::from(2 * QUIET_RUNS) {
-        kv.put("aft~a~older", Lattice::Lww { timestamp, value: "1".into() }).await.unwrap();
-        store.maintain().await.unwrap();
-    }
-    overwrite(&store, 0..3).await;
-    for _ in 0..QUIET_RUNS {
-        store.maintain().await.unwrap();
-    }
     // The older sidecar may have met the ids that were made before it ended.
     overwrite(&store, 4..5).await;
     overwrite(&store, 3..4).await;
-    assert_eq!(names(&kv, "aft~o~"), 5);
+    assert_eq!(names(&kv, "aft~o~"), 2);
     overwrite(&store, 5..100).await;
-    assert_eq!(names(&kv, "aft~o~"), 5);
+    assert_eq!(names(&kv, "aft~o~"), 2);
 }
