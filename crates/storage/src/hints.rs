@@ -1,6 +1,6 @@
 //! Hints: the store tells subscribers that a commit has taken effect, so that they need not poll.
 //!
-//! A hint only says "look now". It may be lost, late or needless, and sidecars before 0.5.0 send none. So no promise rests on it.
+//! A hint only says "look now". It may be lost, late or needless, so no promise rests on it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -146,24 +146,6 @@ impl Hint {
         self.subjects.contains(&subject) || self.subjects.contains(&Subject::EVERYTHING)
     }
 
-    /// Always `None`.
-    #[deprecated(note = "a hint names no message")]
-    pub fn message_of(&self, _topic: &str) -> Option<&str> {
-        None
-    }
-
-    /// Always `None`.
-    #[deprecated(note = "a hint follows its commit")]
-    pub fn advance_notice(&self) -> Option<Self> {
-        None
-    }
-
-    /// Always `false`.
-    #[deprecated(note = "a hint follows its commit")]
-    pub fn is_advance_notice(&self) -> bool {
-        false
-    }
-
     /// Makes one hint of two.
     pub fn merge(&mut self, mut other: Self) {
         self.subjects.append(&mut other.subjects);
@@ -183,8 +165,6 @@ impl Hint {
     /// The hint in a text. `None` if the process `receiver` has sent it itself, or if the text is no hint.
     pub fn decode(text: &str, receiver: u64) -> Option<Self> {
         let number = |word| u64::from_str_radix(word, 16).ok();
-        // Sidecars of 0.5.0 name a message behind a semicolon.
-        let text = text.split_once(';').map_or(text, |(subjects, _)| subjects);
         let mut numbers = text.split(' ').map(number);
         numbers.next()?.filter(|sender| *sender != receiver)?;
         let subjects = numbers.take(SUBJECTS_MAX).map(|number| number.map(Subject));
@@ -223,12 +203,6 @@ mod tests {
         ] {
             assert_eq!(hint(keys).subjects, [subject].into(), "{keys:?}");
         }
-    }
-
-    #[test]
-    fn the_message_in_the_hint_of_an_older_sidecar_is_passed_over() {
-        let whole = hint(&[("_aft.messages/t/1", false)]);
-        assert_eq!(Hint::decode(&(whole.encode(7) + ";ab 1"), 8), Some(whole));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! The content types of values.
 //!
 //! A value is the same bytes for all clients, so its content type is stored apart: under a key of its own, in the same
-//! transaction. Each other write of the value deletes that key. An older sidecar does not, and neither does a node that has not
-//! heard of the type yet. Therefore the type is stored with a checksum of the value, and counts only for that value.
+//! transaction. Each other write of the value deletes that key. A node that has not heard of the
+//! type yet does not. Therefore the type is stored with a checksum of the value, and counts only for that value.
 
 use std::collections::BTreeMap;
 

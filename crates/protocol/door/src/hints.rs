@@ -13,7 +13,7 @@ use aft_storage::hints::{Hint, Reach};
 const POLL_EACH: Duration = Duration::from_millis(250);
 /// The subscription outlasts a wait by this time, because the next request usually follows at once.
 const WANTED_FOR: Duration = Duration::from_secs(30);
-/// After a poll has found what no hint has told of, the door polls often for this time. An older sidecar may be the writer, or the
+/// After a poll has found what no hint has told of, the door polls often for this time. The
 /// connection may have died without a sign.
 const DISTRUSTED_FOR: Duration = Duration::from_secs(60);
 /// A node takes its store for busy with other processes for this time after it has found one of their commits.

@@ -740,10 +740,10 @@ pub struct TransactionList {
     /// a version above its own. docs/formats.md says when to raise the version.
     #[prost(uint32, tag = "27")]
     pub protocol: u32,
-    /// The list is a request of a load balancer. No other field is set, so older nodes ignore the list.
+    /// The list is a request of a load balancer. No other field is set.
     #[prost(message, optional, tag = "28")]
     pub load: ::core::option::Option<LoadRequest>,
-    /// The list is about a precedence. No other field is set, so older nodes ignore the list.
+    /// The list is about a precedence. No other field is set.
     #[prost(message, optional, tag = "29")]
     pub precedence: ::core::option::Option<Precedence>,
     /// Small values of the commits in `records`.

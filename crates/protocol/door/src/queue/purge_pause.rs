@@ -1,6 +1,6 @@
 //! Pauses a group while an operator drops its messages. A busy worker near the store would otherwise win each race for them.
 //!
-//! The pause has the key of an operator's pause, which older sidecars obey, too. But it has a value of its own, and a lifetime in case
+//! The pause has the key of an operator's pause, but it has a value of its own, and a lifetime in case
 //! its node dies.
 
 use std::time::Duration;

@@ -26,7 +26,7 @@ enum Way {
     Sure,
     /// Some hints are lost, and some take seconds.
     Unsure,
-    /// Subscriptions succeed, and no hint comes, as when all writers are of an older release.
+    /// Subscriptions succeed, and no hint comes, as when the connection has died without a sign.
     Silent,
     /// No subscription succeeds, as behind a pooler.
     Closed,

@@ -20,10 +20,6 @@ use aft_node::{
 use aft_storage::{commit_of, record_of};
 use aft_wire::{HeldWrite, ReadVersion, ScannedRange, TransactionRecord};
 
-/// Releases up to 0.3.0 have no field `has_committed`, and send only this text.
-const COMMITTED_IN_WORDS: &str =
-    "the transaction has committed already; its id has taken effect, so do not run it again";
-
 /// Encodes `<attempt id>~<reply address>`, as the original AFT does, then `~<incarnation>~<node>~<number>` to identify
 /// the sender, and `~a` if the view may be abridged.
 pub(in crate::peer) fn encode_migration_request(
@@ -155,7 +151,7 @@ pub(in crate::peer) fn decode_migration_reply(message: Bytes) -> Result<PeerMess
     let why = reason(&record.error);
     let view = if why.is_empty() {
         Ok(Box::new(read_view(&record)?))
-    } else if record.has_committed || why == COMMITTED_IN_WORDS {
+    } else if record.has_committed {
         Err(MigrationRefusal::Committed)
     } else {
         Err(MigrationRefusal::Other(why))
