@@ -25,7 +25,8 @@ def lines(root):
         for name, labels in METRIC.findall(code):
             yield f"metric {name}"
             yield from (f"metric {name}{{{label}}}" for label in re.findall(r'"(\w+)" =>', labels))
-        yield from (f"metric {name}" for name in re.findall(r'let name = "(process_\w+)"', code))
+        of_process = re.findall(r'(?:let name = |\()"(process_\w+)"', code)
+        yield from (f"metric {name}" for name in of_process)
         yield from (f"metric {name}" for name in re.findall(r'"(aft_queue_\w+)"', code))
     for path in root.glob("python/aft*/**/*.py"):
         yield from (f"variable {name}" for name in re.findall(r'"(AFT_[A-Z_]+)"', path.read_text()))
