@@ -162,8 +162,9 @@ pub struct CommitRequest {
     /// The `attempt` from the reply to Start.
     #[prost(string, tag = "1")]
     pub attempt: ::prost::alloc::string::String,
-    #[prost(enumeration = "Isolation", tag = "2")]
-    pub isolation: i32,
+    /// Unset: the sidecar's default, as for `TransactRequest.isolation`.
+    #[prost(enumeration = "Isolation", optional, tag = "2")]
+    pub isolation: ::core::option::Option<i32>,
     /// The addresses of other nodes on which functions of the transaction ran in parallel. The sidecar merges their writes.
     #[prost(string, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -273,9 +274,10 @@ pub struct TransactRequest {
     #[prost(message, optional, tag = "9")]
     pub once: ::core::option::Option<Once>,
     /// The level of the commit. A beginning fails if the store lacks the level. The highest level that a request of the
-    /// attempt names counts, on any node.
-    #[prost(enumeration = "Isolation", tag = "10")]
-    pub isolation: i32,
+    /// attempt names counts, on any node. If none names one, the transaction is serializable if it writes, and read-atomic if it
+    /// only reads, unless the sidecar has another default. So send only a level that the user has named.
+    #[prost(enumeration = "Isolation", optional, tag = "10")]
+    pub isolation: ::core::option::Option<i32>,
     /// The `token` of earlier replies. The request reads these commits, or newer versions.
     #[prost(bytes = "bytes", repeated, tag = "11")]
     pub after: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
