@@ -124,6 +124,11 @@ fn an_update_that_a_parallel_branch_overwrites_is_caught() {
 }
 
 #[test]
+fn a_default_level_that_allows_write_skew_is_caught() {
+    assert_flaw_is_caught(Flaw::WeakDefault, "guarded commits");
+}
+
+#[test]
 fn a_key_that_is_missing_in_a_listing_is_caught() {
     let options = Options { flaw: Some(Flaw::Cursory), ..Options::default() };
     assert_caught("what a node told of is read there", &options);

@@ -29,6 +29,7 @@ const ANY_NODE: &[(&str, u64)] = &[
     ("door: commit: adds", 200),
     ("door: commit: after a hand-over", 40),
     ("door: commit: checks a version", 90),
+    ("door: commit: draws a ticket", 30),
     ("door: commit: in a scope", 140),
     ("door: commit: in one request", 370),
     ("door: commit: is repeated", 50),
@@ -130,7 +131,12 @@ fn an_increment_that_outlives_its_predecessor_is_caught() {
 
 #[test]
 fn adds_and_checks_without_guards_are_caught() {
-    for promise in ["the sum is right", "a check holds at the commit", "a failed check is true"] {
+    for promise in [
+        "the sum is right",
+        "a check holds at the commit",
+        "a failed check is true",
+        "the default level has no write skew",
+    ] {
         assert_flaw_is_caught(Flaw::UnguardedSteps, promise);
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use arcstr::ArcStr;
 
-use super::reserved::TOKENS;
+use super::reserved::{self, TOKENS};
 
 /// The longest user key, in bytes.
 pub const KEY_BYTES_MAX: usize = 32 * 1024;
@@ -70,6 +70,11 @@ impl Key {
     /// Whether Cloudburst's scheduler has made this key for a future: a UUID of version 8, whose third group is `8af7`.
     pub fn is_future(&self) -> bool {
         self.0.len() == 36 && self.0.get(13..19) == Some("-8af7-")
+    }
+
+    /// Whether the key holds data of the user: a value, a set or a message. A generated future is only a result.
+    pub fn is_users(&self) -> bool {
+        reserved::is_users(&self.0) && !self.is_future()
     }
 
     /// Whether Cloudburst's scheduler commits a registered function under this key.

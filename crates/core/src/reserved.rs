@@ -33,3 +33,8 @@ pub fn prefix_of(key: &str) -> Option<&'static str> {
     }
     PREFIXES.into_iter().find(|prefix| key.starts_with(prefix))
 }
+
+/// Whether the keys that begin with this text hold values, sets or messages, and not the sidecar's notes about them.
+pub fn is_users(text: &str) -> bool {
+    prefix_of(text).is_none() || text.starts_with(SETS) || text.starts_with(MESSAGES)
+}

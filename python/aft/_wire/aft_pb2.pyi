@@ -23,7 +23,7 @@ LOG_STATE_VOID: LogState
 RUNNING: TransactionStatus
 
 class AftCommitRequest(_message.Message):
-    __slots__ = ["addresses", "hops", "incarnation", "isolation", "named", "node", "number", "record", "responseAddress", "step", "visit"]
+    __slots__ = ["addresses", "hops", "incarnation", "isolation", "named", "node", "number", "record", "responseAddress", "serializableIfWriting", "step", "visit"]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     HOPS_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +33,7 @@ class AftCommitRequest(_message.Message):
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     RECORD_FIELD_NUMBER: _ClassVar[int]
     RESPONSEADDRESS_FIELD_NUMBER: _ClassVar[int]
+    SERIALIZABLEIFWRITING_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     VISIT_FIELD_NUMBER: _ClassVar[int]
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -44,9 +45,10 @@ class AftCommitRequest(_message.Message):
     number: int
     record: TransactionRecord
     responseAddress: str
+    serializableIfWriting: bool
     step: CommitStep
     visit: Visit
-    def __init__(self, record: _Optional[_Union[TransactionRecord, _Mapping]] = ..., responseAddress: _Optional[str] = ..., step: _Optional[_Union[CommitStep, str]] = ..., number: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., visit: _Optional[_Union[Visit, _Mapping]] = ..., hops: _Optional[int] = ..., addresses: _Optional[_Iterable[str]] = ..., named: bool = ..., isolation: _Optional[_Union[Isolation, str]] = ...) -> None: ...
+    def __init__(self, record: _Optional[_Union[TransactionRecord, _Mapping]] = ..., responseAddress: _Optional[str] = ..., step: _Optional[_Union[CommitStep, str]] = ..., number: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., visit: _Optional[_Union[Visit, _Mapping]] = ..., hops: _Optional[int] = ..., addresses: _Optional[_Iterable[str]] = ..., named: bool = ..., isolation: _Optional[_Union[Isolation, str]] = ..., serializableIfWriting: bool = ...) -> None: ...
 
 class AftCommitResponse(_message.Message):
     __slots__ = ["error", "expiries", "number", "status", "step", "token", "values"]
@@ -548,7 +550,7 @@ class TransactionList(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ..., values: _Optional[_Iterable[_Union[AnnouncedValue, _Mapping]]] = ..., takesTokens: bool = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
-    __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "copiesForeign", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
+    __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "copiesForeign", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "namesLevel", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
     class ReadSetEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -575,6 +577,7 @@ class TransactionRecord(_message.Message):
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     LOSTUPDATE_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
+    NAMESLEVEL_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     OWNREADS_FIELD_NUMBER: _ClassVar[int]
     READSET_FIELD_NUMBER: _ClassVar[int]
@@ -608,6 +611,7 @@ class TransactionRecord(_message.Message):
     isolation: int
     lostUpdate: str
     missing: _containers.RepeatedScalarFieldContainer[str]
+    namesLevel: bool
     number: int
     ownReads: _containers.RepeatedScalarFieldContainer[str]
     readSet: _containers.ScalarMap[str, str]
@@ -622,7 +626,7 @@ class TransactionRecord(_message.Message):
     timestamp: int
     visited: _containers.RepeatedCompositeFieldContainer[Visit]
     writeSet: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ..., rememberMs: _Optional[int] = ..., guarded: _Optional[_Iterable[str]] = ..., askedIsolation: _Optional[int] = ..., copiesForeign: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ..., rememberMs: _Optional[int] = ..., guarded: _Optional[_Iterable[str]] = ..., askedIsolation: _Optional[int] = ..., copiesForeign: bool = ..., namesLevel: bool = ...) -> None: ...
 
 class TransactionTag(_message.Message):
     __slots__ = ["address", "detail", "error", "id", "status", "token"]

@@ -41,7 +41,7 @@ pub use node::{guards, node_config};
 pub use serving::{DEFAULT_ADMIN, Serving};
 pub use sources::{CommandLine, ParseError, Parsed, Value, parse_file};
 pub use traces::Traces;
-pub use transactions::{ConsistencyKind, Transactions};
+pub use transactions::{ConsistencyKind, IsolationKind, Transactions};
 
 /// The effective configuration of a sidecar.
 #[derive(Debug, Clone, Args)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aft_node::Isolation;
 use clap::{ArgAction, Args, ValueEnum};
 use serde::Serialize;
 
@@ -15,6 +16,11 @@ pub struct Transactions {
     /// What reads may return
     #[arg(long, value_name = "LEVEL", value_enum, default_value = "read-atomic")]
     pub consistency: ConsistencyKind,
+    /// The isolation level of transactions that name none
+    ///
+    /// Without this option, such a transaction is serializable if it writes, and read-atomic if it only reads.
+    #[arg(long, value_name = "LEVEL", value_enum)]
+    pub default_isolation: Option<IsolationKind>,
     /// Time after which the sidecar aborts an idle transaction
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = seconds(0.001..=1e10))]
     pub txn_timeout: Duration,
@@ -55,7 +61,29 @@ pub enum ConsistencyKind {
     Lww,
 }
 
+/// What the commit of a transaction checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IsolationKind {
+    /// Nothing, so an update can be lost
+    ReadAtomic,
+    /// The keys that the transaction has read and written
+    UpdateAtomic,
+    /// All that the transaction has read, also if it writes nothing
+    Serializable,
+}
+
 impl Transactions {
+    /// The level of a transaction that names none, on a store with levels.
+    pub fn default_level(&self) -> Isolation {
+        match self.default_isolation {
+            None => Isolation::SerializableIfWriting,
+            Some(IsolationKind::ReadAtomic) => Isolation::ReadAtomic,
+            Some(IsolationKind::UpdateAtomic) => Isolation::UpdateAtomic,
+            Some(IsolationKind::Serializable) => Isolation::Serializable,
+        }
+    }
+
     pub(super) fn check(&self, clock_bound: Duration) -> Result<(), ConfigError> {
         let window = self.retry_window;
         if window < 10 * self.txn_lifetime {

@@ -234,7 +234,8 @@ impl HistoryWriter {
         self.last_transaction += 1;
         let level = match running.isolation {
             Isolation::ReadAtomic => "",
-            Isolation::UpdateAtomic => ",update-atomic",
+            // The checker knows no polled keys, so it gets the level that the default always reaches.
+            Isolation::UpdateAtomic | Isolation::SerializableIfWriting => ",update-atomic",
             Isolation::Serializable => ",serializable",
         };
         for Operation { is_write, key, value } in &running.operations {

@@ -506,6 +506,7 @@ fn new_door(
         message_bytes_max: limits.message_bytes_max,
         keys_max: limits.keys_max,
         connection_transactions_max: limits.client_txn_max,
+        default_isolation: config.transactions.default_level(),
         reads_newest: matches!(config.transactions.consistency, ConsistencyKind::Lww),
         watches_max: config.limits.watches_max,
         result_lifetime: config.transactions.result_lifetime,

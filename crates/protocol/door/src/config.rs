@@ -20,10 +20,11 @@ pub(crate) const NAMES_MAX: usize = 1_024;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest time for which work may ask to be remembered.
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
-/// The clients of 0.9.0 refuse a request unless its words are here. Later clients look only for `lag`, which that release has added.
+/// The clients of 0.9.0 refuse a request unless its words are here. Later clients look only for `default_isolation`.
 const FEATURES: &[&str] = &[
     "additions",
     "confirm",
+    "default_isolation",
     "fresh",
     "jobs",
     "lag",
@@ -53,6 +54,8 @@ pub struct Config {
     pub connection_requests_max: usize,
     /// The most watches. Their requests do not count for `connection_requests_max`.
     pub watches_max: usize,
+    /// The level of a transaction that names none, if the store has levels.
+    pub default_isolation: aft_node::Isolation,
     /// Whether a repeated read returns the newest value. The door tells it, so that clients keep no values.
     pub reads_newest: bool,
     /// How old the writes can be that one server of the store loses alone, while the others keep later ones. 0 for a store that
@@ -78,6 +81,7 @@ impl Default for Config {
             connection_transactions_max: 25_000,
             connection_requests_max: 16_384,
             watches_max: 50_000,
+            default_isolation: aft_node::Isolation::SerializableIfWriting,
             reads_newest: false,
             partial_loss_within: Duration::ZERO,
             node_address: |text| Ok(text.to_owned()),

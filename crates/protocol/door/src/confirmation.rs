@@ -10,28 +10,38 @@ use crate::task::Task;
 use aft_api::reserved;
 use aft_api::v1::Failure;
 use aft_core::{Key, KeyRange};
-use aft_node::{ReadsToCheck, Refusal, SeenValue};
+use aft_node::{Isolation, ReadsToCheck, Refusal, SeenValue};
 
 /// The keys of one read. The node answers other requests between two reads.
 const KEYS_AT_ONCE: usize = 1_000;
 
 impl Task {
-    /// Fails with a conflict if a read of the attempt is outdated. With `only`, the other keys do not count.
+    /// Fails with a conflict if a read of the attempt is outdated.
     pub(crate) async fn confirm_reads(
         &self,
         attempt: &Attempt,
-        only: Option<&Key>,
+        level: Isolation,
     ) -> Result<(), Failure> {
-        let txn = attempt.stored.clone();
-        let Some(mut reads) = self.consult(move |_, node| node.reads_to_check(&txn)).await else {
-            // The refusal of a read tells why the attempt has ended.
-            return self.get(Some(&attempt.stored), Vec::new()).await.map(drop);
-        };
-        if let Some(only) = only {
-            reads.keys.retain(|(key, _)| key == only);
-            reads.ranges.clear();
-        }
+        let reads = self.reads_to_check(attempt).await?;
+        let is_default = level == Isolation::SerializableIfWriting;
+        self.confirm_all(&if is_default { reads.by_default() } else { reads }).await
+    }
+
+    /// Fails with a conflict if the attempt's read of this key is outdated.
+    pub(crate) async fn confirm_read(&self, attempt: &Attempt, only: &Key) -> Result<(), Failure> {
+        let mut reads = self.reads_to_check(attempt).await?;
+        reads.keys.retain(|(key, _)| key == only);
+        reads.ranges.clear();
         self.confirm_all(&reads).await
+    }
+
+    async fn reads_to_check(&self, attempt: &Attempt) -> Result<ReadsToCheck, Failure> {
+        let txn = attempt.stored.clone();
+        match self.consult(move |_, node| node.reads_to_check(&txn)).await {
+            Some(reads) => Ok(reads),
+            // The refusal of a read tells why the attempt has ended.
+            None => self.get(Some(&attempt.stored), Vec::new()).await.map(|_| Default::default()),
+        }
     }
 
     /// Fails with a conflict if one of these reads is outdated.

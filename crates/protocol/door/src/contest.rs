@@ -31,7 +31,7 @@ impl Contest {
         attempt: &Attempt,
         is_new: bool,
     ) {
-        if plan.isolation == Isolation::ReadAtomic && self.retry.is_none() {
+        if plan.level.in_force() == Isolation::ReadAtomic && self.retry.is_none() {
             return;
         }
         let deadline = task.asked_at + task.shared.node.request_timeout / 4;
@@ -79,7 +79,7 @@ impl Contest {
     /// Prepares the commit. The next update of a chain need not wait for the store's answer.
     pub(crate) async fn before_commit(&mut self, task: &Task, plan: &Plan, attempt: &Attempt) {
         if let Some(retry) = &mut self.retry {
-            task.note_reliance(attempt, plan.isolation, retry).await;
+            task.note_reliance(attempt, plan.level.in_force(), retry).await;
         }
         if let Some(turn) = self.turn.take_if(|_| plan.chained_key(task).is_some()) {
             task.state().leave(turn);

@@ -17,12 +17,12 @@ use crate::config::WAITING_BYTES_MAX;
 use crate::contest::Contest;
 use crate::failure::refused;
 use crate::log_scans::LogScans;
-use crate::plan::{End, Once, Past, Plan, Target, level_of, unsealed_hand_on};
+use crate::plan::{End, Once, Past, Plan, Target, unsealed_hand_on};
 use crate::queue::{self, Queues};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
-use crate::{Caller, Config, content_types, watch};
+use crate::{Caller, Config, content_types, level, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;
@@ -227,7 +227,7 @@ impl Door {
             return Err(Failure::new(ErrorCode::Overloaded, "buffers_full", why));
         }
         if let Target::Running { attempt, .. } = &plan.target {
-            plan.isolation = plan.isolation.max(node.demands(&attempt.stored).isolation);
+            plan.level = plan.level.with(&node.demands(&attempt.stored));
             let known = self.attempts.get(&attempt.stored);
             plan.once = Once::continued(known.and_then(|known| known.once.as_ref()), plan.once);
             plan.past = known.map(|known| known.past.for_request(&plan.end)).unwrap_or_default();
@@ -440,7 +440,8 @@ impl Door {
         if let Some(left) = left {
             let known = self.attempts.entry(left.attempt.clone()).or_default();
             known.once = left.once.or(known.once.take());
-            response.set_isolation(level_of(node.demand(&left.attempt, left.demands).isolation));
+            let demands = node.demand(&left.attempt, left.demands);
+            response.set_isolation(level::in_reply(demands.isolation));
             known.turn = known.turn.take().or(left.turn);
             known.past.add(left.past);
             known.contest.retry = known.contest.retry.take().or(left.contest.retry);

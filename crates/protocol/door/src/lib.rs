@@ -45,6 +45,7 @@ mod failure;
 mod first_reads;
 mod futures;
 mod hints;
+mod level;
 mod lifetimes;
 mod locks;
 mod log_scans;

@@ -98,7 +98,7 @@ impl State {
         let tried = std::iter::successors(plan.once.id.clone(), next).take(SUCCESSORS_MAX);
         let tried: Vec<_> = tried.filter_map(|id| name_of(&id).ok()).collect();
         let may_have_new_id =
-            plan.isolation > Isolation::ReadAtomic && plan.once.chosen_id().is_none();
+            plan.level.in_force() > Isolation::ReadAtomic && plan.once.chosen_id().is_none();
         let loss = self.take_last_loss(|loss| tried.contains(&loss.id)).or_else(|| {
             self.take_last_loss(|loss| may_have_new_id && loss.connection == Some(connection))
         })?;

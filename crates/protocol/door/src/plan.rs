@@ -10,6 +10,7 @@ use crate::caller::read_only;
 use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::dag::{Function, Seal, Session, SideCommits, Tokens, check_role};
 use crate::failure::{invalid, refused, too_large};
+use crate::level::Level;
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
 use crate::{Caller, futures, locks, once, queue, sets, tokens, watch};
@@ -18,7 +19,6 @@ use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
 use aft_core::{AttemptId, Key, TransactionId, abbreviated};
 use aft_node::{Address, Isolation, Refusal, SessionToken};
-use aft_storage::GuardSupport;
 
 const SCOPE_BYTES_MAX: usize = 256;
 const OPERATION_BYTES_MAX: usize = 1_024;
@@ -33,7 +33,7 @@ pub(crate) struct Plan {
     pub(crate) bytes: usize,
     pub(crate) end: End,
     pub(crate) once: Arc<Once>,
-    pub(crate) isolation: Isolation,
+    pub(crate) level: Level,
     pub(crate) after: Vec<SessionToken>,
     /// Whether the node can read all commits of `after`.
     pub(crate) is_caught_up: bool,
@@ -245,9 +245,10 @@ impl Plan {
             && shared.node.plain_keys
             && matches!(&steps[..], [Step::Merge(merge)] if merge.is_blind());
         let guarded_steps = if may_merge_directly { &[] } else { &steps[..] };
-        let isolation = isolation(request.isolation, guarded_steps, shared)?;
+        let level = Level::of(request.isolation, guarded_steps, shared)?;
         // Only the commit of an attempt lets the store check reads.
-        let checks_reads = isolation == Isolation::Serializable && steps.iter().any(Step::reads);
+        let checks_reads =
+            level.in_force() == Isolation::Serializable && steps.iter().any(Step::reads);
         if is_own && (once.id.is_some() || checks_reads || !Step::need_no_attempt(&steps)) {
             target = Target::New(Duration::ZERO);
         }
@@ -275,10 +276,10 @@ impl Plan {
         }
         // At this level, no guard would notice that the kept lifetime is that of an outdated version.
         let needs_latest =
-            isolation == Isolation::ReadAtomic && steps.iter().any(Step::keeps_lifetime);
+            level.asked == Isolation::ReadAtomic && steps.iter().any(Step::keeps_lifetime);
         let is_fenced = steps.iter().any(|step| matches!(step, Step::Fence(_)));
         let plan = Self {
-            isolation,
+            level,
             after: session(&request.after)?,
             target,
             steps,
@@ -311,10 +312,10 @@ impl Plan {
             return None;
         }
         if self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0) {
-            self.isolation = Isolation::Serializable;
+            self.level.asked = Isolation::Serializable;
         }
         let detail = "if earlier steps have read without the lock, this one may miss the commits of earlier holders: give it a name";
-        (self.isolation < Isolation::Serializable).then(|| v1::Warning {
+        (self.level.in_force() < Isolation::Serializable).then(|| v1::Warning {
             reason: "late_fence".to_owned(),
             detail: detail.to_owned(),
             key: String::new(),
@@ -556,32 +557,6 @@ fn checked(result: StoredResult) -> Result<StoredResult, Failure> {
             ),
         )),
         _ => Ok(result),
-    }
-}
-
-/// The level that the request names, or the higher one that its steps need.
-fn isolation(named: i32, steps: &[Step], shared: &Shared) -> Result<Isolation, Failure> {
-    let named = match v1::Isolation::try_from(named) {
-        Ok(v1::Isolation::ReadAtomic) => Isolation::ReadAtomic,
-        Ok(v1::Isolation::UpdateAtomic) => Isolation::UpdateAtomic,
-        Ok(v1::Isolation::Serializable) => Isolation::Serializable,
-        Err(_) => return Err(invalid("isolation", format!("there is no isolation level {named}"))),
-    };
-    let level = named.max(Step::isolation_of(steps));
-    match shared.node.guards {
-        GuardSupport::Nothing(why) if level > Isolation::ReadAtomic => {
-            Err(refused(&Refusal::NotGuarded(why)))
-        }
-        _ => Ok(level),
-    }
-}
-
-/// A level as replies name it.
-pub(crate) fn level_of(isolation: Isolation) -> v1::Isolation {
-    match isolation {
-        Isolation::ReadAtomic => v1::Isolation::ReadAtomic,
-        Isolation::UpdateAtomic => v1::Isolation::UpdateAtomic,
-        Isolation::Serializable => v1::Isolation::Serializable,
     }
 }
 

@@ -368,7 +368,7 @@ impl Request<'_> {
     /// The failure of a step, or a conflict if the step has failed on an outdated value.
     async fn confirmed(&self, attempt: &Attempt, step: Option<&Step>, failure: Failure) -> Failure {
         let Some(key) = step.and_then(Step::guarded_key) else { return failure };
-        self.task.confirm_reads(attempt, Some(&key)).await.err().unwrap_or(failure)
+        self.task.confirm_read(attempt, &key).await.err().unwrap_or(failure)
     }
 
     fn writes(&self) -> bool {
@@ -418,11 +418,9 @@ impl Request<'_> {
     /// Serves a request that asks whether the reasons of a failure stand.
     async fn confirm(&mut self, attempt: &Attempt) -> Result<(), Failure> {
         let plan = self.plan;
-        let txn = attempt.stored.clone();
-        let level = self.task.consult(move |_, node| node.demands(&txn)).await.isolation;
-        let reads = match level.max(plan.isolation) {
+        let reads = match self.level_of(attempt).await {
             Isolation::ReadAtomic => Ok(()),
-            _ => self.task.confirm_reads(attempt, None).await,
+            level => self.task.confirm_reads(attempt, level).await,
         };
         // The id comes second: the commit of a duplicate may be what has made the reads outdated.
         let failure = match self.task.outcome_beside(attempt, &plan.once).await {
@@ -447,6 +445,12 @@ impl Request<'_> {
         }
         self.give_up(attempt).await;
         Err(failure)
+    }
+
+    /// The level of an attempt. Since the plan was made, it may have come from another node, or joined further tokens.
+    async fn level_of(&self, attempt: &Attempt) -> Isolation {
+        let txn = attempt.stored.clone();
+        self.plan.level.with(&self.task.consult(move |_, node| node.demands(&txn)).await).in_force()
     }
 
     /// Waits until earlier requests of the attempt have taken their steps. The turn must be left.
@@ -571,10 +575,9 @@ impl Request<'_> {
                     is_new,
                     once: plan.once.names_work().then(|| plan.once.clone()),
                     demands: Demands {
-                        isolation: plan.isolation,
                         reads_fresh: is_new && plan.is_fresh,
                         remember: plan.once.remember,
-                        ..Demands::default()
+                        ..plan.level.demands()
                     },
                     turn: None,
                     contest: Contest::default(),
@@ -600,7 +603,11 @@ impl Request<'_> {
         steps: &[Step],
     ) -> Result<(), Failure> {
         self.before_commit(attempt).await;
-        let level = self.plan.isolation;
+        // The node adds a higher level by itself, but it cannot take the default back.
+        let level = match self.plan.level.is_named {
+            true => self.plan.level.asked,
+            false => self.level_of(attempt).await,
+        };
         let added = self.task.state().additions.take(&attempt.stored);
         let merges: Vec<_> = sets::merges_in(steps).collect();
         let verdict = if added.is_none() && merges.is_empty() {

@@ -46,6 +46,9 @@ pub enum Isolation {
     ReadAtomic,
     /// No lost updates of the keys that the transaction has read and written.
     UpdateAtomic,
+    /// The level of a transaction that names none. If it writes [the user's data](Key::is_users), the same holds for all of that
+    /// data that it has read or listed. A key that it has polled counts with the value that it has found.
+    SerializableIfWriting,
     /// The same for all keys that the transaction has read, and for the ranges that it has listed.
     Serializable,
 }
@@ -53,8 +56,10 @@ pub enum Isolation {
 /// What a transaction has asked for. Demands only grow, and travel with the transaction to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Demands {
-    /// The level of the commit.
+    /// The highest level that a request has named, or that its steps need.
     pub isolation: Isolation,
+    /// A request has named a level, so the default does not apply.
+    pub names_level: bool,
     /// Keys that the transaction has read, and that its commit guards at every level.
     pub guarded: BTreeSet<Key>,
     /// The reads must see all commits that were acknowledged before the transaction began.

@@ -10,8 +10,8 @@ pub enum SeenValue {
     Of(Version),
     /// No value.
     Missing,
-    /// First no value, and later one. No state of the store explains both reads.
-    Appeared,
+    /// First no value, and later that of this version. No state of the store explains both reads.
+    Appeared(Version),
 }
 
 impl SeenValue {
@@ -22,7 +22,7 @@ impl SeenValue {
                 matches!(&now.source, ValueSource::Committed(latest) if latest == seen)
             }
             Self::Missing => now.value.is_none(),
-            Self::Appeared => false,
+            Self::Appeared(_) => false,
         }
     }
 }
@@ -38,6 +38,22 @@ pub struct ReadsToCheck {
     pub written: Vec<Key>,
 }
 
+impl ReadsToCheck {
+    /// The reads as the default level checks them: without generated futures, and each polled key at the value that was found.
+    pub fn by_default(mut self) -> Self {
+        self.keys.retain(|(key, _)| !key.is_future());
+        for (key, seen) in &mut self.keys {
+            if let SeenValue::Appeared(version) = seen
+                && self.written.binary_search(key).is_err()
+                && !self.ranges.iter().any(|range| range.contains(key))
+            {
+                *seen = SeenValue::Of(version.clone());
+            }
+        }
+        self
+    }
+}
+
 impl Node {
     /// What an attempt has read. `None` if the attempt does not run here.
     pub fn reads_to_check(&self, attempt: &AttemptId) -> Option<ReadsToCheck> {
@@ -46,7 +62,9 @@ impl Node {
         let appeared: Vec<_> = reads.appeared().collect();
         let seen = |(key, pinned): (&Key, &Pinned)| {
             let seen = match pinned.commit()? {
-                _ if appeared.binary_search(&key).is_ok() => SeenValue::Appeared,
+                commit if appeared.binary_search(&key).is_ok() => {
+                    SeenValue::Appeared(commit.version.clone())
+                }
                 commit if reads.has_value(key) => SeenValue::Of(commit.version.clone()),
                 _ => SeenValue::Missing,
             };

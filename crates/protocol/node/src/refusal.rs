@@ -177,12 +177,12 @@ pub enum Refusal {
     NotGuarded(&'static str),
     /// The store checks single keys only, and the transaction has listed a range.
     #[error(
-        "this store cannot check whether listed ranges have changed, so a transaction that lists keys cannot be serializable; read the keys by name"
+        "this store cannot check whether the keys of a scan have changed, so a transaction that scans cannot be serializable, as one that writes is by default; nothing was written. Read the keys by name, scan in a transaction of its own, or name the isolation level update-atomic, which checks only the keys that it writes"
     )]
     RangeNotGuarded,
     /// The transaction relies on too many keys.
     #[error(
-        "the transaction relies on {found} keys, at most {max} can be checked; choose a lower isolation level, or read fewer keys"
+        "the transaction relies on {found} keys, at most {max} can be checked; nothing was written. Read fewer keys, or name a lower isolation level: update-atomic checks only the keys that it reads and writes, and read-atomic checks none"
     )]
     TooManyGuards {
         /// Number of keys that the store would have to check.

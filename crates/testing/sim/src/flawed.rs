@@ -91,6 +91,10 @@ impl World<'_> {
 
     /// The level that reaches the node when the client asks for a commit at `level`.
     pub(super) fn spoil_level(&self, attempt_index: usize, level: Isolation) -> Isolation {
+        if (self.options.flaw, level) == (Some(Flaw::WeakDefault), Isolation::SerializableIfWriting)
+        {
+            return Isolation::UpdateAtomic;
+        }
         let mut operations = self.history.attempts[attempt_index].operations.iter();
         let spoils = self.options.flaw == Some(Flaw::UnguardedBranches)
             && operations.any(|operation| matches!(operation.what, OperationKind::Continue { .. }));

@@ -284,6 +284,8 @@ pub enum Flaw {
     ForgetsMissing,
     /// A transaction that ran on several nodes commits without its isolation level.
     UnguardedBranches,
+    /// A commit at the default level checks only the keys that it writes.
+    WeakDefault,
     /// Gossip that is lost counts as heard, so a node passes over its commits in the log.
     Deaf,
     /// The results of commits are not stored.

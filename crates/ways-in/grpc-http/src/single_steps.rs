@@ -82,7 +82,7 @@ impl Caller {
         &self,
         attempt: String,
         nodes: Vec<String>,
-        isolation: i32,
+        isolation: Option<i32>,
     ) -> Result<Bytes, Error> {
         let end = Some(End::Commit(Commit { nodes, ..Commit::default() }));
         let attempt = required(attempt)?;

@@ -1248,7 +1248,7 @@ pub struct TransactResponse {
     /// In a replay, the result of the commit. Otherwise present only if an optional result was not stored.
     #[prost(message, optional, tag = "10")]
     pub result: ::core::option::Option<StoredResult>,
-    /// The level that the commit of a running attempt will have.
+    /// The highest level that the requests of a running attempt have named, or that their steps need.
     #[prost(enumeration = "Isolation", tag = "11")]
     pub isolation: i32,
     #[prost(message, optional, tag = "12")]

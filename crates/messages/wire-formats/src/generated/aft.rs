@@ -366,6 +366,9 @@ pub struct TransactionRecord {
     /// Whether the node that made the commit copies a directly written value before a publication overwrites it.
     #[prost(bool, tag = "47")]
     pub copies_foreign: bool,
+    /// For migrations only: a request has named `isolation`, so the sidecar's default does not apply.
+    #[prost(bool, tag = "48")]
+    pub names_level: bool,
 }
 /// A range of keys that a transaction listed: the keys that begin with `prefix`, after `startAfter`, up to and including `upTo`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -903,6 +906,9 @@ pub struct AftCommitRequest {
     /// The isolation of a forwarded commit.
     #[prost(enumeration = "Isolation", tag = "24")]
     pub isolation: i32,
+    /// The forwarded commit has the default level, for which `isolation` says update-atomic.
+    #[prost(bool, tag = "25")]
+    pub serializable_if_writing: bool,
 }
 /// The reply to an AftCommitRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]

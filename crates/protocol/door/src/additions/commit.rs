@@ -63,6 +63,9 @@ pub(crate) async fn commit(
 
 /// The reads that a commit guards at a level.
 fn guarded(mut reads: ReadsToCheck, isolation: Isolation) -> ReadsToCheck {
+    if isolation == Isolation::SerializableIfWriting {
+        return reads.by_default();
+    }
     if isolation < Isolation::Serializable {
         reads.keys.retain(|(key, _)| reads.written.binary_search(key).is_ok());
         reads.ranges.clear();
@@ -149,7 +152,7 @@ async fn add_to_reads(
         if sum.is_err() {
             // An outdated value is a conflict, and no reason to refuse the work for good.
             let attempt = Attempt { name: txn.transaction_id(), stored: txn.clone() };
-            task.confirm_reads(&attempt, Some(key)).await?;
+            task.confirm_read(&attempt, key).await?;
         }
         writes.push((key.clone(), sum?));
     }

@@ -140,7 +140,7 @@ impl Function {
         let has_names = self.lineage().runs.iter().any(|run| run.kind() == Kind::Named);
         let way = self.header.way;
         let has_read_newest = way == Way::Newest || (has_names && way == Way::Usual);
-        !has_read_newest && self.isolation < Isolation::Serializable
+        !has_read_newest && self.level.in_force() < Isolation::Serializable
     }
 
     /// Whether branches have disagreed because a commit from before their moment has arrived between their reads.
@@ -178,7 +178,8 @@ impl Function {
                 .then(|| after_conflict(way, &lineage, &failure.key));
         }
         let has_disagreed = has_reason(failure, Refusal::Fractured) && !self.branches_have_moment();
-        (has_disagreed && self.isolation < Isolation::Serializable).then(|| Way::AtMoment.into())
+        (has_disagreed && self.level.in_force() < Isolation::Serializable)
+            .then(|| Way::AtMoment.into())
     }
 }
 

@@ -20,6 +20,7 @@ use super::{
 use crate::additions::{self, Addition};
 use crate::attempt::Attempt;
 use crate::failure::refused;
+use crate::level::Level;
 use crate::plan::{End, Plan, Target};
 use crate::records::{Bundle, Staged, Way};
 use crate::steps::Step;
@@ -41,7 +42,7 @@ pub(crate) struct Function {
     /// Whether no function runs in parallel to this one.
     pub(super) is_alone: bool,
     /// The level with which the function has begun.
-    pub(super) isolation: Isolation,
+    pub(super) level: Level,
     progress: Mutex<Progress>,
 }
 
@@ -102,7 +103,7 @@ impl Function {
             session: opened.session.clone(),
             is_renamed,
             is_alone: is_last_step || plan.resume.as_ref().is_some_and(|resume| resume.is_alone),
-            isolation: plan.isolation,
+            level: plan.level,
             progress: Mutex::new(Progress {
                 lineage: opened.lineage.clone(),
                 ..Progress::default()
@@ -126,7 +127,7 @@ impl Function {
     /// Whether the reads prefer the versions at the moment.
     fn has_moment(&self) -> bool {
         // At serializable, only the newest version could pass its guard.
-        if self.is_alone || self.isolation == Isolation::Serializable {
+        if self.is_alone || self.level.in_force() == Isolation::Serializable {
             return false;
         }
         let has_siblings = self.role.as_ref().is_some_and(|role| role.has_siblings);
@@ -177,7 +178,7 @@ impl Function {
         let inheritance = Inheritance::of(&lineage, header.beginning.as_of)?;
         *self.progress.lock() = Progress { lineage, ..Progress::default() };
         if is_join {
-            self.judge(self.isolation.max(demands.isolation))?;
+            self.judge(self.level.with(&demands).in_force())?;
         }
         let hides_later_keys = Kind::of(self.role.as_deref()) == Kind::Named;
         let beginning = header.beginning;
@@ -223,8 +224,9 @@ impl Function {
     pub(crate) async fn check_commit(
         &self,
         task: &Task,
-        level: Isolation,
+        level: Level,
     ) -> Result<Option<Warning>, Failure> {
+        let level = level.in_force();
         let tolerated = self.judge(level)?;
         // At serializable, the guards notice each lost version.
         if self.has_relatives() && level < Isolation::Serializable {

@@ -118,6 +118,7 @@ impl Tokens {
                 return Err(of_two_tries(&loader.finish().await?));
             }
             opened.add_header(task, envelope, &header);
+            opened.demands.names_level |= sealed.names_level;
             opened.demands.reads_fresh |= sealed.reads_fresh;
             let Sealed { contents, staged_contents, bundles, .. } = sealed;
             loader.add_token(Bundle { contents, staged_contents, bundles })?;

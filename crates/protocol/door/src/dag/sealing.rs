@@ -143,10 +143,9 @@ fn further_session(plan: &Plan, function: Option<&Function>) -> Vec<SessionToken
 fn demands_of(plan: &Plan, function: Option<&Function>, packed: &Packed) -> Demands {
     let begins_fresh = plan.is_fresh && function.is_none() && plan.leaves_new_attempt();
     Demands {
-        isolation: packed.demands.isolation.max(plan.isolation),
         remember: packed.demands.remember.max(plan.once.remember),
         reads_fresh: packed.demands.reads_fresh || begins_fresh,
-        ..Demands::default()
+        ..plan.level.with(&packed.demands).demands()
     }
 }
 
@@ -223,6 +222,7 @@ fn without_runs(header: &Header, demands: &Demands, envelope: &Envelope) -> Seal
         read_delay_ms: header.read_delay_ms,
         fingerprint: header.fingerprint.clone(),
         has_passed_over: header.has_passed_over,
+        names_level: demands.names_level,
         reads_fresh: demands.reads_fresh,
         remember_ms: u64::try_from(demands.remember.as_millis()).unwrap_or(u64::MAX),
         stored_attempt: if has_owner { first.stored.to_string() } else { String::new() },

@@ -242,6 +242,9 @@ pub struct Sealed {
     /// As in AbortNote.
     #[prost(uint32, tag = "15")]
     pub read_delay_ms: u32,
+    /// A function has named the level in the envelope, so the sidecar's default does not apply.
+    #[prost(bool, tag = "16")]
+    pub names_level: bool,
 }
 /// Runs that wait in the store together. The fields are those of Sealed.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -208,7 +208,7 @@ impl<'a> Tries<'a> {
 }
 
 fn serializable(task: &Task) -> Result<Plan> {
-    let isolation = v1::Isolation::Serializable.into();
+    let isolation = Some(v1::Isolation::Serializable.into());
     Plan::of(TransactRequest { isolation, ..Default::default() }, &task.caller, &task.shared)
 }
 

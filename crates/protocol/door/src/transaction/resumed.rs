@@ -15,7 +15,7 @@ use aft_node::{Refusal, SessionToken};
 pub(super) async fn open(task: &Task, plan: &mut Plan) -> Result<Option<Opened>, Failure> {
     let Some(resume) = &plan.resume else { return Ok(None) };
     let opened = resume.tokens.open(task).await?;
-    plan.isolation = plan.isolation.max(opened.demands.isolation);
+    plan.level = plan.level.with(&opened.demands);
     let own = std::mem::replace(&mut plan.after, opened.session.clone());
     plan.after.extend(own.into_iter().filter(|token| !opened.session.contains(token)));
     if task.may_lag() {

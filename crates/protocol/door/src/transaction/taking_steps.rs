@@ -49,7 +49,7 @@ pub(super) async fn take_steps(
         Box::pin(function.join(task, &attempt.stored, tokens)).await?;
     }
     if matches!(plan.end, End::Commit(_)) {
-        reply.warnings.extend(Box::pin(function.check_commit(task, plan.isolation)).await?);
+        reply.warnings.extend(Box::pin(function.check_commit(task, plan.level)).await?);
     }
     Ok(())
 }

@@ -293,7 +293,7 @@ pub fn alone(step: Step) -> TransactRequest {
 pub fn begin(isolation: Isolation, step: Step) -> TransactRequest {
     TransactRequest {
         begin: Some(v1::Begin::default()),
-        isolation: isolation.into(),
+        isolation: Some(isolation.into()),
         ..alone(step)
     }
 }

@@ -6,6 +6,7 @@ mod allocations;
 mod bad_days;
 mod chains;
 mod contention;
+mod default_level;
 mod driver;
 mod first_reads;
 mod fresh;

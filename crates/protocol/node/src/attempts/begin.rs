@@ -41,6 +41,7 @@ impl Attempts {
             unconfirmed: None,
             as_of,
             isolation: Isolation::default(),
+            names_level: false,
             guarded: Default::default(),
             reads_fresh: false,
             presumed_forgotten: None,

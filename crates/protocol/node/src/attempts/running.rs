@@ -67,6 +67,8 @@ pub(crate) struct Attempt {
     pub(crate) as_of: Timestamp,
     /// What the commit must guarantee: the highest level that a request has asked for, on any node.
     pub(crate) isolation: Isolation,
+    /// See [`Demands::names_level`].
+    pub(crate) names_level: bool,
     /// See [`Demands::guarded`].
     pub(crate) guarded: BTreeSet<Key>,
     /// See [`Demands::reads_fresh`].
@@ -92,6 +94,7 @@ impl Attempt {
     pub(crate) fn demands(&self) -> Demands {
         Demands {
             isolation: self.isolation,
+            names_level: self.names_level,
             guarded: self.guarded.clone(),
             reads_fresh: self.reads_fresh,
             remember: self.remember,
@@ -100,6 +103,7 @@ impl Attempt {
 
     pub(crate) fn demand(&mut self, more: Demands) {
         self.isolation = self.isolation.max(more.isolation);
+        self.names_level |= more.names_level;
         self.guarded.extend(more.guarded);
         self.reads_fresh |= more.reads_fresh;
         self.remember = self.remember.max(more.remember);

@@ -14,7 +14,7 @@ use crate::attempts::{Attempt, FastBallotRight};
 use crate::event::{Isolation, OpId};
 use crate::store_ops::StoreOp;
 use crate::{Now, Refusal, StoreRequest, Turn};
-use aft_core::{AttemptId, Commit, Key, Pinned, Timestamp, Write};
+use aft_core::{AttemptId, Commit, Key, KeyRange, Pinned, Timestamp, Write, reserved};
 use aft_storage::{CommitBatch, GuardSupport, Guards, StorageError};
 
 /// Most keys that a store checks for one commit. The check and the commit are one step, and other commits wait for it.
@@ -44,12 +44,20 @@ impl Attempt {
         if let Some(why) = self.lost_update().filter(|_| checks_updates) {
             return Err(why);
         }
-        let ranges = if is_serializable { reads.listed() } else { &[] };
+        let checks_users = self.isolation == Isolation::SerializableIfWriting
+            && writes.iter().any(|(key, _)| key.is_users());
+        let is_checked_range = |range: &&KeyRange| {
+            is_serializable || checks_users && reserved::is_users(&range.prefix)
+        };
+        let ranges: Vec<_> = reads.listed().iter().filter(is_checked_range).cloned().collect();
+        let is_listed = |key: &Key| ranges.iter().any(|range| range.contains(key));
         // The guard of a range covers its keys without a value. So deleted keys do not count against the limit.
-        let is_covered =
-            |key: &Key| !reads.has_value(key) && ranges.iter().any(|range| range.contains(key));
+        let is_covered = |key: &Key| !reads.has_value(key) && is_listed(key);
+        // The guard of a range fails on each value that has no guard of its own.
+        let is_relied_on =
+            |key: &Key| is_serializable || checks_users && (key.is_users() || is_listed(key));
         let is_checked = |key: &Key| {
-            is_written(key) || (is_serializable && !is_covered(key)) || self.guarded.contains(key)
+            is_written(key) || (is_relied_on(key) && !is_covered(key)) || self.guarded.contains(key)
         };
         let mut keys = Vec::new();
         for (key, pinned) in reads.pins().into_iter().filter(|(key, _)| is_checked(key)) {
@@ -60,7 +68,11 @@ impl Attempt {
                 Pinned::Foreign(_) => keys.push((key.clone(), None)),
             }
         }
-        if let Some(key) = reads.appeared().find(|key| is_checked(key)) {
+        // By default, a key may be polled. But a listing has missed it for good, and a write may rest on its absence.
+        let is_polled = |key: &Key| {
+            !is_serializable && !is_written(key) && !is_listed(key) && !self.guarded.contains(key)
+        };
+        if let Some(key) = reads.appeared().find(|key| is_checked(key) && !is_polled(key)) {
             return Err(Refusal::Conflict(key.clone()));
         }
         let missing = reads.missing().into_iter().filter(|key| is_checked(key));
@@ -69,7 +81,7 @@ impl Attempt {
         keys.extend(missing.chain(unlisted).map(|key| (key.clone(), None)));
         keys.extend(self.sum_bases().map(|(key, base)| (key.clone(), base.version.clone())));
         keys.sort_unstable();
-        Ok(Guards { keys, ranges: ranges.to_vec(), is_exact: false })
+        Ok(Guards { keys, ranges, is_exact: false })
     }
 
     /// Takes a missing key as read at this commit, if the key has had no value since before `forgotten_before`. Returns whether
@@ -124,6 +136,7 @@ impl Transactions {
         if !attempt.has_guards() {
             return Ok(None);
         }
+        let is_default = attempt.isolation == Isolation::SerializableIfWriting;
         let mut guards = attempt.guards(writes)?;
         for (key, expected) in guards.keys.iter_mut().filter(|(_, expected)| expected.is_none()) {
             if let Some(newest) = self.replication.newest_confirmed(key)
@@ -138,6 +151,10 @@ impl Transactions {
             }
         }
         self.guard_followed(txn, &mut guards)?;
+        // A commit that relies on no read costs no more by default than at read-atomic.
+        if is_default && guards.keys.is_empty() && guards.ranges.is_empty() {
+            return Ok(None);
+        }
         if !guards.ranges.is_empty() && self.config.guards != GuardSupport::KeysAndRanges {
             return Err(Refusal::RangeNotGuarded);
         }

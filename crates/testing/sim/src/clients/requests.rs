@@ -16,9 +16,10 @@ const NEWS_FOR_SESSIONS: usize = 20;
 
 /// The level at which an attempt commits, if the store has isolation levels.
 pub(super) fn level_of(attempt_index: usize) -> Isolation {
-    match attempt_index % 4 {
-        0 | 1 => Isolation::ReadAtomic,
-        2 => Isolation::UpdateAtomic,
+    match attempt_index % 8 {
+        0 | 1 | 4 => Isolation::ReadAtomic,
+        2 | 6 => Isolation::UpdateAtomic,
+        5 => Isolation::SerializableIfWriting,
         _ => Isolation::Serializable,
     }
 }
@@ -166,6 +167,7 @@ impl World<'_> {
         self.report.counts.note(match isolation {
             Isolation::ReadAtomic => "client: commits read-atomic",
             Isolation::UpdateAtomic => "client: commits update-atomic",
+            Isolation::SerializableIfWriting => "client: commits at the default level",
             Isolation::Serializable => "client: commits serializable",
         });
         isolation

@@ -45,14 +45,14 @@ pub(super) async fn attempt(delivery: &mut Delivery) -> Exchange {
         if hands_on {
             last.from_node = response.node.clone();
             // The level travels with the transaction, so a client need not repeat it.
-            last.isolation = if line.chance(50) { response.isolation } else { 0 };
+            last.isolation = line.chance(50).then_some(response.isolation);
             delivery.site = line.any_site();
             if line.chance(40) {
                 // The commit goes to the first node, which merges the other one's branch or forwards the commit.
                 let there = take_steps(delivery, number, last).await;
                 let Some(response) = there.success() else { return there };
                 nodes.extend(line.chance(50).then(|| response.node.clone()));
-                let (attempt, isolation) = (running.attempt.clone(), response.isolation);
+                let (attempt, isolation) = (running.attempt.clone(), Some(response.isolation));
                 last = TransactRequest { attempt, isolation, ..TransactRequest::default() };
                 delivery.site = begun.site;
             }

@@ -159,7 +159,7 @@ async fn write(line: &Line, token: u64, value: String, ttl_ms: u32) -> FencedWri
     let request = TransactRequest {
         begin: Some(Begin::default()),
         end: hands_on.then_some(End::HandOn(Mark {})),
-        isolation: if line.chance(60) { 0 } else { line.rng().i32(1..3) },
+        isolation: Some(if line.chance(60) { 0 } else { line.rng().i32(1..3) }),
         ..with_steps([fence, get([GUARDED.to_owned()])])
     };
     let read = line.ask(site, request).await;

@@ -2,7 +2,7 @@
 //! `aft.v1`. Store, network, clocks and nodes fail as in any other run.
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `hints` brings it the store's hints. `flawed` has the canaries.
-//! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
+//! - `writers`, `attempts`, `readers`, `tickets` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
 //! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, `queue` has
 //!   senders and consumers, `chains` has functions that hand tokens on, and `sets` has clients that add members.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
@@ -21,6 +21,7 @@ mod readers;
 pub(crate) mod record;
 mod requests;
 pub(crate) mod sets;
+mod tickets;
 pub(crate) mod watch;
 mod writers;
 
@@ -122,6 +123,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
+            tickets::set_out(line);
             for _ in 0..options.clients {
                 line.spawn(writers::write(line.clone(), setting, works));
             }

@@ -19,7 +19,7 @@ pub(super) async fn read_current(line: Line) {
             note(&line, "read: is fresh", read.sent, &read);
         }
         1 => {
-            let isolation = Isolation::Serializable.into();
+            let isolation = Some(Isolation::Serializable.into());
             let read = line.ask(site, TransactRequest { isolation, ..counter() }).await;
             note(&line, "read: is serializable", read.sent, &read);
         }
@@ -54,7 +54,8 @@ async fn read_after_hand_over(line: &Line, site: usize) {
 
 /// Acts as a function that reads, and then fails.
 async fn read_and_confirm(line: &Line, site: usize) {
-    let (begin, isolation) = (Some(Begin::default()), Isolation::UpdateAtomic.into());
+    let begin = Some(Begin::default());
+    let isolation = Some(Isolation::UpdateAtomic.into());
     let read = line.ask(site, TransactRequest { begin, isolation, ..counter() }).await;
     let Some(running) = read.success() else { return };
     line.pause(0..100).await;

@@ -43,6 +43,8 @@ pub(crate) struct Record {
     pub(crate) last_reads: Vec<Entry>,
     /// How often an attempt has taken several steps at the same time.
     pub(crate) concurrent_steps: usize,
+    /// The tickets whose commits were acknowledged.
+    pub(crate) tickets: Vec<usize>,
     pub(crate) groups: Vec<Group>,
     /// The messages and acknowledgements that are stored in the end. `None` if they could not be listed.
     pub(crate) queue_left: Option<Vec<Entry>>,

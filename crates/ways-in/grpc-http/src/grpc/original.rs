@@ -1,7 +1,7 @@
 //! The service of the original AFT. Its requests always belong to a transaction.
 
 use aft_api::v1::step::Step;
-use aft_api::v1::{Begin, Change, Entry, Get, Put, State, TransactRequest};
+use aft_api::v1::{Begin, Change, Entry, Get, Isolation, Put, State, TransactRequest};
 use tonic::{Request, Response, Status};
 
 use super::proto::original::aft_key_request::KeyPair;
@@ -10,6 +10,9 @@ use super::proto::original::{AftKeyRequest, TransactionStatus, TransactionTag};
 use super::{opened, place};
 use crate::error::Error;
 use crate::single_steps::required;
+
+/// The original's clients cannot retry, so their commits must meet no conflict.
+const READ_ATOMIC: Option<i32> = Some(Isolation::ReadAtomic as i32);
 
 /// Holds the address of the node.
 pub(super) struct Service(pub(super) String);
@@ -27,7 +30,8 @@ impl Aft for Service {
         request: Request<()>,
     ) -> Result<Response<TransactionTag>, Status> {
         let (caller, ()) = opened(request)?;
-        let attempt = caller.start(Begin::default(), TransactRequest::default()).await?.attempt;
+        let request = TransactRequest { isolation: READ_ATOMIC, ..TransactRequest::default() };
+        let attempt = caller.start(Begin::default(), request).await?.attempt;
         Ok(self.tag(attempt, TransactionStatus::Running))
     }
 
@@ -68,7 +72,7 @@ impl Aft for Service {
         request: Request<TransactionTag>,
     ) -> Result<Response<TransactionTag>, Status> {
         let (caller, TransactionTag { id, .. }) = opened(request)?;
-        let status = match caller.commit(id.clone(), Vec::new(), 0).await {
+        let status = match caller.commit(id.clone(), Vec::new(), READ_ATOMIC).await {
             Ok(_) => TransactionStatus::Committed,
             Err(error)
                 if error.code().is_retryable() && error.reply().state() != State::Running =>

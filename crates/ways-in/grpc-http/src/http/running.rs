@@ -1,8 +1,8 @@
 //! The transaction that a request belongs to.
 //!
 //! A transaction lives at one node. Its name in URLs contains the HTTP address of this node, so every node can tell where
-//! the transaction runs. The name also contains the isolation level, which only the commit needs. So the gateway remembers
-//! nothing about transactions. An attempt id alone is a name, too: of a transaction on the node that gets the request.
+//! the transaction runs. So the gateway remembers nothing about transactions.
+//! An attempt id alone is a name, too: of a transaction on the node that gets the request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use http::StatusCode;
 use http::request::Parts;
 
 use super::once::Named;
-use super::transactions::Level;
 use super::{Problem, Site, path};
 use crate::caller::Caller;
 use crate::error::Error;
@@ -26,23 +25,17 @@ const SUCCESSORS_MAX: usize = 100;
 /// Stands between the parts of a name. Attempt ids and addresses do not contain it.
 const SEPARATOR: char = '@';
 
-/// A running transaction: `ATTEMPT@IP:PORT`, or `ATTEMPT@IP:PORT@LEVEL`.
+/// A running transaction: `ATTEMPT@IP:PORT`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Running {
     pub(super) attempt: String,
-    pub(super) isolation: Level,
     /// The HTTP address of the node.
     pub(super) node: SocketAddr,
 }
 
 impl Running {
     pub(super) fn name(&self) -> String {
-        let Self { attempt, isolation, node } = self;
-        let name = format!("{attempt}{SEPARATOR}{node}");
-        match level_name(*isolation) {
-            "read-atomic" => name,
-            level => format!("{name}{SEPARATOR}{level}"),
-        }
+        format!("{}{SEPARATOR}{}", self.attempt, self.node)
     }
 
     pub(super) fn place(self, reserved: bool) -> Place {
@@ -82,21 +75,7 @@ impl Running {
         // A text without a dot is a transaction id. A commit of it would decide the id.
         let attempt = parts.next().filter(|attempt| attempt.contains('.'))?.to_owned();
         let node = parts.next().map_or(Ok(here), str::parse).ok()?;
-        let isolation = match parts.next() {
-            None => Level::ReadAtomic,
-            Some(name) => LEVELS.into_iter().find(|level| level_name(*level) == name)?,
-        };
-        parts.next().is_none().then_some(Self { attempt, isolation, node })
-    }
-}
-
-const LEVELS: [Level; 3] = [Level::ReadAtomic, Level::UpdateAtomic, Level::Serializable];
-
-fn level_name(level: Level) -> &'static str {
-    match level {
-        Level::ReadAtomic => "read-atomic",
-        Level::UpdateAtomic => "update-atomic",
-        Level::Serializable => "serializable",
+        parts.next().is_none().then_some(Self { attempt, node })
     }
 }
 
@@ -126,12 +105,10 @@ mod tests {
     fn names_come_back() {
         let here = "10.0.0.9:80".parse().unwrap();
         assert_eq!(Running::parse("a.0", here).unwrap().node, here);
-        for isolation in LEVELS {
-            for node in ["10.0.0.7:8080", "[::1]:8080"] {
-                let attempt = "evt=2E1.0123456789abcdef".to_owned();
-                let running = Running { attempt, isolation, node: node.parse().unwrap() };
-                assert_eq!(Running::parse(&running.name(), here), Some(running));
-            }
+        for node in ["10.0.0.7:8080", "[::1]:8080"] {
+            let attempt = "evt=2E1.0123456789abcdef".to_owned();
+            let running = Running { attempt, node: node.parse().unwrap() };
+            assert_eq!(Running::parse(&running.name(), here), Some(running));
         }
         let wrong = [
             "",

@@ -44,8 +44,10 @@ struct Begin {
     #[serde(default)]
     #[schema(maximum = 60000)]
     wait_ms: u32,
+    /// Without it, the transaction is serializable if it writes, and read-atomic if it only reads.
     #[serde(default)]
-    isolation: Level,
+    #[schema(nullable = false)]
+    isolation: Option<Level>,
     /// Session tokens of commits that the transaction must see
     #[serde(default, deserialize_with = "counted")]
     after: Vec<String>,
@@ -55,9 +57,7 @@ struct Begin {
 
 /// What the commit guarantees.
 // The variants have the order of `Isolation`.
-#[derive(
-    Debug, Deserialize, Serialize, ToSchema, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord,
-)]
+#[derive(Debug, Deserialize, Serialize, ToSchema, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Level {
     /// Other transactions see all writes of the transaction or none of them.
@@ -67,6 +67,13 @@ pub(super) enum Level {
     UpdateAtomic,
     /// Also, nothing that the transaction has read has changed.
     Serializable,
+}
+
+impl Level {
+    /// The number in a request.
+    pub(super) fn number(self) -> i32 {
+        self as i32
+    }
 }
 
 impl From<Isolation> for Level {
@@ -83,9 +90,10 @@ impl From<Isolation> for Level {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Commit {
-    /// Counts if the level is higher than that of the start.
+    /// Counts unless the start has named a higher level.
     #[serde(default)]
-    isolation: Level,
+    #[schema(nullable = false)]
+    isolation: Option<Level>,
     /// Other nodes on which functions of the transaction ran in parallel. The sidecar merges their writes.
     #[serde(default, deserialize_with = "counted")]
     nodes: Vec<String>,
@@ -163,16 +171,16 @@ async fn begin(
     let request = TransactRequest {
         once: named.with(once)?,
         after: token::parse_all(&after)?,
-        isolation: isolation as i32,
+        isolation: isolation.map(Level::number),
         ..Place::default().request(fence.map(v1::step::Step::Fence))
     };
     let reply = caller.start(v1::Begin { wait_ms }, request).await?;
-    Ok(created(&site, &site.address.as_asked(&uri, &headers), reply, isolation))
+    Ok(created(&site, &site.address.as_asked(&uri, &headers), reply))
 }
 
-fn created(site: &Site, origin: &str, reply: TransactResponse, isolation: Level) -> Response {
+fn created(site: &Site, origin: &str, reply: TransactResponse) -> Response {
     let attempt = split(&reply.attempt).0.to_owned();
-    let running = Running { attempt, isolation, node: site.address.address };
+    let running = Running { attempt, node: site.address.address };
     let (transaction, attempt) = (running.name(), running.attempt);
     // A path cannot contain the brackets of an IPv6 address.
     let encoded = transaction.replace('[', "%5B").replace(']', "%5D");
@@ -198,8 +206,8 @@ async fn commit(
     Json(commit): Json<Commit>,
 ) -> Result<axum::Json<Committed>, Problem> {
     running.check_name(named)?;
-    let isolation = running.isolation.max(commit.isolation);
-    let token = caller.commit(running.attempt, commit.nodes, isolation as i32).await?;
+    let isolation = commit.isolation.map(Level::number);
+    let token = caller.commit(running.attempt, commit.nodes, isolation).await?;
     Ok(axum::Json(Committed { session_token: token::text(&token) }))
 }
 

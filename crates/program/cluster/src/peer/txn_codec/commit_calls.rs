@@ -10,8 +10,8 @@ use super::{
 use crate::peer::codec::{BadMessage, at_most, decode_as, node, origin};
 use aft_core::{AttemptId, Key};
 use aft_node::{
-    Finished, ForwardReply, ForwardRequest, GatherReply, GatherRequest, NODES_MAX, PeerMessage,
-    ProbeReply, ProbeRequest,
+    Finished, ForwardReply, ForwardRequest, GatherReply, GatherRequest, Isolation, NODES_MAX,
+    PeerMessage, ProbeReply, ProbeRequest,
 };
 use aft_storage::{commit_of, record_of};
 use aft_wire::scan::FieldLimit;
@@ -69,6 +69,7 @@ pub(in crate::peer) fn encode_forward_request(asked: &ForwardRequest, reply_to: 
         number: asked.number,
         hops: asked.hops,
         isolation: wire_isolation(asked.isolation).into(),
+        serializable_if_writing: asked.isolation == Isolation::SerializableIfWriting,
         addresses: asked.addresses.iter().map(ToString::to_string).collect(),
         ..AftCommitRequest::default()
     }
@@ -135,7 +136,10 @@ pub(in crate::peer) fn decode_commit_request(message: Bytes) -> Result<PeerMessa
             attempt,
             addresses: request.addresses.iter().map(|one| node(one)).collect::<Result<_, _>>()?,
             hops: request.hops,
-            isolation: isolation(isolation_asked),
+            isolation: match request.serializable_if_writing {
+                true => Isolation::SerializableIfWriting,
+                false => isolation(isolation_asked),
+            },
         }),
         CommitStep::Standing => PeerMessage::ProbeRequest(ProbeRequest {
             reply_to: reply_to(&request.response_address)?,

@@ -139,6 +139,7 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
         record.asked_isolation = record.isolation;
         record.isolation = aft_wire::Isolation::Serializable.into();
     }
+    record.names_level = view.demands.names_level;
     record.reads_fresh = view.demands.reads_fresh;
     record.remember_ms = u64::try_from(view.demands.remember.as_millis()).unwrap_or(u64::MAX);
 }
@@ -240,6 +241,7 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
         as_of: Timestamp(record.as_of_ns),
         demands: Demands {
             isolation: isolation(level),
+            names_level: record.names_level,
             guarded: record.guarded.iter().map(|text| key(text)).collect::<Result<_, _>>()?,
             reads_fresh: record.reads_fresh,
             remember: Duration::from_millis(record.remember_ms),

@@ -80,7 +80,9 @@ fn isolation(level: aft_wire::Isolation) -> Isolation {
 fn wire_isolation(level: Isolation) -> aft_wire::Isolation {
     match level {
         Isolation::ReadAtomic => aft_wire::Isolation::ReadAtomic,
-        Isolation::UpdateAtomic => aft_wire::Isolation::UpdateAtomic,
+        Isolation::UpdateAtomic | Isolation::SerializableIfWriting => {
+            aft_wire::Isolation::UpdateAtomic
+        }
         Isolation::Serializable => aft_wire::Isolation::Serializable,
     }
 }

@@ -58,6 +58,7 @@ fn view() -> TransactionView {
         demands: aft_node::Demands {
             isolation: Isolation::UpdateAtomic,
             guarded: [aft_core::Key::parse("fence").unwrap()].into(),
+            names_level: true,
             reads_fresh: true,
             remember: Duration::from_secs(9),
         },
@@ -162,7 +163,7 @@ fn messages_about_a_commit_come_back() {
         attempt: attempt.clone(),
         addresses,
         hops: 3,
-        isolation: Isolation::UpdateAtomic,
+        isolation: Isolation::SerializableIfWriting,
     };
     let bytes = encode_forward_request(&forward, &reply_to);
     assert_eq!(decode_commit_request(bytes.into()), Ok(PeerMessage::ForwardRequest(forward)));

@@ -29,6 +29,7 @@ pub(crate) fn count(record: &Record, counts: &mut Counts) {
         note((asked.settles(), "outcome: aborted"));
         note((asked.state() == State::Committed, "outcome: committed"));
     }
+    record.tickets.iter().for_each(|_| note((true, "commit: draws a ticket")));
     record.current_reads.iter().for_each(|read| note((true, read.kind)));
     (0..record.concurrent_steps).for_each(|_| note((true, "step: beside others of its attempt")));
     for group in &record.groups {

@@ -130,6 +130,17 @@ impl<'a> Judge<'a> {
         // single messages beside failovers.
         if self.circumstances.failovers.is_empty() {
             self.messages();
+            self.tickets();
+        }
+    }
+
+    fn tickets(&mut self) {
+        let mut drawn = BTreeSet::new();
+        if let Some(ticket) = self.record.tickets.iter().find(|ticket| !drawn.insert(**ticket)) {
+            self.broken(
+                "the default level has no write skew",
+                format!("two have the ticket {ticket}"),
+            );
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) fn find(versions: &Versions<'_>, transactions: &[Transaction<'_>]) ->
         let node = transaction.rank.unwrap_or(versions.count() + number);
         let writers = transaction.observations.iter().filter_map(|seen| versions.writer(seen));
         writers.for_each(|writer| graph.add(writer, node));
-        if transaction.level == Isolation::Serializable {
+        if transaction.level > Isolation::UpdateAtomic {
             let protected = transaction.protected(versions).into_iter();
             open.extend(protected.map(|protected| (&transaction.name, node, protected)));
         }

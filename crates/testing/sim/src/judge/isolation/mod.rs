@@ -44,7 +44,7 @@ impl<'a> Transaction<'a> {
             Isolation::UpdateAtomic => {
                 self.rank.is_some_and(|rank| versions.writes(rank, &observation.key))
             }
-            Isolation::Serializable => true,
+            Isolation::SerializableIfWriting | Isolation::Serializable => true,
         };
         let explained = |observation: &&'a Observation| {
             Some(Protected { observation, sources: versions.sources(observation, self.rank)? })
@@ -67,8 +67,9 @@ impl<'a> Judge<'a> {
             }
             let (name, level) = (name(attempt), level_of(attempt));
             let operations = self.committed_operations(attempt, commit, level);
+            let (level, observations) = in_effect(level, commit, &operations);
             if let Some(commit) = commit {
-                self.rests_on_survivors(attempt, commit, level, &operations);
+                self.rests_on_survivors(attempt, commit, level, &observations);
             }
             // One server loses only its last commits, so those that stay are a whole history.
             if self.is_excused(attempt) && (commit.is_none() || history.has_lost_parts) {
@@ -78,7 +79,6 @@ impl<'a> Judge<'a> {
                 self.branches(attempt, &operations);
             }
             let rank = commit.and_then(|commit| versions.rank_of(commit));
-            let observations = operations.into_iter().flat_map(observations).collect();
             transactions.push(Transaction { name, level, rank, observations });
         }
         self.violations.extend(violations(&versions, &transactions));
@@ -90,12 +90,12 @@ impl<'a> Judge<'a> {
         attempt: &Attempt,
         landed: &DurableCommit,
         level: Isolation,
-        operations: &[&'a Operation],
+        observations: &[&'a Observation],
     ) {
         let is_commit = |one: &&Operation| matches!(one.what, OperationKind::Commit { .. });
         let asked = attempt.operations.iter().filter(is_commit).map(|one| one.asked).min();
-        for seen in operations.iter().copied().flat_map(observations) {
-            let is_guarded = level == Isolation::Serializable
+        for seen in observations {
+            let is_guarded = level > Isolation::UpdateAtomic
                 || (level == Isolation::UpdateAtomic && landed.commit.written(&seen.key).is_some());
             let value = seen.value.filter(|value| is_guarded && !self.by_value.contains_key(value));
             let Some((lost, _)) = value.and_then(|value| self.lost_by_value.get(&value)) else {
@@ -120,6 +120,36 @@ impl<'a> Judge<'a> {
             self.broken("branches lose no update", what);
         }
     }
+}
+
+/// The level that a commit must have, and the observations that count.
+///
+/// By default, a transaction that writes is serializable. But if a get has missed a key, and another one has found it, only the
+/// second one counts, unless the transaction writes that key.
+fn in_effect<'a>(
+    level: Isolation,
+    landed: Option<&DurableCommit>,
+    operations: &[&'a Operation],
+) -> (Isolation, Vec<&'a Observation>) {
+    let all: Vec<_> = operations.iter().copied().flat_map(observations).collect();
+    if level != Isolation::SerializableIfWriting {
+        return (level, all);
+    }
+    let commit = landed.map(|landed| &landed.commit);
+    let Some(commit) = commit.filter(|one| one.keys.iter().any(|one| one.key.is_users())) else {
+        return (Isolation::ReadAtomic, all);
+    };
+    let is_poll = |seen: &Observation| {
+        seen.value.is_none()
+            && commit.written(&seen.key).is_none()
+            && all.iter().any(|other| other.key == seen.key && other.value.is_some())
+    };
+    let counted = operations.iter().copied().flat_map(|operation| {
+        let is_listing = matches!(operation.what, OperationKind::Read { is_listing: true, .. });
+        let counts = move |seen: &&Observation| is_listing || !is_poll(seen);
+        observations(operation).iter().filter(counts)
+    });
+    (level, counted.filter(|seen| !seen.key.is_future()).collect())
 }
 
 fn violations(versions: &Versions<'_>, transactions: &[Transaction<'_>]) -> Vec<Violation> {

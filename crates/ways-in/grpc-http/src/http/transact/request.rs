@@ -35,8 +35,10 @@ pub(super) struct Transact {
     outcome: Option<Outcome>,
     late_result: Option<StoredResult>,
     once: Option<Once>,
+    /// Without it, the transaction is serializable if it writes, and read-atomic if it only reads.
     #[serde(default)]
-    isolation: Level,
+    #[schema(nullable = false)]
+    isolation: Option<Level>,
     /// Session tokens
     #[serde(default, deserialize_with = "counted")]
     after: Vec<String>,
@@ -393,7 +395,7 @@ impl TryFrom<Transact> for TransactRequest {
             steps: asked.steps.into_iter().map(Step::into_message).collect::<Result<_, _>>()?,
             end: at_most_one(ends, "commit, abort, hand_on, outcome and late_result")?,
             once: asked.once.map(once),
-            isolation: asked.isolation as i32,
+            isolation: asked.isolation.map(Level::number),
             after: token::parse_all(&asked.after)?,
             from_node: asked.from_node,
             branch: asked.branch.map_or(Ok(0), Number::unsigned)?,
