@@ -9,6 +9,7 @@ from aft import dag
 from aft.testing import FakeAft
 
 KEPT_S = 4 * 3600
+DAY_S = 86_400
 WEEK_S = 7 * 86_400
 
 
@@ -51,7 +52,7 @@ CALLS = [
 @pytest.mark.parametrize("call", CALLS)
 @pytest.mark.parametrize("scope", [None, "billing"])
 @pytest.mark.parametrize("was_aborted", [False, True])
-@pytest.mark.parametrize(("remember", "kept_s"), [(None, KEPT_S), (60, KEPT_S), (WEEK_S, WEEK_S)])
+@pytest.mark.parametrize(("remember", "kept_s"), [(None, DAY_S), (60, DAY_S), (WEEK_S, WEEK_S)])
 def test_an_id_takes_effect_again_when_its_time_is_over(call, scope, was_aborted, remember, kept_s):
     fake = FakeAft()
     client = fake.client()
@@ -63,19 +64,19 @@ def test_an_id_takes_effect_again_when_its_time_is_over(call, scope, was_aborted
         assert fake.values == {"n": total}
 
 
-def test_each_delivery_needs_remember():
+def test_the_first_delivery_decides_how_long_an_id_is_remembered():
     fake = FakeAft()
     fake.client().run(count, id="event", remember=WEEK_S)
-    fake.advance(KEPT_S + 1)
+    fake.advance(DAY_S + 1)
     assert fake.outcome("event") is None
-    assert fake.client().run(lambda txn: 1 / 0, id="event", remember=WEEK_S).value == 1
-    assert not fake.client().run(count, id="event").replayed
+    for remember in (WEEK_S, None):
+        assert fake.client().run(lambda txn: 1 / 0, id="event", remember=remember).value == 1
 
 
 def test_a_replay_has_nothing_of_an_earlier_use_of_its_id():
     fake = FakeAft()
-    fake.client().run(count, id="event", name="old", remember=WEEK_S)
-    fake.advance(KEPT_S + 1)
+    fake.client().run(count, id="event", name="old")
+    fake.advance(DAY_S + 1)
     fake.client().run(lambda txn: None, id="event")
     replay = fake.client().run(count, id="event", name="new")
     assert (replay.replayed, replay.has_value, replay.value) == (True, True, None)

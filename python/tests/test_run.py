@@ -551,7 +551,9 @@ def test_a_write_that_the_function_repeats_itself_is_cured_too() -> None:
 
 def test_a_replay_of_what_wrote_nothing_has_a_session_too() -> None:
     client = FakeAft().client()
-    first, replay = (client.run(lambda txn: txn.get("k"), id="read") for _ in range(2))
+    # Any other id would leave a record.
+    dated = aft.new_id()
+    first, replay = (client.run(lambda txn: txn.get("k"), id=dated) for _ in range(2))
     assert (replay.replayed, replay.token) == (True, first.token)
     assert replay.token == aft.Token()
 

@@ -150,11 +150,11 @@ def test_a_value_that_cannot_be_read_now_is_read_later(fault: Fault) -> None:
         client.run(lambda txn: "other", id="event")
 
 
-def test_a_value_is_kept_for_twice_the_retry_window() -> None:
+def test_a_value_is_kept_for_a_day() -> None:
     fake = FakeAft()
     client = fake.client()
     client.run(lambda txn: "value", id="event")
-    fake.advance(4 * 3600 - 1)
+    fake.advance(86_400 - 1)
     assert client.run(lambda txn: "other", id="event").value == "value"
     fake.advance(2)
     assert fake._cluster.versions.newest(fake._cluster.now_ms()) == {}

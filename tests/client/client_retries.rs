@@ -201,7 +201,8 @@ async fn only_a_scan_that_asks_for_them_lists_reserved_keys() {
     let (_sidecar, client) = local();
     client.run_once(&Once::new("event"), count).await.unwrap();
     let transaction = client.begin(&Options::default()).await.unwrap();
-    for (prefix, expected) in [("", &["n"][..]), ("_", &[]), ("_aft.", &["_aft.results/event"])] {
+    let records = ["_aft.results/event", "_aft.results/event.remembered"];
+    for (prefix, expected) in [("", &["n"][..]), ("_", &[]), ("_aft.", &records[..])] {
         let scan = Scan { prefix: prefix.into(), ..Scan::default() };
         for page in [client.scan(None, &scan).await, transaction.scan(&scan).await] {
             assert_eq!(

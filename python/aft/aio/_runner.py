@@ -101,7 +101,7 @@ class AsyncRunner(Generic[V]):
         without a token. The default is that of the client.
 
         With ``remember``, the id protects for at least this number of seconds, up to 366 days. Give the
-        option with each try. Without it, the id protects for the sidecar's retry window.
+        option with each try. Without it, the id protects for 24 hours by default.
 
         ``isolation`` says what the commit guarantees beyond read atomicity:
 

@@ -173,7 +173,9 @@ class _Served:
         node, once = self._node, self._request.once
         named, remembered = scoped(once.scope, once.id), records.remembered_name(self._cluster, once)
         with self._part("start", ""):
-            self.reply.id = named if remembered else node.id_in_use(once) if once.id else new_id()
+            self.reply.id = node.id_in_use(once) if once.id else new_id()
+            if remembered not in (None, name_of_id(self.reply.id)):
+                self.reply.id = named
             nonce = checked_nonce(next(self._cluster.nonces) if once.id else 0)
             self._attempt = f"{remembered or name_of_id(self.reply.id)}.{nonce}"
             if not remembered and self._outcome is None:
@@ -190,7 +192,8 @@ class _Served:
                 if view.id in self._cluster.ways:
                     view.way, view.updated, view.last_steps = self._cluster.ways[view.id]
                 view.fingerprint = once.fingerprint
-                view.to_remember = (named, once.remember_ms) if once.remember_ms else None
+                remember_ms = records.remember_ms_of(once)
+                view.to_remember = (named, remember_ms) if remember_ms else None
                 node.running[self._attempt] = view
         if remembered or self._outcome is not None:
             self._replay()

@@ -10,7 +10,8 @@ from aft._protocol.arguments import RESERVED
 from aft._protocol.flow import Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import quoted
-from aft.ids import name_of_id, scoped
+from aft.ids import created_ms, name_of_id, scoped
+from aft.testing import _limits as limits
 from aft.testing._checks import Refusal
 from aft.testing._cluster import KEPT_MS, Cluster, Stored
 
@@ -38,9 +39,17 @@ def _remembering_key(id: str) -> str:  # noqa: A002
     return key_of(f"{name_of_id(id)}.remembered")
 
 
+def remember_ms_of(once: v1.Once) -> int:
+    """Give the time for which the id of a beginning is remembered beyond its outcome."""
+    # An id that tells its age is refused after the retry window, so it cannot take effect twice.
+    is_chosen = bool(once.id) and not once.is_generated
+    needs_record = is_chosen and created_ms(scoped(once.scope, once.id)) is None
+    return max(once.remember_ms, limits.ID_LIFETIME * 1000 if needs_record else 0)
+
+
 def remembered_name(cluster: Cluster, once: v1.Once) -> str | None:
-    """Find the name under which work has taken effect, if the work asks to be remembered."""
-    if not once.remember_ms:
+    """Find the name under which work has taken effect, if the work is remembered."""
+    if not remember_ms_of(once):
         return None
     stored = cluster.versions.latest(_remembering_key(scoped(once.scope, once.id))) or Stored(None)
     name = stored.at(cluster.now_ms())

@@ -58,7 +58,7 @@ def fresh_answer(client, key):
 def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, start):
     store = store_options(kind, stores)
     served = () if kind == "embedded" else (*store, "--port-offset", free_offset())
-    service = start(*served, *BRIEF, "--retry-window", "7d")
+    service = start(*served, *BRIEF, "--retry-window", "7d", "--id-lifetime", "0")
     with aft.Client(service.ipc) as client:
         for payment in ("first", "second"):
             client.run(lambda txn: txn.increment("paid", 100) and None, id=payment)

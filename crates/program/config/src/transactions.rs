@@ -37,6 +37,12 @@ pub struct Transactions {
     /// A result always stays for twice --retry-window. Lower this only if no sidecar of the store has a longer window.
     #[arg(long, value_name = "DURATION", default_value = "4h", value_parser = seconds(0.001..=1e10))]
     pub result_lifetime: Duration,
+    /// How long the store remembers an id that a client has chosen, with its result
+    ///
+    /// Without the option, it is 24h, or --result-lifetime if you pass that. 0 leaves only the --retry-window. A UUID of version 7 is
+    /// not remembered, because it is refused after that window.
+    #[arg(long, value_name = "DURATION", value_parser = seconds(0.0..=31_622_400.0))]
+    pub id_lifetime: Option<Duration>,
     /// How far the newest commit of this node may be ahead of this machine's clock at the start
     ///
     /// The sidecar does not start with a larger difference, because one of the two was dated by a wrong clock.

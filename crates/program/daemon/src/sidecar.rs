@@ -248,7 +248,7 @@ pub(super) fn serve(
         retry_window: config.transactions.retry_window,
         guards: guards(config, &*store),
     };
-    let door = new_door(&node, &limits, config, store.as_ref())?;
+    let door = new_door(&node, &limits, &loaded, store.as_ref())?;
     let bind = if is_ephemeral { Frontend::bind_call } else { Frontend::bind };
     let frontend = bind(directory, &mut sockets, config.node_address(), limits)?;
     let peers = if let Some(channels) = channels.clone() {
@@ -494,12 +494,20 @@ fn open_history(config: &Config) -> Result<Option<HistoryWriter>, SidecarError> 
     HistoryWriter::create(path).map(Some).map_err(failed)
 }
 
+/// The time of `--id-lifetime`. An id keeps its result, so a default must not overrule the time that an operator has given results.
+fn id_lifetime(loaded: &Loaded) -> Duration {
+    let transactions = &loaded.config.transactions;
+    let of_results = loaded.is_given("result-lifetime").then_some(transactions.result_lifetime);
+    transactions.id_lifetime.or(of_results).unwrap_or(Duration::from_hours(24))
+}
+
 fn new_door(
     node: &Node,
     limits: &RequestLimits,
-    config: &Config,
+    loaded: &Loaded,
     store: &dyn Storage,
 ) -> Result<Door, SidecarError> {
+    let config = &loaded.config;
     // By the defaults of a Redis cluster, a replica that is more than 160 s behind its master does not take over.
     let is_cluster = config.store.kind == StorageKind::Redis && !store.profile().log_is_in_order;
     let config = aft_door::Config {
@@ -509,6 +517,7 @@ fn new_door(
         default_isolation: config.transactions.default_level(),
         reads_newest: matches!(config.transactions.consistency, ConsistencyKind::Lww),
         watches_max: config.limits.watches_max,
+        id_lifetime: id_lifetime(loaded),
         result_lifetime: config.transactions.result_lifetime,
         partial_loss_within: Duration::from_secs(if is_cluster { 180 } else { 0 }),
         node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),

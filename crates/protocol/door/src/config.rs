@@ -63,6 +63,8 @@ pub struct Config {
     pub partial_loss_within: Duration,
     /// The least time for which the store keeps the records of an id.
     pub result_lifetime: Duration,
+    /// The least time for which an id that a caller has chosen is remembered, with its result. 0 for the retry window.
+    pub id_lifetime: Duration,
     /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
     pub node_address: fn(&str) -> Result<String, String>,
     /// Fills a buffer with bytes that no program can guess, for the secrets of tokens, and returns whether it could. `None`
@@ -78,6 +80,7 @@ impl Default for Config {
             message_bytes_max: 128 << 20,
             keys_max: 65_536,
             result_lifetime: Duration::from_secs(4 * 3_600),
+            id_lifetime: Duration::ZERO,
             connection_transactions_max: 25_000,
             connection_requests_max: 16_384,
             watches_max: 50_000,

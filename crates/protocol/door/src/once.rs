@@ -171,12 +171,12 @@ fn hash_change(hash: &mut Sha256, change: &v1::Change) {
 }
 
 /// The store keeps outcomes for twice the retry window, and a replay needs the records for as long.
-fn shortest_lifetime(task: &Task, remember: Duration) -> Duration {
-    (task.shared.node.retry_window * 2).max(remember)
+fn shortest_lifetime(task: &Task) -> Duration {
+    task.shared.node.retry_window * 2
 }
 
 fn lifetime(task: &Task, remember: Duration) -> Duration {
-    shortest_lifetime(task, remember).max(task.shared.config.result_lifetime)
+    shortest_lifetime(task).max(remember).max(task.shared.config.result_lifetime)
 }
 
 /// A record that lasts as long as its id protects.
@@ -386,7 +386,7 @@ async fn may_have_expired(task: &Task, plan: &Plan, token: Option<&SessionToken>
     match task.consult(move |_, node| node.end_of_records(&id)).await {
         Some(end) => end.0 <= now_ns || age > lifetime(task, plan.once.remember),
         // Nothing tells what a collected commit has written.
-        None => age > shortest_lifetime(task, plan.once.remember),
+        None => age > shortest_lifetime(task),
     }
 }
 

@@ -13,7 +13,7 @@ use crate::failure::{invalid, refused, too_large};
 use crate::level::Level;
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::{Caller, futures, locks, once, queue, sets, tokens, watch};
+use crate::{Caller, futures, locks, once, queue, remembered, sets, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -254,6 +254,10 @@ impl Plan {
         }
         if request.is_future {
             target = futures::target(&target, &steps, shared)?;
+        }
+        // The later requests of an attempt inherit the time from its beginning.
+        if matches!(target, Target::New(_)) {
+            once.remember = once.remember.max(remembered::default_time(&once, &shared.config));
         }
         // A caller that may only read runs under an id of its own.
         if let Target::Running { attempt, .. } = &target

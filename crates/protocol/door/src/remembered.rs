@@ -8,15 +8,34 @@ use std::time::Duration;
 use aft_api::reserved::RESULTS;
 use aft_api::v1::{Failure, ResultFormat, StoredResult};
 use aft_core::{Key, TransactionId};
-use aft_node::{NewValue, Refusal, SessionToken, ValueSource};
+use aft_node::{ClientReply, EarlyLookUp, Event, NewValue, Refusal, SessionToken, ValueSource};
 
 use crate::attempt::{Attempt, Found};
-use crate::config::REMEMBER_MAX;
+use crate::config::{Config, REMEMBER_MAX};
 use crate::once;
 use crate::plan::{Once, Plan, name_of};
-use crate::task::Task;
+use crate::task::{Task, failure_in};
 
-/// `None` if the work does not ask to be remembered. No name of an id has a dot.
+/// What a request finds when it begins.
+pub(crate) enum Beginning {
+    /// The id in use, what is known of it, and the first reads.
+    Usual((String, Found, Option<EarlyLookUp>)),
+    /// Only the record says that the work has taken effect: under this name, and in this commit.
+    Remembered(TransactionId, SessionToken),
+}
+
+/// The time for which an id is remembered although the work does not ask for it.
+pub(crate) fn default_time(once: &Once, config: &Config) -> Duration {
+    // An id that tells its age is refused after the retry window, so it cannot take effect twice.
+    let has_no_age = |id: &str| name_of(id).is_ok_and(|name| name.created_ns().is_none());
+    if once.chosen_id().is_some_and(has_no_age) {
+        config.id_lifetime.min(REMEMBER_MAX)
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// `None` if the work is not to be remembered. No name of an id has a dot.
 fn key_of(task: &Task, once: &Once) -> Result<Option<Key>, Failure> {
     let Some(id) = once.chosen_id().filter(|_| !once.remember.is_zero()) else { return Ok(None) };
     task.caller.stored_key(&format!("{RESULTS}{}.remembered", name_of(id)?)).map(Some)
@@ -49,12 +68,36 @@ pub(crate) fn record(
     Ok(key_of(task, once)?.map(|key| (key, once::lasting(task, once.remember, name.into()))))
 }
 
-/// The name under which the work has taken effect, and its commit. A node that lacks a young record finds the outcome.
-pub(crate) async fn find(
-    task: &Task,
-    once: &Once,
-) -> Result<Option<(TransactionId, SessionToken)>, Failure> {
-    let Some(key) = key_of(task, once)? else { return Ok(None) };
+/// Begins an attempt, unless the work has taken effect. The record is read beside the look at the id, so it adds no round trip.
+pub(crate) async fn begin(task: &Task, plan: &Plan) -> Result<Beginning, Failure> {
+    let reading = key_of(task, &plan.once)?.map(|key| {
+        let keys = vec![key.clone()];
+        (key, task.ask_third(|request_id| Event::Get { request_id, txn: None, keys }))
+    });
+    let begun = task.begin_with_reads(plan).await;
+    let Some((key, reading)) = reading else { return begun.map(Beginning::Usual) };
+    let has_outcome = matches!(&begun, Ok((_, Found::Committed(_), _)));
+    let found = match reading.await {
+        _ if has_outcome => Ok(None),
+        // A node that lacks a young record has found the outcome.
+        Ok(ClientReply::Values(read)) if read.iter().all(|one| one.value.is_none()) => Ok(None),
+        Ok(ClientReply::Values(_)) => Box::pin(find(task, key)).await,
+        Ok(other) => Err(failure_in(other)),
+        Err(failure) => Err(failure),
+    };
+    let Some(found) = found.transpose() else { return begun.map(Beginning::Usual) };
+    if let Ok((_, Found::Running(attempt), _)) = &begun {
+        // No client learns of this attempt, so it cannot commit even if the abort fails.
+        let _ = task.abort(attempt).await;
+    }
+    match found {
+        Ok((name, token)) => Ok(Beginning::Remembered(name, token)),
+        Err(failure) => Err(begun.err().unwrap_or(failure)),
+    }
+}
+
+/// The name under which the work of a record has taken effect, and its commit.
+async fn find(task: &Task, key: Key) -> Result<Option<(TransactionId, SessionToken)>, Failure> {
     let Some((name, token)) = read_record(task, key.clone()).await? else { return Ok(None) };
     // A read may show a commit that the store's replicas lack. An outcome waits for the replicas.
     match task.outcome_of(&name, true).await {

@@ -15,6 +15,7 @@ use crate::contest::Contest;
 use crate::dag::{Function, Opened};
 use crate::failure::{mismatch, name_acknowledged_message, refused};
 use crate::plan::{Commit, End, Once, Past, Plan, Target, name_of};
+use crate::remembered::Beginning;
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
@@ -293,11 +294,13 @@ impl Request<'_> {
 
     async fn try_once(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
-        if let Some((name, token)) = remembered::find(&self.task, &plan.once).await? {
-            self.reply.id = plan.once.id.clone().unwrap_or_default();
-            return self.replay(&name, Some(token)).await;
-        }
-        let (id, found, early) = self.task.begin_with_reads(plan).await?;
+        let (id, found, early) = match remembered::begin(&self.task, plan).await? {
+            Beginning::Usual(begun) => begun,
+            Beginning::Remembered(name, token) => {
+                self.reply.id = plan.once.id.clone().unwrap_or_default();
+                return self.replay(&name, Some(token)).await;
+            }
+        };
         let attempt = match found {
             Found::Running(attempt) => attempt,
             // The first copy of this request has left nothing to repeat, and reading again does no harm.
