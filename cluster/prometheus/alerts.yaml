@@ -23,7 +23,7 @@ groups:
           summary: "{{ $labels.instance }} has found that data is missing in Anna."
           runbook: >-
             The event anna.data_lost in the sidecar's log says what is missing. If a storage node has just joined or left, the data may only
-            have been moving. Otherwise, see "When a storage node loses its data" in docs/stores/anna.md. The alert lasts until this sidecar restarts.
+            have been moving. The sidecar refuses reads and commits unless it has accepted the loss. See "When a storage node loses its data" in docs/stores/anna.md. The alert lasts until this sidecar restarts.
       - alert: AftStorePausesLong
         expr: aft_store_pause_seconds > 0.25
         for: 5m

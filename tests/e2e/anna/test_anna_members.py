@@ -53,7 +53,8 @@ def members() -> Iterator[Members]:
 @pytest.fixture
 def serve_on(members: Members, start: Callable[..., Daemon], offset: str) -> Callable[..., Daemon]:
     options = storage(members.first, "--port-offset", offset, "--anna-lands-within", "1")
-    return lambda *more: start(*options, *more)
+    # Data that is only moving between the members can look lost, too.
+    return lambda *more: start(*options, "--anna-accept-data-loss", *more)
 
 
 def value(key: str, count: int) -> bytes:

@@ -88,7 +88,8 @@ class Pair:
         how = ("--anna-durability", self.durability, "--anna-lands-within", "1")
         # The cache holds almost nothing, so that reads ask the store.
         who = ("--port-offset", self.offsets[name], "--cache-bytes-max", "20")
-        return self.start_one(*where, *how, *who, name=name)
+        # These durabilities let a server that returns empty answer alone.
+        return self.start_one(*where, *how, *who, "--anna-accept-data-loss", name=name)
 
     def restart(self, name: str) -> float:
         """Kill a sidecar with `kill -9`. Return the seconds until its next incarnation is ready."""

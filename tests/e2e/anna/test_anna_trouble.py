@@ -15,6 +15,7 @@ from aft._wire import anna_pb2 as anna
 
 from anna import IP, Reader, Server, cpu_seconds, ours, storage
 from daemon import Daemon, until
+from door import Door, get, put
 from loopback import UNRESOLVABLE
 from wire import ABORTED, COMMITTED, RUNNING, Failed, NoAnswer, Raw, tag
 from workload import Workload
@@ -295,11 +296,33 @@ def forgetful(place: Path) -> Iterator[Server]:
     server.kill()
 
 
+def test_a_sidecar_serves_nothing_after_a_loss_until_it_is_accepted(
+    forgetful: Server, start: Callable[..., Daemon], door_of: Callable[[Daemon], Door], offset: str
+) -> None:
+    options = storage(forgetful, "--port-offset", offset, "--anna-lands-within", "1")
+    daemon = start(*options)
+    door = door_of(daemon)
+    door.do(put("k", b"cached"))
+
+    def has_found_loss() -> bool:
+        # A renewal of the lease that is in progress can hide a single loss.
+        forgetful.post("/forget")
+        return "anna.data_lost" in daemon.logged()
+
+    until(has_found_loss, 60)
+    until(lambda: "--anna-accept-data-loss" in door.ask(get("k")).error.detail, 60)
+    assert not daemon.readiness()["ready"]
+    daemon.kill()
+    door = door_of(start(*options, "--anna-accept-data-loss"))
+    door.do(put("k", b"again"))
+    assert door.value("k") == b"again"
+
+
 def test_a_store_that_comes_back_empty(
     forgetful: Server, start: Callable[..., Daemon], offset: str, prefix: str
 ) -> None:
     options = storage(forgetful, "--port-offset", offset, "--cache-bytes-max", "100")
-    daemon = start(*options)
+    daemon = start(*options, "--anna-accept-data-loss")
     lost, beside, after = prefix + "lost", prefix + "beside", prefix + "after"
     with Raw(daemon.ipc) as raw:
         write_out_of_memory(daemon, raw, {lost: b"v" * 10_000, beside: b"w" * 10_000})
@@ -324,7 +347,8 @@ def test_a_store_that_comes_back_empty(
 def test_what_is_committed_after_the_store_forgot_all_is_found_after_a_restart(
     forgetful: Server, start: Callable[..., Daemon], offset: str, prefix: str, commits: int
 ) -> None:
-    options = storage(forgetful, "--port-offset", offset, "--anna-lands-within", "1")
+    accepted = ("--anna-lands-within", "1", "--anna-accept-data-loss")
+    options = storage(forgetful, "--port-offset", offset, *accepted)
     daemon = start(*options)
     with Raw(daemon.ipc) as raw:
         answers = []

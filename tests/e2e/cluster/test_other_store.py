@@ -160,10 +160,10 @@ def test_a_cluster_outlives_the_identity_of_its_store(join, place, stack, loss):
 
 def test_a_sidecar_joins_after_anna_has_lost_everything(join, stack):
     server = running(stack, Server())
-    first = join(0, *on_anna(server))
+    first = join(0, *on_anna(server), "--anna-accept-data-loss")
     server.kill()
     server.start()
-    second = join(1, *on_anna(server))
+    second = join(1, *on_anna(server), "--anna-accept-data-loss")
     assert_gossip_arrives(first, second)
     assert REFUSAL not in first.daemon.logged() + second.daemon.logged()
 

@@ -168,6 +168,8 @@ pub struct AnnaOptions {
     pub bucket_entries: usize,
     /// Most bytes of large foreign values that stay in memory until [`Storage::maintain_plain_keys`] runs. Default: 0.
     pub foreign_bytes_max: usize,
+    /// Whether the store refuses reads and commits once it has found that Anna has lost data. Default: `false`.
+    pub refuses_after_loss: bool,
     /// Time of the start, in nanoseconds since the Unix epoch. The names of the first commits depend on it. Default: 0.
     pub started_ns: u64,
     /// Gives the store isolation levels, for good. Their claims need the time and pauses. Default: `None`.
@@ -187,6 +189,7 @@ impl Default for AnnaOptions {
             collects: true,
             bucket_entries: 64,
             foreign_bytes_max: 0,
+            refuses_after_loss: false,
             started_ns: 0,
             isolation: None,
             follows_store: false,
@@ -326,7 +329,7 @@ impl AnnaStore {
             looking_ahead: tokio::sync::Mutex::default(),
             duties: None,
             outage: Mutex::default(),
-            losses: Losses::default(),
+            losses: Losses::new(options.refuses_after_loss),
             unlogged: Unlogged::default(),
             witnesses: Mutex::default(),
             signal: Signal::default(),
@@ -373,6 +376,7 @@ impl Storage for AnnaStore {
     }
 
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
+        self.ensure_no_loss()?;
         self.signal.announce(&*self.kv);
         let outcome = match &self.isolation {
             Some(isolation) => Box::pin(self.claim_and_commit(isolation, batch)).await?,
@@ -386,7 +390,8 @@ impl Storage for AnnaStore {
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.exclusion().or_else(|| self.outage_cause()).or_else(|| self.unregistered_log())
+        let refusal = self.losses.refusal().or_else(|| self.exclusion());
+        refusal.or_else(|| self.outage_cause()).or_else(|| self.unregistered_log())
     }
 
     fn commit_obstacle(&self) -> Option<String> {
@@ -396,10 +401,12 @@ impl Storage for AnnaStore {
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
         self.ensure_readable().await?;
         let _turn = self.ids.lock(id).await;
-        self.decided(id).await
+        let outcome = self.decided(id).await;
+        self.ensure_no_loss().and(outcome)
     }
 
     async fn settle_aborted(&self, id: &TransactionId) -> Result<Outcome, StorageError> {
+        self.ensure_no_loss()?;
         self.abort(id).await
     }
 
@@ -407,7 +414,8 @@ impl Storage for AnnaStore {
         &self,
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.read_unless_lost(wanted).await
+        let values = self.read_unless_lost(wanted).await;
+        self.ensure_no_loss().and(values)
     }
 
     async fn commits_since(
@@ -450,6 +458,7 @@ impl Storage for AnnaStore {
         &self,
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
+        self.ensure_no_loss()?;
         if self.lacks_commits.load(Ordering::Relaxed) {
             // Some latest versions are only in the log and have no latest-version object yet.
             let why = "a part of the commit log cannot be read, so the latest version is unknown";
@@ -460,7 +469,7 @@ impl Storage for AnnaStore {
         for commit in found.iter().flatten() {
             self.mend_latest_versions(commit).await?;
         }
-        Ok(found)
+        self.ensure_no_loss().map(|()| found)
     }
 
     async fn set_latest_versions(&self, newest: &[(Key, Arc<Commit>)]) -> Result<(), StorageError> {
@@ -574,11 +583,12 @@ impl Storage for AnnaStore {
         let found = together(keys.iter().map(|key| self.read_plain(key))).await?;
         let commits = found.iter().flatten().filter_map(|plain| plain.commit.clone());
         self.admit_looked_up(commits.collect()).await?;
-        Ok(found)
+        self.ensure_no_loss().map(|()| found)
     }
 
     async fn initial_values(&self, keys: &[Key]) -> Result<Vec<InitialValue>, StorageError> {
-        together(keys.iter().map(|key| self.initial_value(key))).await
+        let values = together(keys.iter().map(|key| self.initial_value(key))).await;
+        self.ensure_no_loss().and(values)
     }
 
     async fn report_cached_keys(&self, cached: Vec<Key>, wall_ns: u64) -> Result<(), StorageError> {

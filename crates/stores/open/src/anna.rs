@@ -34,6 +34,13 @@ pub struct Anna {
     #[arg(id = "anna-isolation", long = "anna-isolation", value_name = "BOOL",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub isolation: Option<bool>,
+    /// Serve what has survived after Anna has lost data, although keys may be missing or outdated
+    ///
+    /// Without the option, a sidecar that finds a loss refuses all reads and commits. Remove the option when you have written the
+    /// lost keys again, because it also accepts later losses.
+    #[arg(id = "anna-accept-data-loss", long = "anna-accept-data-loss", value_name = "BOOL", default_value = "false",
+          num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub accept_data_loss: bool,
     /// Form of the committed values that the sidecar publishes in Anna under their plain keys
     ///
     /// The sidecar reads both forms.
@@ -185,6 +192,7 @@ mod with_client {
             collects: config.collects,
             write_delay_max: anna.lands_within,
             foreign_bytes_max: anna.foreign_bytes_max,
+            refuses_after_loss: !anna.accept_data_loss,
             started_ns: aft_storage::clock::wall_ns(),
             ..with_isolation(anna)
         };

@@ -9,6 +9,8 @@
 //!   a commit of this one key, which is in no log, and whose value is the plain value.
 //! - It knows the lost commit. It gets the plain value as the value of that commit.
 //!
+//! Other keys may be missing or older without a trace. So a sidecar serves all this only if its operator has accepted the loss.
+//!
 //! ALGORITHM.md has the argument in "When Anna loses data".
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,10 +39,14 @@ const LOST_COMMITS_MAX: usize = 65_536;
 const ENDED_CHECKED_AT_ONCE: usize = 1_024;
 /// Most salvaged keys that the log names.
 const KEYS_LOGGED_MAX: u64 = 1_000;
+const REFUSAL: &str = "Anna has lost data, so keys may be missing or outdated; restore a backup, or restart the sidecars with \
+                       --anna-accept-data-loss to use what has survived";
 
 /// What this incarnation knows about lost data.
 #[derive(Default)]
 pub(crate) struct Losses {
+    /// Whether a loss stops all reads and commits.
+    refuses: bool,
     /// The greatest timestamp that the first log scan has found. Commits that followed these may have been lost unseen.
     newest_at_start: AtomicU64,
     has_scanned: AtomicBool,
@@ -72,6 +78,15 @@ pub(crate) enum Fate {
 }
 
 impl Losses {
+    pub(crate) fn new(refuses: bool) -> Self {
+        Self { refuses, ..Self::default() }
+    }
+
+    /// Why the store serves no reads and commits, if it has lost data and nobody has accepted that.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        (self.refuses && self.is_operator_told.load(Ordering::Relaxed)).then(|| REFUSAL.to_owned())
+    }
+
     /// Notes that the logs lack commits. `evidence` says what is missing.
     pub(crate) fn note_lost_commits(&self, evidence: &str) {
         if !self.lacks_commits.swap(true, Ordering::Relaxed) {
@@ -94,13 +109,16 @@ impl Losses {
     /// Notes that Anna has lost some object. `evidence` says which one.
     pub(crate) fn note_loss(&self, evidence: &str) {
         self.suspect();
-        if !self.is_operator_told.swap(true, Ordering::Relaxed) {
-            tracing::error!(
-                event = "anna.data_lost",
-                "Anna has lost data: {evidence}. The sidecar goes on with the values that have survived. Keys without such a \
-                 value are missing or older, and ids may take effect again. Write these keys again, and give Anna a second replica"
-            );
+        if self.is_operator_told.swap(true, Ordering::Relaxed) {
+            return;
         }
+        // Otherwise the node would go on serving the values in its cache.
+        self.is_index_in_doubt.fetch_or(self.refuses, Ordering::Relaxed);
+        tracing::error!(
+            event = "anna.data_lost",
+            "Anna has lost data: {evidence}. Keys may be missing or older, and ids may take effect again, so the sidecar refuses \
+             reads and commits unless it runs with --anna-accept-data-loss. Restore a backup, or accept the loss and write these keys again"
+        );
     }
 
     pub(crate) fn suspect(&self) {
@@ -154,6 +172,16 @@ impl Losses {
 }
 
 impl AnnaStore {
+    /// Fails after a loss that nobody has accepted. A read calls this at its end, because the read itself may find the loss.
+    pub(crate) fn ensure_no_loss(&self) -> Result<(), StorageError> {
+        let Some(why) = self.losses.refusal() else { return Ok(()) };
+        // Only a scan tells the node to distrust its index.
+        if self.losses.is_index_in_doubt.load(Ordering::Relaxed) {
+            self.signal.want_scans();
+        }
+        Err(StorageError::Refused(why))
+    }
+
     /// Takes note of a page of a log scan, and adds what the node must learn about losses.
     pub(crate) async fn salvage_in_scan(&self, page: &mut LogPage, scope: LogScope) {
         if self.duties.is_none() {

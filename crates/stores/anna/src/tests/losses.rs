@@ -57,6 +57,27 @@ async fn a_value_is_foreign_if_any_object_on_the_way_to_its_commit_is_lost() {
 }
 
 #[tokio::test]
+async fn a_loss_that_nobody_has_accepted_stops_reads_and_commits() {
+    let kv = Arc::new(Objects::default());
+    let lost = count_to(&kv, 1).await.remove(0);
+    lose(&kv, "aft~nodes");
+    let store = open_with(&kv, AnnaOptions { refuses_after_loss: true, ..options("b", "1") }).await;
+    log(&store).await;
+    let errors = [
+        store.plain_values(&[key()]).await.err(),
+        store.latest_versions(&[key()]).await.err(),
+        store.versions(&[(key(), lost.commit.version.clone())]).await.err(),
+        store.outcome(&TransactionId::parse("unknown").unwrap()).await.err(),
+        store.commit(batch("later", 900, &[("k", "2".into())])).await.err(),
+    ];
+    let why = store.commit_refusal().unwrap();
+    assert!(why.contains("--anna-accept-data-loss"), "{why}");
+    for error in errors {
+        assert_eq!(error, Some(StorageError::Refused(why.clone())));
+    }
+}
+
+#[tokio::test]
 async fn a_commit_that_the_node_has_not_learned_yet_is_no_loss() {
     let kv = Arc::new(Objects::default());
     let reader = started(&kv).await;
