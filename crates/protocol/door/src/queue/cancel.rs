@@ -11,12 +11,12 @@ use super::access::{Result, key, keys, read, record_in};
 use super::inspection::count;
 use super::{ids, removal};
 use crate::Caller;
-use crate::failure::invalid;
+use crate::failure::{invalid, too_large};
 use crate::records::Declaration;
 use crate::task::Task;
 use aft_api::reserved::{MESSAGES, TOKENS};
-use aft_api::v1;
-use aft_core::{AttemptId, Key};
+use aft_api::v1::{self, Failure};
+use aft_core::{AttemptId, Key, abbreviated};
 use aft_node::{Lifetime, NewValue};
 use aft_storage::queue::{Group, causes_key, message_key, messages_of};
 
@@ -122,16 +122,33 @@ impl Cancel {
                     found.extend(ids::failed_in(id).map(|_| causes_key(&topic, id)));
                 }
             };
-            if count(task, &messages_of(&topic, ""), after.clone(), add).await? {
-                tracing::warn!(
-                    event = "outbox.cancel_partial",
-                    topic,
-                    "too many messages to search: if {:?} has been a dead letter, drop it",
-                    self.id
-                );
+            let is_partial = count(task, &messages_of(&topic, ""), after.clone(), add).await?;
+            // A copy that the search has missed would still be delivered.
+            if is_partial && self.may_have_moved(task).await? {
+                return Err(self.not_searched());
             }
         }
         Ok(found)
+    }
+
+    /// A dead letter is written in the commit that acknowledges its message, or deletes it.
+    async fn may_have_moved(&self, task: &Task) -> Result<bool> {
+        let groups = removal::groups(task, &self.topic).await?;
+        let mut wanted: Vec<_> =
+            groups.iter().map(|group| group.acknowledgement_key(&self.id)).collect();
+        wanted.push(message_key(&self.topic, &self.id));
+        let mut values = read(task, wanted).await?;
+        let is_stored = values.pop().flatten().is_some();
+        Ok(!is_stored || values.iter().any(Option::is_some))
+    }
+
+    fn not_searched(&self) -> Failure {
+        let why = format!(
+            "the message {} may have become a dead letter, and its topics have too many messages to search for it, so it was \
+             not cancelled; cancel it when the backlog is smaller, or delete it with aft queue drop",
+            abbreviated(&self.id)
+        );
+        too_large("backlog_too_large", why)
     }
 
     /// The message's topic, and behind it those in which the message or its letter can become a dead letter.

@@ -1,13 +1,15 @@
 //! Limits, histories, and what operators do to a group.
 
+use std::time::Duration;
+
 use aft_api::v1::{self, Action, QueuedMessage, step::Step};
 use aft_door::{Caller, Config};
 
 use crate::bad_days::both_sources;
 use crate::driver::{Driver, alone};
 use crate::queue::{
-    GROUP, TOPIC, ack, consumer, declare, drain, emit, failed, handled, message, next, pass,
-    shared, status, take, text,
+    GROUP, TOPIC, ack, consumer, declare, drain, emit, emit_many, failed, handled, message, next,
+    pass, shared, status, take, text,
 };
 use crate::workers::ask_with;
 
@@ -200,5 +202,30 @@ fn a_right_to_one_topic_cancels_only_its_letters_in_a_shared_dead_letter_topic()
         let own = ["", ".delayed"].map(|folder| format!("_aft.messages/{topic}{folder}/"));
         assert_eq!(ask_with(driver, &[&own[0], &own[1]], cancel).error, None);
         assert_eq!(status(driver).dead_letters, letters_left, "{topic}");
+    }
+}
+
+#[test]
+fn a_cancellation_fails_if_a_backlog_may_hide_its_dead_letter() {
+    for (has_failed, reason) in [(false, None), (true, Some("backlog_too_large"))] {
+        let driver = &mut Driver::new();
+        declare(driver, with_dead_letters(1));
+        let id = take(driver, Step::Emit(v1::Emit { delay_ms: 1, ..message("a") })).message_id;
+        (0..10).for_each(|_| driver.round());
+        if has_failed {
+            fail(driver, "no");
+        }
+        for _ in 0..6 {
+            emit_many(driver, &message("b"), 1_000);
+        }
+        let cancel = Step::Cancel(v1::Cancel { topic: TOPIC.into(), message_id: id });
+        let call = driver.send(1, alone(cancel));
+        // With so slow a store, the search runs out of time.
+        while !driver.responses.contains_key(&call) {
+            driver.elapsed += Duration::from_millis(120);
+            driver.round();
+        }
+        let error = driver.response(call).error;
+        assert_eq!(error.as_ref().map(|error| error.reason.as_str()), reason, "{error:?}");
     }
 }

@@ -29,7 +29,7 @@ pub fn emit(driver: &mut Driver, payloads: &[&str]) {
     }
 }
 
-fn emit_many(driver: &mut Driver, emit: &v1::Emit, count: usize) -> Vec<String> {
+pub fn emit_many(driver: &mut Driver, emit: &v1::Emit, count: usize) -> Vec<String> {
     let steps = vec![v1::Step { step: Some(Step::Emit(emit.clone())) }; count];
     let response = driver.ask(1, TransactRequest { steps, ..Default::default() });
     response.results.into_iter().map(|result| result.message_id).collect()
