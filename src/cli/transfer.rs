@@ -28,8 +28,8 @@ const PROGRESS_EACH: Duration = Duration::from_millis(200);
 /// If the command is interrupted, run it again with the same directory. It keeps the values that it has copied. No sidecar
 /// starts on an unfinished copy. Run the command as the sidecar's user or as root.
 ///
-/// The command also copies a shared store, if no transaction commits meanwhile. That copy lacks the outcomes of ids whose values
-/// were all replaced, so their retries take effect again. To restore it, pipe aft export of the copy into aft import.
+/// The command also copies a shared store, if no transaction commits meanwhile. That copy has the ids that the sidecars remember
+/// for --id-lifetime, but may lack other ids whose values were all replaced. To restore it, pipe aft export of the copy into aft import.
 ///
 /// A copy of Anna also has Cloudburst's functions, DAGs and sets, and the other directly written values that aft knows of.
 #[derive(Args)]
@@ -183,10 +183,21 @@ fn copy(
         let mut copied = command(config, &selection.options, progress)?;
         copied.gaps.missing = selection.not_found(&copied.gaps.missing);
         if warns {
+            warn_of_unlisted_ids(config);
             direct_values::warn_of_gaps(config, &copied.gaps);
         }
         Ok(copied)
     })
+}
+
+/// A shared store cannot list its outcomes, so a copy finds an id only by a current value. Each remembered id has one.
+fn warn_of_unlisted_ids(config: &Config) {
+    if config.store.kind.is_shared() {
+        output::print_beside(
+            "the copy has the ids that clients have chosen within --id-lifetime. It may lack UUIDs of version 7 and ids of the \
+             original's protocol whose writes were all overwritten, so do not retry those operations on the copy",
+        );
+    }
 }
 
 /// Refuses an option of another store than the chosen one. A sidecar ignores such an option. These commands would then read

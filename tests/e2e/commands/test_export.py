@@ -132,6 +132,27 @@ def test_old_data_moves_to_another_store_and_back(
         assert client.resolve(LONG_ID) is aft.Outcome.COMMITTED
 
 
+@pytest.mark.parametrize("shared", ["redis", "postgres", "anna"], indirect=True)
+def test_an_export_keeps_the_chosen_ids_whose_writes_are_overwritten(
+    start: Callable[..., Daemon], place: Path, shared: Sequence[str]
+) -> None:
+    def pay(client: aft.Client[bytes]) -> list[bool]:
+        ids = ("order", "aborted before")
+        return [client.run(lambda txn: txn.put("paid", b"30"), id=one).replayed for one in ids]
+
+    daemon = start(*shared, "--collect-each=50ms")
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        assert client.resolve("aborted before") is aft.Outcome.ABORTED
+        assert pay(client) == [False, False]
+        client.put("paid", b"0")
+    assert daemon.terminate(60) == 0
+    ended = command("export", *shared)
+    assert (ended.returncode, b"UUIDs of version 7" in ended.stderr) == (0, True), ended.stderr
+    imported(ended.stdout, "--data-dir", str(place / "copy"))
+    with aft.Client(start(name="copy", data=place / "copy").ipc, deadline=60) as client:
+        assert (pay(client), client.get("paid")) == ([True, True], b"0")
+
+
 @pytest.mark.parametrize("shared", ["redis"], indirect=True)
 def test_an_export_of_a_shared_store_that_changes_is_not_accepted(
     start: Callable[..., Daemon], place: Path, shared: Sequence[str]
