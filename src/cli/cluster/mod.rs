@@ -26,7 +26,6 @@ use clap::{Args, Subcommand};
 use super::output;
 use calls::CallsAction;
 use state::{Cluster, Member};
-use store::StoreKind;
 use up::UpArgs;
 
 /// The most nodes.
@@ -162,9 +161,6 @@ fn print(cluster: &Cluster, action: &Action) {
     }
     output::print(status::of(Some(cluster)).render());
     if let Action::Up(_) = action {
-        if cluster.store_kind() == StoreKind::Anna && !cluster.state.anna_isolation {
-            output::print_error(store::ANNA_WARNING);
-        }
         output::print(format_args!("\n{}", status::how_to_connect(cluster)));
     }
 }

@@ -97,6 +97,9 @@ pub(super) struct State {
     pub(super) external: Option<ExternalStore>,
     #[serde(default)]
     pub(super) anna_isolation: bool,
+    /// Whether the user has chosen an Anna without isolation levels. Without either choice, the sidecars refuse to start.
+    #[serde(default)]
+    pub(super) declines_anna_isolation: bool,
     #[serde(default)]
     pub(super) cloudburst: Option<Cloudburst>,
     /// Port offset that Anna has chosen at its first start. A restarted store must have the same ports.
@@ -106,7 +109,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// A cluster on Anna without isolation levels, without Cloudburst and without processes.
+    /// A cluster on Anna, without Cloudburst and without processes.
     pub(super) fn new(network: Network, nodes: u8, port_offset: u16) -> Self {
         Self {
             nodes,
@@ -119,6 +122,7 @@ impl State {
             redis: None,
             external: None,
             anna_isolation: false,
+            declines_anna_isolation: false,
             cloudburst: None,
             store_offset: None,
             processes: BTreeMap::new(),
@@ -415,6 +419,7 @@ impl Cluster {
                 process::announced(&self.place(Member::Store), "routing").unwrap_or_default();
             command.args(["--storage", "anna", "--anna-routing", &routing.replace("tcp://", "")]);
             command.args(self.state.anna_isolation.then_some("--anna-isolation"));
+            command.args(self.state.declines_anna_isolation.then_some("--anna-isolation=false"));
         }
         Ok(command)
     }

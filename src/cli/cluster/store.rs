@@ -91,10 +91,6 @@ impl Redis {
     }
 }
 
-/// What the user of a cluster on Anna without isolation levels should know.
-pub(super) const ANNA_WARNING: &str = "the store of this cluster is Anna, with no isolation level but read-atomic, so \
-    counters are refused and concurrent updates can be lost; to add all levels, run aft cluster up --anna-isolation";
-
 fn find_program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").filter(|_| cfg!(feature = "redis"))?;
     let in_path = |name: &&str| {

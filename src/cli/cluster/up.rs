@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use super::check::{self, Installation};
 use super::cloudburst::{self, Cloudburst};
@@ -28,9 +28,8 @@ pub(super) struct UpArgs {
     /// Store of a new cluster: redis, anna, or the URL of your own Redis or PostgreSQL [default: anna with --cloudburst,
     /// else redis if Redis or Valkey is installed, else anna]
     ///
-    /// With redis, the cluster starts the Redis or Valkey that is installed. With anna, it starts aft anna-server, which
-    /// without --anna-isolation supports read-atomic transactions only. A URL with a password belongs in the variable,
-    /// because all users of the machine can see a command line.
+    /// With redis, the cluster starts the Redis or Valkey that is installed. With anna, it starts aft anna-server.
+    /// A URL with a password belongs in the variable, because all users of the machine can see a command line.
     #[arg(
         long,
         env = "AFT_CLUSTER_STORE",
@@ -41,10 +40,12 @@ pub(super) struct UpArgs {
     store: Option<StoreArg>,
     #[command(flatten)]
     namespace: NamespaceArgs,
-    /// Use Anna with all isolation levels. If a cluster on Anna is up without them, its sidecars restart, and its data
-    /// stays
-    #[arg(long)]
-    anna_isolation: bool,
+    /// Use Anna, with or without isolation levels. A new cluster on Anna has them unless this is false
+    ///
+    /// With true, a cluster that is up without the levels gets them permanently: its sidecars restart, and its data stays.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          action = ArgAction::Set)]
+    anna_isolation: Option<bool>,
     /// Offset of the TCP ports of the nodes. Each node has an IP address of its own
     #[arg(long, env = "AFT_CLUSTER_OFFSET", value_name = "N", default_value_t = 20_000)]
     port_offset: u16,
@@ -82,8 +83,9 @@ impl UpArgs {
         self.store_kind().is_some_and(|kind| kind != StoreKind::Anna)
     }
 
-    fn wants_anna_isolation(&self) -> bool {
-        self.anna_isolation || (self.cloudburst.is_some() && !self.wants_other_store_than_anna())
+    fn wants_anna(&self) -> bool {
+        self.anna_isolation.is_some()
+            || (self.cloudburst.is_some() && !self.wants_other_store_than_anna())
     }
 
     fn refuse_contradictions(&self) -> Result<()> {
@@ -93,9 +95,9 @@ impl UpArgs {
         } else if self.namespaces && self.store_kind() == Some(StoreKind::External) {
             "the nodes could not reach your store from their network namespaces, so --store URL does not work \
              with --namespaces"
-        } else if self.anna_isolation && self.store_kind() == Some(StoreKind::Redis) {
+        } else if self.anna_isolation.is_some() && self.store_kind() == Some(StoreKind::Redis) {
             "Redis has all levels, and takes no --anna-isolation"
-        } else if self.anna_isolation && self.wants_other_store_than_anna() {
+        } else if self.anna_isolation.is_some() && self.wants_other_store_than_anna() {
             "Redis and PostgreSQL have all levels, and take no --anna-isolation"
         } else {
             return cloudburst::check_options(&self.adapter_options);
@@ -132,7 +134,7 @@ impl UpArgs {
 
     /// How a running cluster differs from these options, in a way that only a new cluster can change.
     fn difference(&self, cluster: &Cluster) -> Option<&'static str> {
-        let store = self.store_kind().or(self.anna_isolation.then_some(StoreKind::Anna));
+        let store = self.store_kind().or(self.anna_isolation.map(|_| StoreKind::Anna));
         if self.namespaces && !cluster.state.network.has_namespaces() {
             return Some("without namespaces");
         }
@@ -193,9 +195,11 @@ fn create(
 ) -> Result<Cluster> {
     let network = Network::new(directory.path(), args.namespaces);
     let mut state = State::new(network, args.nodes.unwrap_or(3), args.port_offset);
-    state.anna_isolation = args.wants_anna_isolation();
-    state.redis = if state.anna_isolation { None } else { Redis::choose(args.store_kind())? };
+    state.redis = if args.wants_anna() { None } else { Redis::choose(args.store_kind())? };
     state.external = external;
+    let is_on_anna = state.redis.is_none() && state.external.is_none();
+    state.declines_anna_isolation = args.anna_isolation == Some(false);
+    state.anna_isolation = is_on_anna && !state.declines_anna_isolation;
     state.cloudburst = cloudburst;
     let mut cluster = Cluster::new(directory, state)?;
     let connected = cluster.state.network.create(cluster.state.nodes);
@@ -223,14 +227,26 @@ fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
     if let Some(wanted) = args.nodes {
         resize(&mut cluster, wanted)?;
     }
-    if args.anna_isolation && !cluster.state.anna_isolation {
-        // The store gets its levels only while no sidecar runs without them.
-        cluster.sidecars().filter_map(|one| cluster.running(one)).try_for_each(Process::stop)?;
-        cluster.state.anna_isolation = true;
-        cluster.save()?;
+    if let Some(wanted) = args.anna_isolation {
+        choose_anna_isolation(&mut cluster, wanted)?;
     }
     start_missing(&mut cluster)?;
     Ok(cluster)
+}
+
+fn choose_anna_isolation(cluster: &mut Cluster, wanted: bool) -> Result<()> {
+    if cluster.state.anna_isolation && !wanted {
+        let why = "the store of this cluster has isolation levels, and keeps them; for one without them, run aft cluster \
+                   down first, which removes its data";
+        return Err(Failure(why.to_owned()));
+    }
+    if wanted && !cluster.state.anna_isolation {
+        // The store gets its levels only while no sidecar runs without them.
+        cluster.sidecars().filter_map(|one| cluster.running(one)).try_for_each(Process::stop)?;
+    }
+    cluster.state.anna_isolation = wanted;
+    cluster.state.declines_anna_isolation = !wanted;
+    cluster.save()
 }
 
 /// A stopped cluster takes a new URL, because a password or a host may have changed.

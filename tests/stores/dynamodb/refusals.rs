@@ -5,7 +5,7 @@ use aft_storage::Guards;
 use super::*;
 
 async fn open_with_isolation(door: &Door) -> ObjectStore {
-    dynamo::open(DynamoOptions { isolation: true, ..options(&door.url) }).await.unwrap()
+    dynamo::open(DynamoOptions { isolation: Some(true), ..options(&door.url) }).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -98,13 +98,13 @@ impl Table {
             node: "node".into(),
             incarnation: random_seed().unwrap(),
             original: None,
-            isolation: false,
+            isolation: Some(false),
         }
     }
 
     /// Opens the table, which supports all isolation levels if this is the first time.
     async fn open_with_isolation(&self) -> Arc<dyn Storage> {
-        let options = DynamoOptions { isolation: true, ..self.options() };
+        let options = DynamoOptions { isolation: Some(true), ..self.options() };
         Arc::new(dynamo::open(options).await.unwrap())
     }
 
@@ -237,7 +237,7 @@ async fn a_new_table_supports_all_isolation_levels_on_request() {
 
     let plain = Table { name: format!("{}-plain", table.name), ..table };
     assert!(matches!(plain.open().await.profile().guards, GuardSupport::Nothing(_)));
-    let late = dynamo::open(DynamoOptions { isolation: true, ..plain.options() }).await;
+    let late = dynamo::open(DynamoOptions { isolation: Some(true), ..plain.options() }).await;
     let error = late.unwrap_err();
     assert!(error.to_string().contains("--dynamodb-isolation") && !error.is_away(), "{error}");
 }

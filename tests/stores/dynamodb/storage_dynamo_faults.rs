@@ -43,7 +43,7 @@ fn options(url: &str) -> DynamoOptions {
     };
     let incarnation = random_seed().unwrap();
     let node = "node".into();
-    DynamoOptions { connection, node, incarnation, original: None, isolation: false }
+    DynamoOptions { connection, node, incarnation, original: None, isolation: Some(false) }
 }
 
 async fn try_open(door: &Door) -> Result<Arc<ObjectStore>, OpenError> {

@@ -13,7 +13,7 @@ use aft_storage::{
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
 fn isolated(urls: &str) -> RedisOptions {
-    RedisOptions { isolation: true, ..options(urls) }
+    RedisOptions { isolation: Some(true), ..options(urls) }
 }
 
 /// The same commit, which relies on the version that `read` wrote of its first key.
@@ -51,7 +51,7 @@ async fn the_first_sidecar_decides_whether_commits_claim_their_keys() {
 
     let plain = RedisOptions { prefix: "plain:".to_owned(), ..options(&server.url()) };
     assert!(matches!(open(plain.clone()).await.profile().guards, GuardSupport::Nothing(_)));
-    let refused = RedisStore::open(RedisOptions { isolation: true, ..plain }).await.err();
+    let refused = RedisStore::open(RedisOptions { isolation: Some(true), ..plain }).await.err();
     assert!(matches!(refused, Some(OpenError::NoIsolation(_))), "{refused:?}");
 }
 

@@ -192,7 +192,8 @@ async fn a_full_server_takes_what_makes_room_and_nothing_else() {
     for (is_cluster, is_guarded) in [(false, false), (false, true), (true, false)] {
         let start = if is_cluster { RedisServer::start_cluster } else { RedisServer::start };
         let server = start(&[]);
-        let store = open(RedisOptions { isolation: is_cluster, ..options(&server.url()) }).await;
+        let store =
+            open(RedisOptions { isolation: Some(is_cluster), ..options(&server.url()) }).await;
         commit(&store, &writing(vec![put(&message), put("key/0")])).await;
         server.cli(&["CONFIG", "SET", "maxmemory", "1"]);
         if !is_cluster {

@@ -43,7 +43,7 @@ fn options(urls: &str) -> RedisOptions {
         wait_within: Duration::from_secs(1),
         replica_reads: false,
         original: false,
-        isolation: false,
+        isolation: Some(false),
         accept_risk: false,
         check_interval: Duration::from_millis(20),
         instance: random(),

@@ -32,7 +32,6 @@ impl Doubts {
             .warnings
             .extend(["peer", "manager"].iter().flat_map(|name| ports_as_offsets(given, name)));
         doubts.warnings.extend(["http", "grpc"].iter().filter_map(|name| local_port(values, name)));
-        doubts.warnings.extend(table_without_isolation(values));
         doubts
     }
 
@@ -137,11 +136,4 @@ fn local_port(values: &[Value], name: &str) -> Option<String> {
             "--{name} :{port} serves only this machine; for other machines, write 0.0.0.0:{port}"
         )
     })
-}
-
-fn table_without_isolation(values: &[Value]) -> Option<String> {
-    let creates = text_of(values, "storage") == "dynamodb" && text_of(values, "create") == "true";
-    let why = "a table that --create makes supports read-atomic transactions only, for good; for all isolation levels, \
-               create it with --dynamodb-isolation. --dynamodb-isolation=false keeps the cheaper table without this warning";
-    (creates && !is_given(values, "dynamodb-isolation")).then(|| why.to_owned())
 }

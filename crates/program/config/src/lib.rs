@@ -10,6 +10,7 @@ mod doubts;
 mod ephemeral;
 mod forms;
 mod garbage;
+mod levels;
 mod limits;
 mod logs;
 mod network;
@@ -138,6 +139,7 @@ impl Config {
         self.cluster.check(&self.node_address())?;
         self.check_store_of_cluster()?;
         self.transactions.check(self.cluster.clock_bound)?;
+        self.check_default_level()?;
         self.traces.check()?;
         self.limits.check()
     }
@@ -177,10 +179,17 @@ impl Config {
             ip: self.serving.ip,
             node: self.node_address(),
             collects: self.garbage.collect_garbage,
+            needs_levels: false,
             buffer_bytes_max: self.limits.buffer_bytes_max,
             message_bytes_max: self.limits.message_bytes_max,
             callers_runtime: None,
         }
+    }
+
+    /// The store, and a sidecar as its user. Unlike a command, which must always reach the data, a sidecar refuses a store
+    /// that breaks its guarantees, until the operator has accepted that.
+    pub fn sidecar_store_config(&self) -> StoreConfig<'_> {
+        StoreConfig { needs_levels: !self.accepts_lost_updates(), ..self.store_config() }
     }
 
     /// A warning if a node on another machine cannot reach this node.
@@ -252,6 +261,10 @@ mod tests {
             ("--storage dynamodb --dynamodb-endpoint here", "dynamodb-endpoint"),
             ("--storage dynamodb --dynamodb-original a/table", "dynamodb-original"),
             ("--storage s3 --s3-endpoint here", "s3-endpoint"),
+            (
+                "--storage anna --anna-isolation=false --default-isolation serializable",
+                "default-isolation",
+            ),
             ("--storage s3 --s3-bucket a/b", "s3-bucket"),
             ("--storage s3 --s3-prefix a//b", "s3-prefix"),
             ("--grpc 0.0.0.0:7654", "--tls-cert"),

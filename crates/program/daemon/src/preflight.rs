@@ -74,7 +74,7 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         findings.push(Finding { option: "storage", result: stores::certificates() });
     }
     if asks_store {
-        let store = config.store_config();
+        let store = config.sidecar_store_config();
         let asking = tokio::time::timeout(STORE_MAX, stores::probe(&store)).await;
         let result = match asking {
             Ok(result) => result.map_err(|error| error.to_string()),

@@ -402,13 +402,13 @@ pub(super) async fn open_store(
     let mut config = loaded.config.clone();
     if !config.serving.ephemeral {
         let callers_runtime = Some(tokio::runtime::Handle::current());
-        let config = StoreConfig { callers_runtime, ..config.store_config() };
+        let config = StoreConfig { callers_runtime, ..config.sidecar_store_config() };
         return stores::open(&config, background).await;
     }
     if !loaded.is_given("postgres-connections") {
         config.store.postgres.connections = EPHEMERAL_CONNECTIONS_MAX;
     }
-    stores::open_ephemeral(&config.store_config(), background).await
+    stores::open_ephemeral(&config.sidecar_store_config(), background).await
 }
 
 /// A runtime without threads for the clients of Anna, Redis and PostgreSQL, which have little work to do. The worker's thread runs the tasks

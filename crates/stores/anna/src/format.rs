@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use super::kv::KeyValue;
-use super::objects::{read_max, write_max};
+use super::objects::{read_max, string_set, write_max};
 use super::{AnnaOptions, AnnaStore, isolation, names};
 use aft_core::refuse_newer;
 use aft_storage::StorageError;
@@ -15,6 +15,17 @@ use aft_storage::StorageError;
 const WITHOUT_CLAIMS: u64 = 2;
 /// The format of a store in which each commit claims its keys.
 const WITH_CLAIMS: u64 = 3;
+
+/// What a process that could claim its keys does with a store that sidecars have used without isolation levels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WithoutLevels {
+    /// Gives the store the levels.
+    Switch,
+    /// Uses the store as it is.
+    Keep,
+    /// Does not open the store, because the operator has not chosen between the other two.
+    Refuse,
+}
 
 /// Refuses a store of a newer format.
 ///
@@ -38,6 +49,9 @@ async fn read_format(kv: &dyn KeyValue) -> Result<u64, StorageError> {
 /// Why a process that claims no keys must not write.
 pub(super) const NEEDS_CLAIMS: &str = "this store in Anna has isolation levels, which this process would ignore; start it \
                                        with --anna-isolation, and not with --anna-isolation=false";
+const NEEDS_CHOICE: &str = "this store in Anna has no isolation levels, so concurrent updates of one key can be lost. \
+    Nothing was changed. To add the levels permanently, stop all sidecars and start them with --anna-isolation. To keep \
+    the store as it is, with read-atomic transactions only, pass --anna-isolation=false";
 /// A process that only reads checks the format again after this many log scans, because the store may get isolation levels.
 const SCANS_PER_CHECK: u64 = 16;
 
@@ -46,15 +60,33 @@ pub(super) async fn follow_store(
     kv: &dyn KeyValue,
     options: &mut AnnaOptions,
 ) -> Result<(), StorageError> {
-    let relies_on_record = options.isolation.is_none() || options.follows_store;
+    let relies_on_record =
+        options.isolation.is_none() || options.without_levels != WithoutLevels::Switch;
     let has_claims = has_claims(kv).await? || relies_on_record && quorum_has_claims(kv).await?;
     if has_claims && options.isolation.is_none() {
         return Err(StorageError::Unsuitable(NEEDS_CLAIMS.into()));
     }
-    if !has_claims && options.follows_store {
+    // Only a new store gets the levels unasked, because the switch is permanent and needs all sidecars stopped.
+    let may_lack_claims = options.isolation.is_some() && relies_on_record && !has_claims;
+    if may_lack_claims && was_used_without_claims(kv).await? {
+        if options.without_levels == WithoutLevels::Refuse {
+            return Err(StorageError::Unsuitable(NEEDS_CHOICE.into()));
+        }
         options.isolation = None;
     }
     kv.choose_durability(options.isolation.is_some()).await
+}
+
+/// Whether a sidecar without claims has opened the store, and no switch has begun since.
+async fn was_used_without_claims(kv: &dyn KeyValue) -> Result<bool, StorageError> {
+    // A sidecar stores its format before it registers. In this order of the reads, a sidecar that starts on a new store
+    // at the same moment is therefore never taken for one of the format 1, which stores no number.
+    let has_logs = !string_set(kv.get_newest(names::NODES).await?)?.is_empty();
+    Ok(match read_format(kv).await? {
+        WITH_CLAIMS => false,
+        0 => has_logs,
+        _ => true,
+    })
 }
 
 /// Asks again if the durability has a quorum. The first read may have reached only a replica that has missed the switch.

@@ -93,7 +93,7 @@ use parking_lot::Mutex;
 
 pub use connection::Connection;
 pub use durability::{Durability, DurabilityChoice};
-pub use format::{check_format, check_options};
+pub use format::{WithoutLevels, check_format, check_options};
 pub use inspect::{
     RetirementStep, ids_in, published_value, retirement_step, stored_outcome, stored_values,
 };
@@ -174,8 +174,8 @@ pub struct AnnaOptions {
     pub started_ns: u64,
     /// Gives the store isolation levels, for good. Their claims need the time and pauses. Default: `None`.
     pub isolation: Option<Arc<dyn Runtime>>,
-    /// Whether `isolation` applies only if the store has isolation levels already. Default: `false`.
-    pub follows_store: bool,
+    /// What `isolation` does to a store that sidecars have used without isolation levels. Default: [`WithoutLevels::Switch`].
+    pub without_levels: WithoutLevels,
 }
 
 impl Default for AnnaOptions {
@@ -192,7 +192,7 @@ impl Default for AnnaOptions {
             refuses_after_loss: false,
             started_ns: 0,
             isolation: None,
-            follows_store: false,
+            without_levels: WithoutLevels::Switch,
         }
     }
 }

@@ -27,10 +27,10 @@ pub struct Anna {
     /// Without the option, it is `majority` on a store that has isolation levels or at least three replicas, and `any` on other stores.
     #[arg(id = "anna-durability", long = "anna-durability", value_name = "REPLICAS", value_enum)]
     pub durability: Option<AnnaDurability>,
-    /// Support all isolation levels, but no serializable scans. The store keeps them permanently
+    /// Whether the store has isolation levels. Without the option, a new store gets them, and a sidecar refuses a store that lacks them
     ///
-    /// Stop all sidecars before the first one gets the option. Each commit takes four more round trips to Anna, and each key two
-    /// more Anna keys. Without the option, a sidecar uses the levels if the store has them. With `false`, it refuses such a store.
+    /// With `true`, an existing store gets the levels permanently; stop all sidecars first. With `false`, transactions are only
+    /// read-atomic, each commit saves four round trips to Anna, and a store that has the levels is refused.
     #[arg(id = "anna-isolation", long = "anna-isolation", value_name = "BOOL",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub isolation: Option<bool>,
@@ -143,7 +143,7 @@ mod with_client {
     use aft_storage::runtime::TokioRuntime;
     use aft_store_anna::{
         AnnaOptions, AnnaStore, Connection, Durability, DurabilityChoice, Publication,
-        PublishedForm, check_options,
+        PublishedForm, WithoutLevels, check_options,
     };
 
     use super::super::wait;
@@ -194,7 +194,7 @@ mod with_client {
             foreign_bytes_max: anna.foreign_bytes_max,
             refuses_after_loss: !anna.accept_data_loss,
             started_ns: aft_storage::clock::wall_ns(),
-            ..with_isolation(anna)
+            ..with_isolation(config)
         };
         let open = async || AnnaStore::open(kv.clone(), options.clone()).await;
         let servers = format!("Anna at {}", anna.routing());
@@ -226,10 +226,15 @@ mod with_client {
     }
 
     /// The default options, with what `--anna-isolation` says.
-    fn with_isolation(anna: &Anna) -> AnnaOptions {
+    fn with_isolation(config: &StoreConfig<'_>) -> AnnaOptions {
+        let asked = config.store.anna.isolation;
         AnnaOptions {
-            isolation: (anna.isolation != Some(false)).then(|| Arc::new(TokioRuntime) as _),
-            follows_store: anna.isolation.is_none(),
+            isolation: (asked != Some(false)).then(|| Arc::new(TokioRuntime) as _),
+            without_levels: match asked {
+                Some(true) => WithoutLevels::Switch,
+                None if config.needs_levels => WithoutLevels::Refuse,
+                _ => WithoutLevels::Keep,
+            },
             ..AnnaOptions::default()
         }
     }
@@ -264,7 +269,7 @@ mod with_client {
         let failed = |why: String| StoreError::Unusable(format!("--anna-routing: {why}"));
         client.get(PROBE).await.map_err(|why| failed(why.to_string()))?;
         let kv = Connection::new(client, DurabilityChoice::for_writer(durability(anna)));
-        check_options(&kv, with_isolation(anna)).await.map_err(|why| match why {
+        check_options(&kv, with_isolation(config)).await.map_err(|why| match why {
             StorageError::Unsuitable(_) => StoreError::Unusable(why.to_string()),
             _ => failed(why.to_string()),
         })?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aft_storage::Storage;
 use clap::{ArgAction, Args};
 
-use super::{Purpose, Store, StoreError, check_endpoint};
+use super::{Purpose, StoreConfig, StoreError, check_endpoint};
 use aft_options::{ConfigError, refused};
 
 /// Options of the store in DynamoDB.
@@ -31,12 +31,13 @@ pub struct DynamoDb {
     /// The sidecar reads the whole table once.
     #[arg(id = "dynamodb-original", long = "dynamodb-original", value_name = "NAME")]
     pub original: Option<String>,
-    /// Support all isolation levels, but no serializable scans. Only for a new table, which keeps them for good
+    /// Whether a new table gets isolation levels. Without the option, it gets them, and a sidecar refuses a table that lacks them
     ///
-    /// Each commit to such a table takes about three times as long, and costs one more write unit for each key.
-    #[arg(id = "dynamodb-isolation", long = "dynamodb-isolation", value_name = "BOOL", default_value = "false",
+    /// A table keeps this choice permanently. On a table without the levels, transactions are only read-atomic, and each commit
+    /// takes about a third of the time, and one write unit less for each key.
+    #[arg(id = "dynamodb-isolation", long = "dynamodb-isolation", value_name = "BOOL",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
-    pub isolation: bool,
+    pub isolation: Option<bool>,
 }
 
 impl DynamoDb {
@@ -62,31 +63,31 @@ fn check_table_name(option: &str, name: &str) -> Result<(), ConfigError> {
 }
 
 #[cfg(not(feature = "dynamodb"))]
-pub(super) async fn open(_: &Store, _: String, _: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(_: &StoreConfig<'_>, _: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
     Err(StoreError::NotBuilt("dynamodb"))
 }
 
 #[cfg(not(feature = "dynamodb"))]
-pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
+pub(super) async fn probe(_: &StoreConfig<'_>) -> Result<String, StoreError> {
     Err(StoreError::NotBuilt("dynamodb"))
 }
 
-/// Opens the store. `node` is the name of this node.
+/// Opens the store.
 #[cfg(feature = "dynamodb")]
 pub(super) async fn open(
-    store: &Store,
-    node: String,
+    config: &StoreConfig<'_>,
     purpose: Purpose,
 ) -> Result<Arc<dyn Storage>, StoreError> {
     use aft_store_dynamodb_s3::OpenError;
     use aft_store_dynamodb_s3::dynamo::{DynamoOptions, open, open_to_read};
 
+    let store = config.store;
     let options = DynamoOptions {
         connection: connection(store),
-        node,
+        node: config.node.clone(),
         incarnation: super::incarnation()?,
         original: store.dynamodb.original.clone(),
-        isolation: store.dynamodb.isolation,
+        isolation: config.isolation(store.dynamodb.isolation),
     };
     let open = async || match purpose {
         Purpose::Write => open(options.clone()).await,
@@ -96,12 +97,15 @@ pub(super) async fn open(
 }
 
 #[cfg(feature = "dynamodb")]
-pub(super) async fn probe(store: &Store) -> Result<String, StoreError> {
-    connection(store).probe().await.map_err(|why| StoreError::Unusable(why.to_string()))
+pub(super) async fn probe(config: &StoreConfig<'_>) -> Result<String, StoreError> {
+    let needs_levels = config.isolation(config.store.dynamodb.isolation) == Some(true);
+    let connection = connection(config.store);
+    let found = connection.probe(needs_levels).await;
+    found.map_err(|why| StoreError::Unusable(why.to_string()))
 }
 
 #[cfg(feature = "dynamodb")]
-fn connection(store: &Store) -> aft_store_dynamodb_s3::dynamo::ConnectOptions {
+fn connection(store: &super::Store) -> aft_store_dynamodb_s3::dynamo::ConnectOptions {
     aft_store_dynamodb_s3::dynamo::ConnectOptions {
         table: store.dynamodb.table.clone(),
         endpoint: store.dynamodb.endpoint.clone(),

@@ -33,7 +33,7 @@ pub fn open_ephemeral<'a>(
 ) -> Boxed<'a, Arc<dyn Storage>> {
     match config.store.kind {
         StorageKind::Postgres => Box::pin(postgres::open_ephemeral(config.store)),
-        StorageKind::Redis => Box::pin(redis::open_ephemeral(config.store)),
+        StorageKind::Redis => Box::pin(redis::open_ephemeral(config)),
         _ => Box::pin(open_when_free(config, background)),
     }
 }

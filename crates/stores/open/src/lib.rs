@@ -101,12 +101,22 @@ pub struct StoreConfig<'a> {
     pub node: String,
     /// Whether the process deletes garbage.
     pub collects: bool,
+    /// Whether a store without isolation levels is refused, unless that store's own option declines them.
+    pub needs_levels: bool,
     /// The most bytes that all running transactions have written.
     pub buffer_bytes_max: usize,
     /// The largest request of a client, in bytes.
     pub message_bytes_max: usize,
     /// The runtime of the thread that makes most calls, if it keeps running. Anna's client then needs no thread of its own.
     pub callers_runtime: Option<Handle>,
+}
+
+#[cfg(any(feature = "redis", feature = "dynamodb"))]
+impl StoreConfig<'_> {
+    /// Whether the store must have isolation levels, if its own option says `asked`. `None` if only a new store gets them.
+    fn isolation(&self, asked: Option<bool>) -> Option<bool> {
+        asked.or(self.needs_levels.then_some(true))
+    }
 }
 
 /// A kind of store.
@@ -245,6 +255,17 @@ impl Store {
         }
     }
 
+    /// Whether the option of the chosen store says that the store is to have no isolation levels.
+    pub fn declines_levels(&self) -> bool {
+        let asked = match self.kind {
+            StorageKind::Anna => self.anna.isolation,
+            StorageKind::Redis => self.redis.isolation,
+            StorageKind::DynamoDb => self.dynamodb.isolation,
+            _ => None,
+        };
+        asked == Some(false)
+    }
+
     /// Whether the sidecar needs the certificates that this machine trusts.
     pub fn uses_tls(&self) -> bool {
         let is_plain =
@@ -351,9 +372,10 @@ async fn open_by_kind(
         }
         StorageKind::Memory => Ok(Arc::new(MemoryStore::default())),
         StorageKind::Anna => anna::open(config).await,
-        StorageKind::Redis => redis::open(store, background, purpose).await,
+        StorageKind::Redis => redis::open(config, background, purpose).await,
         StorageKind::Postgres => postgres::open(store, purpose).await,
-        StorageKind::DynamoDb => dynamodb::open(store, config.node.clone(), purpose).await,
+        StorageKind::DynamoDb => dynamodb::open(config, purpose).await,
+        StorageKind::S3 if config.needs_levels => Err(s3::lacks_levels()),
         StorageKind::S3 => s3::open(store, config.node.clone(), purpose).await,
     }
 }
@@ -390,9 +412,10 @@ async fn probe_by_kind(config: &StoreConfig<'_>) -> Result<String, StoreError> {
     match store.kind {
         StorageKind::Embedded | StorageKind::Memory => Ok("no server to ask".to_owned()),
         StorageKind::Anna => anna::probe(config).await,
-        StorageKind::Redis => redis::probe(store).await,
+        StorageKind::Redis => redis::probe(config).await,
         StorageKind::Postgres => postgres::probe(store).await,
-        StorageKind::DynamoDb => dynamodb::probe(store).await,
+        StorageKind::DynamoDb => dynamodb::probe(config).await,
+        StorageKind::S3 if config.needs_levels => Err(s3::lacks_levels()),
         StorageKind::S3 => s3::probe(store).await,
     }
 }

@@ -10,7 +10,7 @@ use aft_storage::runtime::TokioRuntime;
 use clap::{ArgAction, Args};
 use tokio::runtime::Handle;
 
-use super::{Purpose, Store, StoreError};
+use super::{Purpose, StoreConfig, StoreError};
 use aft_options::units::seconds;
 use aft_options::{ConfigError, refused};
 
@@ -55,12 +55,13 @@ pub struct Redis {
     #[arg(id = "redis-replica-reads", long = "redis-replica-reads", value_name = "BOOL", default_value = "false",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub replica_reads: bool,
-    /// In a Redis cluster: support all isolation levels but no serializable scans, and list keys. Only for a new store, which keeps this for good
+    /// Whether a new store in a Redis cluster gets isolation levels. Without the option, it gets them, and a sidecar refuses a store that lacks them
     ///
-    /// Each commit to such a store takes two more round trips. A single server needs no option.
-    #[arg(id = "redis-isolation", long = "redis-isolation", value_name = "BOOL", default_value = "false",
+    /// A store keeps this choice permanently. In a store without the levels, transactions are only read-atomic, Redis lists no
+    /// keys, and each commit saves two round trips. A single server always has the levels.
+    #[arg(id = "redis-isolation", long = "redis-isolation", value_name = "BOOL",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
-    pub isolation: bool,
+    pub isolation: Option<bool>,
     /// Use a Redis that may evict committed data, or that is a replica
     ///
     /// Without this option, the sidecar does not start with such a server, and refuses commits when a server becomes one.
@@ -160,7 +161,7 @@ impl Redis {
 
 #[cfg(not(feature = "redis"))]
 pub(super) async fn open(
-    _: &Store,
+    _: &StoreConfig<'_>,
     _: &Handle,
     _: Purpose,
 ) -> Result<Arc<dyn Storage>, StoreError> {
@@ -168,18 +169,18 @@ pub(super) async fn open(
 }
 
 #[cfg(not(feature = "redis"))]
-pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
+pub(super) async fn probe(_: &StoreConfig<'_>) -> Result<String, StoreError> {
     Err(StoreError::NotBuilt("redis"))
 }
 
 /// Opens the store. `background` sends large requests.
 #[cfg(feature = "redis")]
 pub(super) async fn open(
-    store: &Store,
+    config: &StoreConfig<'_>,
     background: &Handle,
     purpose: Purpose,
 ) -> Result<Arc<dyn Storage>, StoreError> {
-    let options = options(&store.redis, Some(background.clone()))?;
+    let options = options(config, Some(background.clone()))?;
     let open = async || match purpose {
         Purpose::Write => aft_store_redis::RedisStore::open(options.clone()).await,
         Purpose::Read => aft_store_redis::RedisStore::open_to_read(options.clone()).await,
@@ -190,31 +191,36 @@ pub(super) async fn open(
 }
 
 #[cfg(not(feature = "redis"))]
-pub(super) async fn open_ephemeral(_: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open_ephemeral(_: &StoreConfig<'_>) -> Result<Arc<dyn Storage>, StoreError> {
     Err(StoreError::NotBuilt("redis"))
 }
 
 #[cfg(feature = "redis")]
-pub(super) async fn open_ephemeral(store: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open_ephemeral(
+    config: &StoreConfig<'_>,
+) -> Result<Arc<dyn Storage>, StoreError> {
     use super::ephemeral::WAIT_MAX;
-    use aft_store_redis::{OpenError, RedisStore};
+    use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
-    let options = options(&store.redis, None)?;
-    let open = async || RedisStore::open_ephemeral(options.clone(), store.only_reads).await;
+    // An ephemeral sidecar refuses each store of a cluster, so the choice of levels would not help.
+    let options = RedisOptions { isolation: None, ..options(config, None)? };
+    let only_reads = config.store.only_reads;
+    let open = async || RedisStore::open_ephemeral(options.clone(), only_reads).await;
     Ok(Arc::new(super::wait::available_within(WAIT_MAX, "Redis", OpenError::may_pass, open).await?))
 }
 
 #[cfg(feature = "redis")]
-pub(super) async fn probe(store: &Store) -> Result<String, StoreError> {
-    let found = aft_store_redis::probe(&options(&store.redis, None)?).await;
+pub(super) async fn probe(config: &StoreConfig<'_>) -> Result<String, StoreError> {
+    let found = aft_store_redis::probe(&options(config, None)?).await;
     found.map_err(|why| with_option(StoreError::Unusable(why.to_string())))
 }
 
 #[cfg(feature = "redis")]
 fn options(
-    redis: &Redis,
+    config: &StoreConfig<'_>,
     background: Option<Handle>,
 ) -> Result<aft_store_redis::RedisOptions, StoreError> {
+    let redis = &config.store.redis;
     let address = redis.address();
     let mut address = address.map_err(|why| StoreError::Unusable(format!("--redis-url: {why}")))?;
     address.background = background;
@@ -226,7 +232,7 @@ fn options(
         wait_within: redis.wait_timeout,
         replica_reads: redis.replica_reads,
         original: redis.original,
-        isolation: redis.isolation,
+        isolation: config.isolation(redis.isolation),
         accept_risk: redis.accept_risk,
         check_interval: redis.check_each,
         instance: super::incarnation()?,

@@ -40,6 +40,16 @@ impl S3 {
     }
 }
 
+/// Why a sidecar does not start on S3 until its operator has chosen.
+pub(super) fn lacks_levels() -> StoreError {
+    StoreError::Unusable(
+        "a store in S3 has no isolation levels, so concurrent updates of one key can be lost. Nothing was changed. To use \
+         S3 with read-atomic transactions only, pass --default-isolation read-atomic. To get the levels, use another store, \
+         and copy any data there with aft export and aft import"
+            .to_owned(),
+    )
+}
+
 /// Checks the rules for names of buckets that S3 shares with all services of this protocol.
 fn check_bucket_name(name: &str) -> Result<(), ConfigError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');

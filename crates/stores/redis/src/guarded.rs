@@ -97,7 +97,7 @@ impl RedisStore {
             ([_], _) => GuardSupport::KeysAndRanges,
             (_, Some(_)) => GuardSupport::Keys,
             (_, None) => GuardSupport::Nothing(
-                "its store in a Redis cluster was not created with --redis-isolation",
+                "its store in a Redis cluster was created without isolation levels (--redis-isolation)",
             ),
         }
     }

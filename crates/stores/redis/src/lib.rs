@@ -150,8 +150,8 @@ pub struct RedisOptions {
     /// Whether to read the data that the original AFT stored on these servers.
     pub original: bool,
     /// Whether a cluster must support all isolation levels. Only a new store can get them, and it keeps them. A single server
-    /// always has them.
-    pub isolation: bool,
+    /// always has them. With `None`, a new store gets them, and any other store is used as it is.
+    pub isolation: Option<bool>,
     /// Whether to write to servers that may lose commits: servers that evict data, and replicas.
     pub accept_risk: bool,
     /// Time between two checks whether a server may lose commits.
@@ -298,20 +298,14 @@ fn time_ns((seconds, micros): (u64, u64)) -> u64 {
 /// Asks the servers whether the store could be opened, and changes nothing. Returns what answers.
 pub fn probe(options: &RedisOptions) -> BoxFuture<'_, Result<String, OpenError>> {
     Box::pin(async move {
-        let (connection, topology) = permissions::look(options, true).await?;
-        // In a cluster, another server may hold the number. Then only the start of a sidecar checks the number.
-        let replies = connection.send(&[open::claimed(&options.prefix)]).await;
-        let found = replies.ok().and_then(|mut replies| <[_; 2]>::of(replies.pop()?).ok());
-        open::check_format(
-            found.and_then(|[format, _]: [Option<u64>; 2]| format),
-            &*options.servers,
-        )?;
-        let replies = connection.send(&[info::question()]).await;
-        let info = replies.ok().and_then(|mut replies| Info::of(replies.pop()?).ok());
-        if let Some(risk) =
-            info.and_then(|info| info.risk(topology)).filter(|_| !options.accept_risk)
-        {
-            return Err(OpenError::Unsafe { why: format!("Redis at {}: {risk}", options.servers) });
+        let failed = |fault| OpenError::of(&*options.servers, fault);
+        let (_, topology) = permissions::look(options, true).await?;
+        let changed = Arc::new(Notify::new());
+        let server = Server::open(options, topology, &changed).await.map_err(failed)?;
+        open::check_claim(&server, options).await?;
+        server.check().await.map_err(failed)?;
+        if let Some(why) = server.refusal() {
+            return Err(OpenError::Unsafe { why });
         }
         let kind = if topology == Topology::One { "one server" } else { "a cluster" };
         Ok(format!("Redis answers at {}: {kind}", options.servers))

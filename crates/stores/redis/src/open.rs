@@ -54,7 +54,7 @@ pub enum OpenError {
     /// The configuration asks for isolation levels, but the store in this cluster was created without them. The value holds the
     /// addresses.
     #[error(
-        "the store in the Redis cluster at {0} was not created with --redis-isolation, so it supports read-atomic transactions only; remove the option, or use a new --redis-prefix"
+        "the store in the Redis cluster at {0} was created without isolation levels, so concurrent updates of one key can be lost. Nothing was changed. To keep the store, with read-atomic transactions only, pass --redis-isolation=false. To get the levels, copy the data to a new --redis-prefix or another store with aft export and aft import"
     )]
     NoIsolation(String),
     /// The user lacks permissions that the store needs.
@@ -140,7 +140,7 @@ pub(super) async fn claim(
     }
     // A server with full memory rejects the claim. That is no problem for a prefix that is claimed already.
     if claim.is_none() {
-        let has_claims = options.isolation && server.topology == Topology::Cluster;
+        let has_claims = options.isolation != Some(false) && server.topology == Topology::Cluster;
         // The claims come first: another process uses the store as soon as it finds the other two fields.
         for (field, value) in
             [("claims", has_claims.into()), ("format", FORMAT), ("partitions", count)]
@@ -158,20 +158,44 @@ pub(super) async fn claim(
         )
     };
     let (format, partitions) = claim.ok_or_else(none)?;
+    let has_claims = read_has_claims(server, options).await?;
+    if may_write {
+        require_levels(options, partitions, has_claims)?;
+    }
     if format < FORMAT && may_write {
         // Sidecars of the old format must not start any more.
         let call = server.call(Script::Replace, &[&Names::format(&options.prefix)]);
         let call = call.arg("format").number(format).number(FORMAT);
         server.ask::<u64>(call).await.map_err(failed)?;
     }
-    let claims = Command::new("HGET").arg(Names::format(&options.prefix)).arg("claims");
-    let has_claims = server.ask::<Option<u64>>(claims).await.map_err(failed)? == Some(1);
-    if options.isolation && !has_claims && partitions > 1 {
-        return Err(OpenError::NoIsolation(options.servers.to_string()));
-    }
     let names = Names::new(&options.prefix, partitions);
     check_types(server, options, &names).await?;
     Ok((names, has_claims))
+}
+
+/// Whether the commits of a claimed prefix claim their keys.
+async fn read_has_claims(server: &Server, options: &RedisOptions) -> Result<bool, OpenError> {
+    let claims = Command::new("HGET").arg(Names::format(&options.prefix)).arg("claims");
+    let found = server.ask::<Option<u64>>(claims).await;
+    Ok(found.map_err(|fault| OpenError::of(&*options.servers, fault))? == Some(1))
+}
+
+/// Refuses a store without isolation levels, if the options need them. A single partition has them without claims.
+fn require_levels(
+    options: &RedisOptions,
+    partitions: usize,
+    has_claims: bool,
+) -> Result<(), OpenError> {
+    if options.isolation == Some(true) && !has_claims && partitions > 1 {
+        return Err(OpenError::NoIsolation(options.servers.to_string()));
+    }
+    Ok(())
+}
+
+/// Checks what [`claim`] checks of a claimed prefix's format and isolation levels, and changes nothing.
+pub(super) async fn check_claim(server: &Server, options: &RedisOptions) -> Result<(), OpenError> {
+    let Some((_, partitions)) = read_claim(server, options).await? else { return Ok(()) };
+    require_levels(options, partitions, read_has_claims(server, options).await?)
 }
 
 /// Refuses a prefix under which a name of this store has another type.

@@ -175,12 +175,40 @@ async fn a_switch_guards_the_versions_from_before_also_after_an_interruption() {
 }
 
 #[tokio::test]
+async fn sidecars_that_start_together_on_a_new_store_give_it_the_levels() {
+    let rig = Rig::default();
+    let start = |node: &str| {
+        let isolation = Some(rig.clock.clone() as _);
+        let without_levels = WithoutLevels::Refuse;
+        open_with(&rig.kv, AnnaOptions { isolation, without_levels, ..options(node, "1") })
+    };
+    let (one, other) = futures_util::future::join(start("a"), start("b")).await;
+    for store in [one, other, start("c").await] {
+        assert_eq!(store.profile().guards, GuardSupport::Keys);
+    }
+}
+
+#[tokio::test]
+async fn a_used_store_without_levels_is_refused_and_stays_as_it_is() {
+    let rig = Rig::default();
+    open_as(&rig.kv, "old", "1").await.close().await;
+    let before = rig.kv.map.lock().clone();
+    let isolation = Some(rig.clock.clone() as _);
+    let without_levels = WithoutLevels::Refuse;
+    let undecided = AnnaOptions { isolation, without_levels, ..options("a", "1") };
+    let refused = AnnaStore::open(rig.kv.clone(), undecided).await.err().unwrap();
+    assert!(refused.to_string().contains("--anna-isolation=false"), "{refused}");
+    assert_eq!(*rig.kv.map.lock(), before);
+}
+
+#[tokio::test]
 async fn a_sidecar_that_follows_the_store_completes_a_switch_but_begins_none() {
     let rig = Rig::default();
+    open_as(&rig.kv, "first", "1").await.close().await;
     let follow = async |node| {
         let isolation = Some(rig.clock.clone() as _);
-        open_with(&rig.kv, AnnaOptions { isolation, follows_store: true, ..options(node, "1") })
-            .await
+        let without_levels = WithoutLevels::Keep;
+        open_with(&rig.kv, AnnaOptions { isolation, without_levels, ..options(node, "1") }).await
     };
     let old = follow("old").await;
     assert!(matches!(old.profile().guards, GuardSupport::Nothing(_)));

@@ -69,13 +69,17 @@ impl ConnectOptions {
     }
 
     /// Asks DynamoDB whether the table can be used, and changes nothing. Returns what answers.
-    pub fn probe(&self) -> BoxFuture<'_, Result<String, OpenError>> {
+    /// With `needs_levels`, refuses a table that cannot have isolation levels.
+    pub fn probe(&self, needs_levels: bool) -> BoxFuture<'_, Result<String, OpenError>> {
         Box::pin(async move {
             let table = &self.table;
             let (client, _) = self.client(&Arc::default()).await?;
             match self.describe(&client, table).await? {
                 Some(found) if is_ours(&found) => {
-                    self.check_format(&client).await?;
+                    let format = self.check_format(&client).await?;
+                    if needs_levels {
+                        self.require_levels(format)?;
+                    }
                     Ok(format!("DynamoDB has the table {table:?}"))
                 }
                 Some(_) => Err(self.unsuitable()),

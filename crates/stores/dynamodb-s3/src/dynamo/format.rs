@@ -89,6 +89,19 @@ impl ConnectOptions {
         format!("the DynamoDB table {:?}", self.table)
     }
 
+    /// Refuses a table that has no isolation levels, and can no longer get them.
+    pub(super) fn require_levels(&self, format: Format) -> Result<(), OpenError> {
+        if matches!(format, Format::WithClaims | Format::New) {
+            return Ok(());
+        }
+        Err(OpenError::Unusable(format!(
+            "{} was created without isolation levels, so concurrent updates of one key can be lost. Nothing was changed. To \
+             keep the table, with read-atomic transactions only, pass --dynamodb-isolation=false. To get the levels, copy the \
+             data to a new table or another store with aft export and aft import",
+            self.place()
+        )))
+    }
+
     /// Refuses a table of a newer format. Returns the state of the table.
     pub(super) async fn check_format(&self, client: &Client) -> Result<Format, OpenError> {
         let request = client

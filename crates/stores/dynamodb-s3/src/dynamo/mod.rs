@@ -56,9 +56,9 @@ pub struct DynamoOptions {
     /// Name of a table of the original AFT. The store serves the values in it as plain values. `None`: there is no
     /// such table.
     pub original: Option<String>,
-    /// Whether transactions need the isolation levels above read-atomic. Only a new table can get them, and it has them for
-    /// good.
-    pub isolation: bool,
+    /// Whether transactions need the isolation levels above read-atomic. Only a new table can get them, and it keeps them.
+    /// With `None`, a new table gets them, and any other table is used as it is.
+    pub isolation: Option<bool>,
 }
 
 /// Opens the table.
@@ -91,6 +91,11 @@ async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectSto
     let table = Arc::new(Table::new(client.clone(), keys, connection.table.clone(), clock));
     let store = ObjectStore::new(table, Arc::new(TokioRuntime), incarnation, &node);
     let mut format = connection.check_format(&client).await?;
+    // Another sidecar may have set up a new table meanwhile. Its fence looks like a log of the format 1, but it has stored
+    // its format first.
+    if format == Format::Older {
+        format = connection.check_format(&client).await?;
+    }
     if !may_write {
         return match format.is_current() || format == Format::New {
             true => Ok(store.with_guards(guards_of(format)).with_plain_values(plain)),
@@ -102,17 +107,13 @@ async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectSto
         };
     }
     if format == Format::New {
-        let first = if isolation { Format::WithClaims } else { Format::Current };
+        let first = if isolation == Some(false) { Format::Current } else { Format::WithClaims };
         connection.move_format(&client, Format::New, first).await?;
         // Another sidecar may have been the first one.
         format = connection.check_format(&client).await?;
     }
-    if isolation && format != Format::WithClaims {
-        return Err(OpenError::Unusable(format!(
-            "the DynamoDB table {:?} was not created with --dynamodb-isolation, so it supports read-atomic transactions only. \
-             Start without this option, or name a new table with --dynamodb-table",
-            connection.table
-        )));
+    if isolation == Some(true) {
+        connection.require_levels(format)?;
     }
     if !format.is_current() {
         Conversion::new(&connection, &client, &store).run().boxed().await?;
@@ -126,6 +127,8 @@ async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectSto
 fn guards_of(format: Format) -> GuardSupport {
     match format {
         Format::WithClaims => GuardSupport::Keys,
-        _ => GuardSupport::Nothing("its DynamoDB table was not created with --dynamodb-isolation"),
+        _ => GuardSupport::Nothing(
+            "its DynamoDB table was created without isolation levels (--dynamodb-isolation)",
+        ),
     }
 }

@@ -133,7 +133,7 @@ impl SimulatedStore for Redis {
             wait_within: Duration::ZERO,
             replica_reads: false,
             original: false,
-            isolation: self.has_claims,
+            isolation: Some(self.has_claims),
             accept_risk: false,
             check_interval: Duration::from_secs(1),
             instance: name.parse().unwrap_or_default(),
