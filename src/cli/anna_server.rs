@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 /// Run a small store that speaks Anna's protocol, for tests, demonstrations and laptops.
 ///
 /// This server is NOT a replacement for Anna: it has no tiers and no elasticity. It answers as Anna does wherever a
-/// client can tell the difference, so a client that works with this server also works with Anna. On request, the server
+/// client can tell the difference, except for one key by which sidecars recognize it and accept a single replica. On request, the server
 /// misbehaves like a cluster in trouble.
 ///
 /// A client first asks a routing thread (TCP port 6450 and up) which storage thread (port 6200 and up) keeps a key. It

@@ -16,7 +16,8 @@ use super::{Failure, Result};
 /// The last byte of the address of the store and the scheduler. The last byte of a node's address is its number.
 const STORE_HOST: u8 = 254;
 /// Variables that the daemons inherit. Other options of the user's shell, such as `AFT_HTTP`, cannot suit all nodes.
-const INHERITED: [&str; 2] = ["AFT_LOG", "AFT_LOG_FORMAT"];
+const INHERITED: [&str; 5] =
+    ["AFT_LOG", "AFT_LOG_FORMAT", "AFT_REDIS_ACCEPT_RISK", "AFT_REDIS_ISOLATION", "AFT_REDIS_WAIT"];
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Network {

@@ -163,7 +163,7 @@ async fn a_commit_whose_claims_are_lost_is_listed_and_guarded() {
 async fn a_repeated_claim_waits_for_replicas() {
     let server = RedisServer::start_cluster(&[]);
     let wait_within = Duration::from_millis(10);
-    let store = open(RedisOptions { wait: 1, wait_within, ..isolated(&server.url()) }).await;
+    let store = open(RedisOptions { wait: Some(1), wait_within, ..isolated(&server.url()) }).await;
     for _ in 0..2 {
         let answer = store.commit(batch("waiting", 1, 5)).await;
         assert!(matches!(answer, Err(StorageError::Unconfirmed(_))), "{answer:?}");

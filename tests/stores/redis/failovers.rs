@@ -12,8 +12,11 @@ use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_waits_for_replicas() {
     let server = RedisServer::start(&[]);
-    let options =
-        RedisOptions { wait: 1, wait_within: Duration::from_millis(100), ..options(&server.url()) };
+    let options = RedisOptions {
+        wait: Some(1),
+        wait_within: Duration::from_millis(100),
+        ..options(&server.url())
+    };
     let store = open(options.clone()).await;
     let waiting = batch("waiting", 2, 1);
     let answer = store.commit(waiting.clone()).await;
@@ -38,7 +41,8 @@ async fn a_commit_waits_for_replicas() {
     );
     server.cli(&["CONFIG", "SET", "maxmemory", "0"]);
     assert_committed(&store, &[waiting, more]).await;
-    let refused = RedisStore::open(RedisOptions { wait: 0, ..self::options(&replica.url()) }).await;
+    let refused =
+        RedisStore::open(RedisOptions { wait: Some(0), ..self::options(&replica.url()) }).await;
     assert!(matches!(refused, Err(OpenError::Unsafe { .. })));
 }
 
@@ -49,7 +53,7 @@ async fn a_cluster_goes_on_when_a_master_dies() {
     let before = batch("before", 8, 1);
     // Without this wait, the replica that takes over might lack the commit. After the failover, the new
     // master has no replica.
-    let waiting = open(RedisOptions { wait: 1, ..options(&cluster.urls()) }).await;
+    let waiting = open(RedisOptions { wait: Some(1), ..options(&cluster.urls()) }).await;
     assert_eq!(commit(&waiting, &before).await, Outcome::Committed(before.commit.clone()));
     cluster.servers[0].kill();
     let mut batches = vec![before];

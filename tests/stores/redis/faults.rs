@@ -222,7 +222,7 @@ async fn the_collector_finds_the_record_that_an_interrupted_collection_has_left(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_for_replicas_says_nothing_of_what_was_written() {
-    let pair = Pair::start(|options| RedisOptions { wait: 1, ..options }).await;
+    let pair = Pair::start(|options| RedisOptions { wait: Some(1), ..options }).await;
     let enough = Rule { kind: "WAIT", fate: Fate::Instead(":1\r\n"), times: 1000 };
     let mut batches = Vec::new();
     for fate in fates() {
@@ -265,7 +265,7 @@ async fn a_wait_for_replicas_says_nothing_of_what_was_written() {
 /// The old master answers the read. The new master lacks the outcome, and its replicas confirm the wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_that_a_failover_loses_before_the_wait_is_not_reported() {
-    let pair = Pair::start(|options| RedisOptions { wait: 1, ..options }).await;
+    let pair = Pair::start(|options| RedisOptions { wait: Some(1), ..options }).await;
     let enough = Rule { kind: "WAIT", fate: Fate::Instead(":1\r\n"), times: 1000 };
     let id = TransactionId::parse("lost").unwrap();
     let record = String::from_utf8(codec::encode_outcome(&id, &Outcome::Aborted)).unwrap();

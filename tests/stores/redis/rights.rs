@@ -85,7 +85,7 @@ async fn a_missing_right_is_named_at_the_start() {
         let rest: Vec<_> = all.iter().filter(|word| *word != right).cloned().collect();
         let server = if of_clusters.contains(&right.as_str()) { &cluster } else { &server };
         let options =
-            RedisOptions { wait: 1, replica_reads: true, ..make_user(server, "less", &rest) };
+            RedisOptions { wait: Some(1), replica_reads: true, ..make_user(server, "less", &rest) };
         let refused = RedisStore::open(options).await.err();
         let Some(OpenError::Rights { missing, .. }) = &refused else {
             panic!("{right}: {refused:?}")

@@ -8,3 +8,5 @@
 pub mod client;
 mod metadata;
 pub mod server;
+
+pub use metadata::TEST_SERVER_MARK;

@@ -2,6 +2,9 @@
 
 const METADATA: &str = "ANNA_METADATA";
 const FACTOR_PREFIX: &str = "ANNA_METADATA|replication|";
+/// A key that only the [server](crate::server) of this crate has. It is named like metadata, so that a read of it leaves
+/// no replication factor in a real Anna.
+pub const TEST_SERVER_MARK: &str = "ANNA_METADATA|aft-anna-server";
 
 /// Whether a key holds metadata of Anna itself. Anna serves such a key without looking up its replication factor first.
 pub(crate) fn is_metadata(key: &str) -> bool {

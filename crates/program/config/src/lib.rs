@@ -180,6 +180,7 @@ impl Config {
             node: self.node_address(),
             collects: self.garbage.collect_garbage,
             needs_levels: false,
+            needs_durability: false,
             buffer_bytes_max: self.limits.buffer_bytes_max,
             message_bytes_max: self.limits.message_bytes_max,
             callers_runtime: None,
@@ -189,7 +190,11 @@ impl Config {
     /// The store, and a sidecar as its user. Unlike a command, which must always reach the data, a sidecar refuses a store
     /// that breaks its guarantees, until the operator has accepted that.
     pub fn sidecar_store_config(&self) -> StoreConfig<'_> {
-        StoreConfig { needs_levels: !self.accepts_lost_updates(), ..self.store_config() }
+        StoreConfig {
+            needs_levels: !self.accepts_lost_updates(),
+            needs_durability: !self.store.only_reads,
+            ..self.store_config()
+        }
     }
 
     /// A warning if a node on another machine cannot reach this node.

@@ -5,15 +5,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 
 use super::durability::{Durability, DurabilityChoice};
+use super::format::check_format;
 use super::kv::KeyValue;
 use super::names;
 use super::objects::{read_max, write_max};
+use aft_anna::TEST_SERVER_MARK;
 use aft_anna::client::{Acks, Client, ClientError, REPLICAS_FOR_MAJORITY, is_deletion};
 use aft_storage::{StorageError, StoreMetric};
 use aft_wire::lattice::Lattice;
 
 /// Number of tries of a read that repairs. A storage node that returns is busy.
 const REPAIR_TRIES: usize = 3;
+const ONE_REPLICA: &str = "Anna keeps only one replica of each key, so a restart of a storage node would lose acknowledged \
+    commits. Nothing was changed. Run three storage nodes, and set \"memory: 3\" and \"minimum: 3\" under \"replication\" in \
+    Anna's configuration. To use this Anna in spite of the risk, pass --anna-durability any";
 
 /// A client of Anna that serves as a store of objects.
 pub struct Connection {
@@ -43,6 +48,23 @@ impl Connection {
     /// Creates a connection for [`read_all_names`](super::read_all_names). Each read needs the answers of all replicas.
     pub fn repairing(client: Client) -> Self {
         Self { is_repairing: true, ..Self::new(client, Acks::All) }
+    }
+
+    /// Refuses an Anna that keeps only one replica of each key. `aft anna-server` passes, because it is made for tests, and
+    /// can keep its data on disk.
+    ///
+    /// # Errors
+    /// [`StorageError::Unsuitable`] for such an Anna, and otherwise as for [`check_format`].
+    pub async fn require_replicas(&self) -> Result<(), StorageError> {
+        // Routing names the replicas for this read.
+        check_format(self).await?;
+        if self.client.counters().replicas_max > 1 {
+            return Ok(());
+        }
+        match self.client.get(TEST_SERVER_MARK).await.map_err(read_failed)? {
+            Some(_) => Ok(()),
+            None => Err(StorageError::Unsuitable(ONE_REPLICA.into())),
+        }
     }
 
     fn has_levels(&self) -> bool {

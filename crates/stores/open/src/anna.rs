@@ -24,7 +24,7 @@ pub struct Anna {
     pub routing: Vec<String>,
     /// Replicas that must acknowledge a write to Anna
     ///
-    /// Without the option, it is `majority` on a store that has isolation levels or at least three replicas, and `any` on other stores.
+    /// Without the option, it is `majority`. A sidecar refuses an Anna with only one replica unless this is `any` or `living`.
     #[arg(id = "anna-durability", long = "anna-durability", value_name = "REPLICAS", value_enum)]
     pub durability: Option<AnnaDurability>,
     /// Whether the store has isolation levels. Without the option, a new store gets them, and a sidecar refuses a store that lacks them
@@ -196,7 +196,10 @@ mod with_client {
             started_ns: aft_storage::clock::wall_ns(),
             ..with_isolation(config)
         };
-        let open = async || AnnaStore::open(kv.clone(), options.clone()).await;
+        let open = async || match check_replicas(&kv, config).await {
+            Ok(()) => AnnaStore::open(kv.clone(), options.clone()).await,
+            Err(why) => Err(why),
+        };
         let servers = format!("Anna at {}", anna.routing());
         let is_away = |why: &StorageError| {
             !matches!(why, StorageError::Newer(_) | StorageError::Unsuitable(_))
@@ -214,6 +217,16 @@ mod with_client {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// A durability that does without a majority also accepts an Anna with one replica.
+    async fn check_replicas(kv: &Connection, config: &StoreConfig<'_>) -> Result<(), StorageError> {
+        let asked = config.store.anna.durability;
+        let is_accepted = matches!(asked, Some(AnnaDurability::Any | AnnaDurability::Living));
+        if is_accepted || !config.needs_durability {
+            return Ok(());
+        }
+        kv.require_replicas().await
     }
 
     fn durability(anna: &Anna) -> Option<Durability> {
@@ -269,10 +282,12 @@ mod with_client {
         let failed = |why: String| StoreError::Unusable(format!("--anna-routing: {why}"));
         client.get(PROBE).await.map_err(|why| failed(why.to_string()))?;
         let kv = Connection::new(client, DurabilityChoice::for_writer(durability(anna)));
-        check_options(&kv, with_isolation(config)).await.map_err(|why| match why {
+        let refused = |why: StorageError| match why {
             StorageError::Unsuitable(_) => StoreError::Unusable(why.to_string()),
             _ => failed(why.to_string()),
-        })?;
+        };
+        check_replicas(&kv, config).await.map_err(refused)?;
+        check_options(&kv, with_isolation(config)).await.map_err(refused)?;
         Ok(format!("Anna answers at {}", anna.routing()))
     }
 

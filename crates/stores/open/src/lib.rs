@@ -103,6 +103,8 @@ pub struct StoreConfig<'a> {
     pub collects: bool,
     /// Whether a store without isolation levels is refused, unless that store's own option declines them.
     pub needs_levels: bool,
+    /// Whether servers that lose all data in a restart are refused, unless the store's own options accept that.
+    pub needs_durability: bool,
     /// The most bytes that all running transactions have written.
     pub buffer_bytes_max: usize,
     /// The largest request of a client, in bytes.

@@ -44,9 +44,9 @@ pub struct Redis {
     pub timeout: Duration,
     /// Replicas that must have a commit before the sidecar acknowledges the commit (WAIT)
     ///
-    /// A failover to another replica can still lose the commit.
-    #[arg(id = "redis-wait", long = "redis-wait", value_name = "N", default_value = "0")]
-    pub wait: usize,
+    /// Without the option, it is 1 if Redis has replicas, and 0 otherwise. A failover to another replica can still lose the commit.
+    #[arg(id = "redis-wait", long = "redis-wait", value_name = "N")]
+    pub wait: Option<usize>,
     /// How long the sidecar waits for these replicas before it repeats the commit
     #[arg(id = "redis-wait-timeout", long = "redis-wait-timeout", value_name = "DURATION", default_value = "1s",
           value_parser = seconds(0.01..=600.0))]
@@ -62,9 +62,10 @@ pub struct Redis {
     #[arg(id = "redis-isolation", long = "redis-isolation", value_name = "BOOL",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub isolation: Option<bool>,
-    /// Use a Redis that may evict committed data, or that is a replica
+    /// Use a Redis that has neither an append-only file nor replicas, that may evict committed data, or that is a replica
     ///
-    /// Without this option, the sidecar does not start with such a server, and refuses commits when a server becomes one.
+    /// Without this option, the sidecar does not start with such a server. It also refuses commits when a server begins to evict
+    /// data or becomes a replica.
     #[arg(id = "redis-accept-risk", long = "redis-accept-risk", value_name = "BOOL", default_value = "false",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub accept_risk: bool,
@@ -98,7 +99,7 @@ impl From<&str> for Secret {
 
 impl Redis {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
-        if self.wait > 0 && self.wait_timeout >= self.timeout {
+        if self.wait.is_some_and(|replicas| replicas > 0) && self.wait_timeout >= self.timeout {
             let why = format!(
                 "{:?} is not less than --redis-timeout ({:?}); no time would be left to answer",
                 self.wait_timeout, self.timeout
@@ -180,7 +181,11 @@ pub(super) async fn open(
     background: &Handle,
     purpose: Purpose,
 ) -> Result<Arc<dyn Storage>, StoreError> {
-    let options = options(config, Some(background.clone()))?;
+    let mut options = options(config, Some(background.clone()))?;
+    if purpose == Purpose::Read {
+        // A command that only reads must reach the data even while a replica is down.
+        options.wait = options.wait.or(Some(0));
+    }
     let open = async || match purpose {
         Purpose::Write => aft_store_redis::RedisStore::open(options.clone()).await,
         Purpose::Read => aft_store_redis::RedisStore::open_to_read(options.clone()).await,
@@ -228,12 +233,17 @@ fn options(
         servers: Arc::new(address),
         prefix: redis.prefix.clone(),
         timeout: redis.timeout,
-        wait: redis.wait,
-        wait_within: redis.wait_timeout,
+        wait: redis.wait.or(config.store.only_reads.then_some(0)),
+        wait_within: match redis.wait {
+            Some(_) => redis.wait_timeout,
+            // Only an explicit --redis-wait is checked against a short --redis-timeout.
+            None => redis.wait_timeout.min(redis.timeout / 2),
+        },
         replica_reads: redis.replica_reads,
         original: redis.original,
         isolation: config.isolation(redis.isolation),
         accept_risk: redis.accept_risk,
+        refuses_volatile: config.needs_durability && !redis.accept_risk,
         check_interval: redis.check_each,
         instance: super::incarnation()?,
         runtime: Arc::new(TokioRuntime),

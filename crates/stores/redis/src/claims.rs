@@ -51,7 +51,7 @@ impl ClaimStore for RedisStore {
 
     fn failovers_of_claims(&self) -> u64 {
         // A claim that has waited for the replicas outlasts a failover.
-        if self.options.wait == 0 { self.failovers() } else { 0 }
+        if self.options.always_waits() { 0 } else { self.failovers() }
     }
 
     async fn give_up(&self, version: &Version) -> Result<Outcome, StorageError> {
@@ -59,7 +59,7 @@ impl ClaimStore for RedisStore {
     }
 
     async fn fates(&self, claims: &[Version]) -> Result<Vec<Fate>, StorageError> {
-        let outcomes = match self.options.wait {
+        let outcomes = match self.server.replicas_awaited() {
             0 => self.outcomes(claims.iter()).await?,
             _ => self.replicated_outcomes(claims).await?,
         };

@@ -41,8 +41,12 @@ impl RedisStore {
             options.servers.check(Topology::One)?;
             checked.map_err(failed)?;
             server.hashes = hashes.map_err(failed)?;
-            if let Some(why) = server.refusal() {
+            if let Some(why) = server.refusal_at_start() {
                 return Err(OpenError::Unsafe { why });
+            }
+            if server.has_replicas() {
+                // From now on, commits wait even if the replica is cut off.
+                server.options.wait = options.wait.or(Some(1));
             }
             let names = if claim? == Some((open::FORMAT, 1)) {
                 Names::new(&options.prefix, 1)

@@ -36,6 +36,8 @@ pub(super) struct ServerConditions {
     risk: Option<DurabilityRisk>,
     /// A server has neither an append-only file nor replicas, so its data ends with it.
     is_volatile: bool,
+    /// Each master has a replica that a commit can wait for.
+    has_replicas: bool,
     /// The `run_id` of the server, which changes with each restart. `None` for a cluster, whose client finds the masters.
     server: Option<String>,
 }
@@ -46,6 +48,32 @@ impl Server {
         let found = self.conditions.lock();
         let risk = found.risk.as_ref().filter(|_| !self.options.accept_risk);
         risk.map(|risk| format!("Redis at {}: {risk}", self.options.servers))
+    }
+
+    /// Why the store must not be opened, if so. Only the start needs a server that keeps its data, because the loss of a
+    /// replica must not stop an operator who has chosen not to wait for it.
+    pub fn refusal_at_start(&self) -> Option<String> {
+        let is_volatile = self.options.refuses_volatile && self.conditions.lock().is_volatile;
+        let volatile = is_volatile.then(|| {
+            format!(
+                "Redis at {} has neither an append-only file nor replicas, so a restart of the server would lose acknowledged \
+                 commits. Run CONFIG SET appendonly yes, and put \"appendonly yes\" and \"appendfsync always\" into its \
+                 configuration file; or give it a replica",
+                self.options.servers
+            )
+        });
+        self.refusal().or(volatile)
+    }
+
+    /// Whether each master had a replica at the last check.
+    pub fn has_replicas(&self) -> bool {
+        self.conditions.lock().has_replicas
+    }
+
+    /// How many replicas must confirm a write. Replicas that have joined since the start count only while they are there,
+    /// because one that has served a migration never returns.
+    pub fn replicas_awaited(&self) -> usize {
+        self.options.wait.unwrap_or_else(|| usize::from(self.has_replicas()))
     }
 
     /// Whether the last check has found a replica, which may lack the latest commits.
@@ -63,6 +91,8 @@ impl Server {
             Ok(infos) => {
                 found.risk = infos.iter().find_map(|(_, info)| info.risk(self.topology));
                 found.is_volatile = infos.iter().any(|(_, info)| info.is_volatile());
+                found.has_replicas =
+                    !infos.is_empty() && infos.iter().all(|(_, info)| info.has_replica());
                 let single = infos.first().filter(|_| self.topology == Topology::One);
                 found.server = single.and_then(|(_, info)| info.get("run_id")).map(str::to_owned);
             }

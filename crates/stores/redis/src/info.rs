@@ -51,6 +51,13 @@ impl Info {
         let lacks = |name| self.get(name) == Some("0");
         lacks("aof_enabled") && lacks("connected_slaves") && self.get("loading") != Some("1")
     }
+
+    /// Whether commits should wait for a replica. A backup with `redis-cli --rdb` looks like a replica that is still
+    /// loading, so such a replica counts only if it is the server's only protection.
+    pub fn has_replica(&self) -> bool {
+        let is_connected = self.get("connected_slaves").is_some_and(|count| count != "0");
+        is_connected && (self.0.contains("state=online") || self.get("aof_enabled") == Some("0"))
+    }
 }
 
 #[cfg(test)]
@@ -62,6 +69,18 @@ mod tests {
         let info =
             |loading| format!("loading:{loading}\r\naof_enabled:0\r\nconnected_slaves:0\r\n");
         assert_eq!([0, 1].map(|loading| Info(info(loading)).is_volatile()), [true, false]);
+    }
+
+    #[test]
+    fn a_loading_replica_counts_only_without_an_append_only_file() {
+        let has_replica = |aof: u8, state: &str| {
+            let replica = format!("slave0:ip=127.0.0.1,port=1,state={state},offset=0,lag=0");
+            Info(format!("aof_enabled:{aof}\r\nconnected_slaves:1\r\n{replica}\r\n")).has_replica()
+        };
+        assert!(has_replica(1, "online"));
+        assert!(has_replica(0, "wait_bgsave"));
+        assert!(!has_replica(1, "wait_bgsave"));
+        assert!(!Info("aof_enabled:0\r\nconnected_slaves:0\r\n".to_owned()).has_replica());
     }
 
     #[test]

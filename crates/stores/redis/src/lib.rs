@@ -140,8 +140,8 @@ pub struct RedisOptions {
     /// Time limit for one operation, including its repetitions. Large operations get one more second per 8 MiB.
     pub timeout: Duration,
     /// Number of replicas that must have a commit before the store acknowledges it. 0 means that the store does not wait
-    /// for replicas.
-    pub wait: usize,
+    /// for replicas. With `None`, it waits for one if the servers had replicas when it was opened, or have them now.
+    pub wait: Option<usize>,
     /// Time limit for the replicas to confirm a commit. Only used if `wait` is not 0.
     pub wait_within: Duration,
     /// Whether to read values from the replicas of a cluster. Values that a replica does not have yet are read from the
@@ -154,12 +154,21 @@ pub struct RedisOptions {
     pub isolation: Option<bool>,
     /// Whether to write to servers that may lose commits: servers that evict data, and replicas.
     pub accept_risk: bool,
+    /// Whether the store is not opened on a server that has neither an append-only file nor replicas.
+    pub refuses_volatile: bool,
     /// Time between two checks whether a server may lose commits.
     pub check_interval: Duration,
     /// Number that identifies this incarnation of the process. Each outcome is stored with the number of its writer.
     pub instance: u64,
     /// The time, pauses and tasks.
     pub runtime: Arc<dyn Runtime>,
+}
+
+impl RedisOptions {
+    /// Whether each commit waits for replicas, whatever the servers report later.
+    fn always_waits(&self) -> bool {
+        self.wait.is_some_and(|replicas| replicas > 0)
+    }
 }
 
 /// A [`Storage`] in Redis or Valkey; see the [module documentation](self).
@@ -210,8 +219,12 @@ impl RedisStore {
         let changed = Arc::new(Notify::new());
         let server = Arc::new(Server::open(&options, topology, &changed).await.map_err(failed)?);
         server.check().await.map_err(failed)?;
-        if let Some(why) = server.refusal() {
+        if let Some(why) = server.refusal_at_start() {
             return Err(OpenError::Unsafe { why });
+        }
+        if may_write && options.wait.is_none() && server.has_replicas() {
+            // From now on, commits wait even if the replica is cut off. That needs more connections, and one more permission.
+            return Self::open(RedisOptions { wait: Some(1), ..options.clone() }).await;
         }
         let (names, has_claims) = open::claim(&server, &options, may_write).await?;
         let watch = guard::watch(server.clone(), changed);
@@ -271,7 +284,7 @@ impl RedisStore {
     /// error is never a refusal, because the outcome may stay.
     async fn replicated(&self, id: &TransactionId, stored: Bytes) -> Result<Outcome> {
         let found = outcomes::decode(id, &stored)?;
-        if self.options.wait == 0 {
+        if self.server.replicas_awaited() == 0 {
             return Ok(found);
         }
         // The server that waits reads the outcome again: after a failover, it is not the server that gave `stored`.
@@ -304,7 +317,7 @@ pub fn probe(options: &RedisOptions) -> BoxFuture<'_, Result<String, OpenError>>
         let server = Server::open(options, topology, &changed).await.map_err(failed)?;
         open::check_claim(&server, options).await?;
         server.check().await.map_err(failed)?;
-        if let Some(why) = server.refusal() {
+        if let Some(why) = server.refusal_at_start() {
             return Err(OpenError::Unsafe { why });
         }
         let kind = if topology == Topology::One { "one server" } else { "a cluster" };
@@ -324,7 +337,8 @@ impl Storage for RedisStore {
             lists_keys: self.lists_keys(),
             guards: self.guard_support(),
             // Commits that wait for replicas use several connections, on which they overtake each other.
-            chains_commits: self.names.partitions().len() == 1 && self.options.wait == 0,
+            chains_commits: self.names.partitions().len() == 1
+                && !self.server.options.always_waits(),
             checks_latest: index_is_cache,
             index_is_cache,
             sweep_interval: if index_is_cache { SWEEP_INTERVAL } else { usual.sweep_interval },

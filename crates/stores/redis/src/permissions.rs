@@ -117,7 +117,7 @@ fn probes(options: &RedisOptions) -> Vec<Command> {
     };
     let probe = |text: &str| Command::default().args(text.split(' ').map(word));
     let mut probes: Vec<_> = PROBES.split("; ").map(probe).collect();
-    if options.wait > 0 {
+    if options.always_waits() {
         probes.push(probe("WAIT 0 1"));
     }
     if options.original {

@@ -51,7 +51,7 @@ impl Server {
         let link = |purpose| {
             Link::open(options, Target { topology, purpose, timeout: options.timeout }, changed)
         };
-        let waits = options.wait > 0 && topology == Topology::One;
+        let waits = options.always_waits() && topology == Topology::One;
         let replica_reads = options.replica_reads && topology == Topology::Cluster;
         let writes = 0..if waits { WAITING_LINKS } else { 1 };
         let mut server = Self {
@@ -163,16 +163,16 @@ impl Server {
     ) -> Result<Reply> {
         let last = commands.len() - 1;
         let mut script = commands[last].script;
-        let (wanted, within) = (self.options.wait as u64, self.options.wait_within);
-        let waits = writes.is_some() && wanted > 0;
-        if waits {
+        let wanted = if writes.is_some() { self.replicas_awaited() as u64 } else { 0 };
+        if wanted > 0 {
+            let within = self.options.wait_within;
             commands.push(Command::new("WAIT").number(wanted).number(within.as_millis() as u64));
         }
         let mut may_be_done = false;
         let mut may_redirect = writes.is_some() && self.topology == Topology::Cluster;
         loop {
             let replies = link.send(&commands, writes.unwrap_or(0), &mut may_be_done).await?;
-            let fault = match self.last_reply(replies, last, waits) {
+            let fault = match self.last_reply(replies, last, wanted) {
                 Ok(reply) => return Ok(reply),
                 Err(fault) => fault,
             };
@@ -191,8 +191,8 @@ impl Server {
         }
     }
 
-    /// The reply at the place `last`. `waits` says whether the reply to `WAIT` follows.
-    fn last_reply(&self, replies: Vec<Reply>, last: usize, waits: bool) -> Result<Reply> {
+    /// The reply at the place `last`. Unless `wanted` is 0, the reply to `WAIT` for so many replicas follows.
+    fn last_reply(&self, replies: Vec<Reply>, last: usize, wanted: u64) -> Result<Reply> {
         let earlier = replies.iter().take(last).find_map(Reply::fault);
         let mut replies = replies.into_iter().skip(last);
         let too_few = || Reply::Error("ERR there are fewer replies than commands".to_owned());
@@ -204,12 +204,12 @@ impl Server {
             }
             (reply, _) => reply?,
         };
-        if !waits {
+        if wanted == 0 {
             return Ok(reply);
         }
-        let (wanted, within) = (self.options.wait, self.options.wait_within);
+        let within = self.options.wait_within;
         let why = match next().and_then(u64::of) {
-            Ok(acks) if acks >= wanted as u64 => return Ok(reply),
+            Ok(acks) if acks >= wanted => return Ok(reply),
             Ok(acks) => {
                 format!("only {acks} of {wanted} replicas confirmed the write within {within:?}")
             }

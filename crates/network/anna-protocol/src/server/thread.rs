@@ -8,8 +8,9 @@ use super::placement::Placement;
 use super::protocol::KEY_BYTES_MAX;
 use super::status::Counters;
 use super::store::Store;
-use crate::metadata::{is_metadata, key_of_factor};
+use crate::metadata::{TEST_SERVER_MARK, is_metadata, key_of_factor};
 use aft_wire::anna::{AnnaError, KeyRequest, KeyResponse, KeyTuple, LatticeType, RequestType};
+use aft_wire::lattice::Lattice;
 
 /// State that all storage threads of a server share.
 pub(super) struct Shared<'a> {
@@ -134,6 +135,11 @@ fn serve_first(request_type: i32, tuple: KeyTuple, shared: &mut Shared) -> KeyTu
 
 fn get(key: String, shared: &mut Shared) -> KeyTuple {
     shared.counters.gets += 1;
+    if key == TEST_SERVER_MARK {
+        let mark = Lattice::Lww { timestamp: 1, value: "1".into() };
+        let lattice_type = LatticeType::Lww.into();
+        return KeyTuple { key, lattice_type, payload: mark.to_payload(), ..KeyTuple::default() };
+    }
     let Some(value) = shared.store.get(&key) else {
         shared.counters.keys_missing += 1;
         return KeyTuple { key, error: AnnaError::KeyDne.into(), ..KeyTuple::default() };
