@@ -1,4 +1,4 @@
-"""Without isolation levels, the number of replicas decides the default durability."""
+"""Without isolation levels, too, a commit by default waits for a majority of the replicas."""
 
 from __future__ import annotations
 
@@ -84,10 +84,17 @@ def test_an_explicit_any_writes_to_one_of_three_replicas(replicas_of, start):
     assert counts[0] >= 2 > counts[1]
 
 
-def test_two_replicas_commit_beside_a_paused_one_and_warn(replicas_of, start):
+def test_commits_wait_while_one_of_two_replicas_pauses(replicas_of, start):
     replicas = replicas_of(2)
     sidecar = start(*options(replicas.routing))
-    sidecar.wait_for_log("anna.durability_weak")
+    with paused(replicas.two):
+        until_commits_wait(sidecar)
+    until(lambda: sidecar.readiness()["ready"], PATIENCE_S)
+
+
+def test_an_explicit_any_commits_beside_a_paused_one_of_two_replicas(replicas_of, start):
+    replicas = replicas_of(2)
+    sidecar = start(*options(replicas.routing, "--anna-durability", "any"))
     with paused(replicas.two), client_of(sidecar) as client:
         client.put("key", b"v")
 

@@ -75,7 +75,9 @@ impl Connection {
         match self.choice.without_levels {
             _ if self.has_levels() => self.choice.with_levels,
             Some(asked) => asked,
-            None if self.can_spare_a_replica() => Durability::Majority,
+            None if self.client.counters().replicas_max >= self.choice.majority_from => {
+                Durability::Majority
+            }
             None => Durability::Any,
         }
     }
@@ -98,28 +100,15 @@ impl Connection {
 
     fn warn_if_weak(&self) {
         let replicas = self.client.counters().replicas_max;
-        let is_weak = match self.durability() {
-            Durability::Any => self.choice.without_levels.is_none(),
-            Durability::Living => self.has_levels(),
-            Durability::Majority | Durability::All => false,
-        };
+        let is_weak = self.has_levels() && self.durability() == Durability::Living;
         if !is_weak || replicas < 2 || self.has_warned.swap(true, Ordering::Relaxed) {
             return;
         }
-        if self.has_levels() {
-            tracing::warn!(
-                event = "anna.durability_weak",
-                "the store has isolation levels and {replicas} replicas, but --anna-durability is any or living: if replicas \
-                 pause in turn, a counter can go back, and a lock or an id can be granted twice. Use majority"
-            );
-        } else {
-            tracing::warn!(
-                event = "anna.durability_weak",
-                "Anna has two replicas, so --anna-durability defaults to any: a commit can be lost with one storage node, and if a \
-                 replica is unreachable, a retry under the same id can take effect twice. Use three replicas, or pass majority, \
-                 with which commits wait for both"
-            );
-        }
+        tracing::warn!(
+            event = "anna.durability_weak",
+            "the store has isolation levels and {replicas} replicas, but --anna-durability is any or living: if replicas \
+             pause in turn, a counter can go back, and a lock or an id can be granted twice. Use majority"
+        );
     }
 
     async fn repair(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
@@ -193,7 +182,8 @@ impl KeyValue for Connection {
 
     async fn choose_durability(&self, has_levels: bool) -> Result<(), StorageError> {
         self.has_levels.store(has_levels, Ordering::Relaxed);
-        if !has_levels && self.choice.without_levels.is_none() {
+        let needs_both = self.durability() == Durability::Majority && !self.can_spare_a_replica();
+        if !has_levels && self.choice.without_levels.is_none() && !needs_both {
             // The name may be new to Anna, and a store with two replicas must open for reads while one of them is dead.
             self.client.count_quorum_per_key(self.recorded_replicas().await.unwrap_or_default());
         } else if self.durability() == Durability::Majority {

@@ -1,6 +1,6 @@
 //! Which replicas must acknowledge a write. ALGORITHM.md has the argument in "The quorum".
 
-use aft_anna::client::Acks;
+use aft_anna::client::{Acks, REPLICAS_FOR_MAJORITY};
 
 /// Replicas that must acknowledge a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,8 +28,9 @@ impl Durability {
 /// The durability of a process for either kind of store, because the process learns the kind only from the store.
 #[derive(Debug, Clone, Copy)]
 pub struct DurabilityChoice {
-    /// `None` if the number of replicas decides: a majority if one of them can be spared, and otherwise any replica.
+    /// `None` if the number of replicas decides: a majority from `majority_from` replicas on, and otherwise any replica.
     pub(super) without_levels: Option<Durability>,
+    pub(super) majority_from: u64,
     pub(super) with_levels: Durability,
 }
 
@@ -43,7 +44,8 @@ impl DurabilityChoice {
             Some(Durability::Any) => Durability::Living,
             Some(asked) => asked,
         };
-        Self { without_levels: asked, with_levels }
+        // A commit that only one of two replicas has is lost with that replica.
+        Self { without_levels: asked, majority_from: 2, with_levels }
     }
 
     /// For a process that only reads. It still takes part in the consensus for the open entries that it finds, so it needs
@@ -53,7 +55,9 @@ impl DurabilityChoice {
             Durability::Majority => Durability::Majority,
             Durability::Any | Durability::Living | Durability::All => Durability::Any,
         });
-        Self { without_levels, ..Self::for_writer(asked) }
+        // A store with two replicas must open for an export while one of them is dead.
+        let majority_from = REPLICAS_FOR_MAJORITY as u64;
+        Self { without_levels, majority_from, ..Self::for_writer(asked) }
     }
 }
 
