@@ -5,7 +5,7 @@ from pathlib import Path
 
 import aft
 
-DEFAULT_DIR = Path(os.environ.get("TMPDIR", "/tmp")) / f"aft-cluster-{os.geteuid()}"
+DEFAULT_DIR = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state") / "aft/cluster"
 
 
 def client_of(node: int) -> aft.Client:

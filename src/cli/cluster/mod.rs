@@ -33,13 +33,13 @@ const NODES_MAX: i64 = 16;
 
 /// Run several nodes and a store on this machine, with or without Cloudburst, and let them fail.
 ///
-/// A store that the cluster starts does not wait for the disk until aft cluster stop. The
-/// processes run until that command, or until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log. The nodes
+/// A store that the cluster starts syncs each commit to the disk. The
+/// processes run until aft cluster stop, or until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log. The nodes
 /// use the cluster key DIR/cluster.pem.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES)]
 pub struct ClusterArgs {
-    /// Directory of the sockets, data and logs of one cluster [default: aft-cluster-UID in TMPDIR or /tmp]
+    /// Directory of the sockets, data and logs of one cluster [default: aft/cluster in XDG_STATE_HOME or ~/.local/state]
     #[arg(long, env = "AFT_CLUSTER_DIR", value_name = "DIR", global = true)]
     dir: Option<PathBuf>,
     /// Print the state of the cluster as JSON
@@ -135,14 +135,25 @@ impl Failure {
 type Result<T> = std::result::Result<T, Failure>;
 
 pub fn run(args: ClusterArgs) -> ExitCode {
-    let user = rustix::process::geteuid().as_raw();
-    let path = args.dir.unwrap_or_else(|| std::env::temp_dir().join(format!("aft-cluster-{user}")));
+    let Some(path) = args.dir.or_else(default_directory) else {
+        let why = "this user has no home directory for the cluster's data; choose one with --dir";
+        return super::fail(&Failure(why.to_owned()), 1);
+    };
     match &args.command {
         ClusterCommand::OnProcesses(action) => act_and_print(&path, action, args.json),
         ClusterCommand::OnCalls(action) => {
             calls::run(&path, action, args.json).unwrap_or_else(|failure| super::fail(&failure, 1))
         }
     }
+}
+
+/// The data must outlast a reboot, which empties the temporary directory on many systems.
+fn default_directory() -> Option<PathBuf> {
+    // The XDG specification says to ignore a relative path.
+    let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+    let usual = || std::env::home_dir().map(|home| home.join(".local/state"));
+    let state = named.filter(|path| path.is_absolute()).or_else(usual)?;
+    Some(state.join("aft/cluster"))
 }
 
 fn act_and_print(path: &Path, action: &Action, json: bool) -> ExitCode {

@@ -438,7 +438,7 @@ impl Cluster {
         let has_cloudburst = self.state.cloudburst.is_some();
         let first_offset = if has_cloudburst { "0" } else { "free" };
         let offset = self.state.store_offset.as_deref().unwrap_or(first_offset);
-        command.args(["anna-server", "--ip", &ip, "--port-offset", offset, "--no-sync"]);
+        command.args(["anna-server", "--ip", &ip, "--port-offset", offset]);
         if has_cloudburst {
             command.args(["--routing-threads", ROUTING_THREADS]);
         }

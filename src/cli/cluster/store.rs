@@ -77,8 +77,9 @@ impl Redis {
         // The program goes by the name that it is called by.
         let (link, file) = (place.join("redis-server"), place.join("redis.conf"));
         let (ip, port, password) = (address.ip(), address.port(), &self.password);
-        let text =
-            format!("bind {ip}\nport {port}\nrequirepass {password}\nsave \"\"\nappendonly yes\n");
+        let text = format!(
+            "bind {ip}\nport {port}\nrequirepass {password}\nsave \"\"\nappendonly yes\nappendfsync always\n"
+        );
         let _ = fs::remove_file(&link);
         let written = fs::create_dir_all(place)
             .and_then(|()| std::os::unix::fs::symlink(&self.program, &link))

@@ -77,6 +77,17 @@ def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCl
     assert "is up already" in local.refusal("up", "--store", "anna")
 
 
+def test_the_default_directory_is_among_the_users_state_and_redis_syncs_each_commit(local, place):
+    program("redis-server")
+    del local.environment["AFT_CLUSTER_DIR"]
+    local.environment["XDG_STATE_HOME"] = str(place / "state")
+    try:
+        assert local.run(BINARY, "cluster", "up", "1").returncode == 0
+        assert "appendfsync always" in (place / "state/aft/cluster/store/redis.conf").read_text()
+    finally:
+        local.run(BINARY, "cluster", "down")
+
+
 def test_a_cluster_on_anna_counts_with_isolation(local):
     assert "Redis has all" in local.refusal("up", "--store", "redis", "--anna-isolation")
     local.nodes("up", "2", "--anna-isolation")

@@ -75,6 +75,7 @@ class Terminal:
         return kept | {
             "PATH": f"{self.place}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
             "HOME": str(self.directory),
+            "XDG_STATE_HOME": f"{self.place}/state",
             "TMPDIR": f"{self.place}/tmp",
             "no_proxy": "*",
             # The defaults of these options would be shared with other tests.
