@@ -10,11 +10,16 @@ import pytest
 from anna import IP, ReaderAt, ours
 from daemon import until
 from ports import free_offset
-from test_anna_quorum import PATIENCE_S, options, paused, replicas_of, until_commits_wait
+from test_anna_quorum import PATIENCE_S, paused, replicas_of, until_commits_wait
+from test_anna_quorum import options as undecided
 from test_anna_replicas import unready_of
 
 pytestmark = ours
 __all__ = ["replicas_of"]
+
+
+def options(routing, *more):
+    return undecided(routing, "--anna-isolation=false", *more)
 
 
 def client_of(sidecar, deadline=PATIENCE_S):
@@ -105,10 +110,10 @@ def test_a_sidecar_that_reaches_only_a_replica_without_the_record_still_gets_the
     replicas = replicas_of(3)
     behind = replicas.servers[2]
     with paused(behind):
-        start(*options(replicas.routing, "--anna-isolation"), name="first").kill()
+        start(*undecided(replicas.routing, "--anna-isolation"), name="first").kill()
     behind.post("/forget")
     with paused(replicas.one), paused(replicas.two):
-        sidecar = launch(*options(behind.routing), name="second")
+        sidecar = launch(*undecided(behind.routing), name="second")
         sidecar.wait_for_log("a majority of Anna's replicas")
     with client_of(sidecar.wait_until_ready()) as client:
         assert client.increment("counter") == 1
@@ -117,7 +122,7 @@ def test_a_sidecar_that_reaches_only_a_replica_without_the_record_still_gets_the
 def test_a_sidecar_is_not_ready_until_its_log_is_registered(replicas_of, start, launch):
     replicas = replicas_of(3)
     how = ("--storage", "anna", "--anna-routing", replicas.routing, "--ip", IP)
-    how += ("--port-offset", free_offset())
+    how += ("--port-offset", free_offset(), "--anna-isolation=false")
     start(*how).kill()
     for server in replicas.servers:
         server.misbehave(lost_factors=0.33)

@@ -29,7 +29,17 @@ def replicas() -> Iterator[Replicas]:
 
 
 def options(routing: str) -> list[str]:
-    return ["--storage", "anna", "--anna-routing", routing, "--ip", IP, "--anna-durability", "living"]
+    return [
+        "--storage",
+        "anna",
+        "--anna-isolation=false",
+        "--anna-routing",
+        routing,
+        "--ip",
+        IP,
+        "--anna-durability",
+        "living",
+    ]
 
 
 def fill(routing: str, *more: str) -> subprocess.CompletedProcess[str]:

@@ -1,4 +1,4 @@
-"""An existing store in Anna gets isolation levels, by the steps of the manual."""
+"""A new store in Anna gets isolation levels, and an existing one only by the steps of the manual."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 import aft
 import pytest
 
-from anna import Reader, Server, ours, storage
+from anna import IP, Reader, Server, ours
 from daemon import run, until
 from ports import free_offset
 
 pytestmark = ours
 
 FLAG = "--anna-isolation"
+WITHOUT = f"{FLAG}=false"
 CALLERS, CALLS = 8, 10
 
 
@@ -25,7 +26,8 @@ def anna():
 
 
 def options(anna, *more):
-    return storage(anna, "--port-offset", free_offset(), *more)
+    store = ("--storage", "anna", "--anna-routing", anna.routing, "--ip", IP)
+    return (*store, "--port-offset", free_offset(), *more)
 
 
 def refusal(daemon):
@@ -44,10 +46,33 @@ def count(txn):
         txn.put(key, b"%d" % (int(txn.get(key)) + 1))
 
 
+def test_sidecars_that_start_together_on_a_new_store_all_have_the_levels(anna, launch):
+    starting = [launch(*options(anna), name=f"node{number}") for number in range(4)]
+    for number, sidecar in enumerate(starting, 1):
+        with aft.Client(sidecar.wait_until_ready().ipc, deadline=120) as client:
+            assert client.increment("counter") == number
+
+
+def test_a_store_without_the_levels_is_refused_until_the_operator_has_chosen(
+    anna, start, launch, tmp_path
+):
+    old = start(*options(anna, WITHOUT), name="old")
+    with aft.Client(old.ipc) as client:
+        client.put("key", b"kept")
+    assert old.terminate() == 0
+    assert WITHOUT in refusal(launch(*options(anna), name="undecided"))
+    assert check_config(anna, tmp_path).returncode == 64
+    assert run("backup", "--commits-only", *options(anna), str(tmp_path / "copy")).returncode == 0
+
+    for number, choice in enumerate(["--default-isolation=read-atomic", "--consistency=lww", WITHOUT]):
+        with aft.Client(start(*options(anna, choice), name=f"chosen{number}").ipc) as client:
+            assert client.get("key") == b"kept"
+
+
 def test_a_switched_store_counts_exactly_from_its_old_values(anna, start, launch):
     with Reader(anna.routing) as store:
         store.put_object("plain", b"100")
-    old = start(*options(anna), name="old")
+    old = start(*options(anna, WITHOUT), name="old")
     assert f"runs without {FLAG}" in refusal(launch(*options(anna, FLAG), name="early"))
     with aft.Client(old.ipc) as client:
         client.put("committed", b"200")
@@ -73,7 +98,7 @@ def test_a_switched_store_counts_exactly_from_its_old_values(anna, start, launch
 
 
 def test_a_check_of_the_configuration_agrees_with_the_start(anna, start, tmp_path):
-    old = start(*options(anna), name="old")
+    old = start(*options(anna, WITHOUT), name="old")
     early = check_config(anna, tmp_path, FLAG)
     assert (early.returncode, f"runs without {FLAG}" in early.stdout + early.stderr) == (64, True)
     assert old.terminate() == 0

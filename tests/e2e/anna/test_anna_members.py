@@ -163,7 +163,15 @@ def test_a_starting_sidecar_takes_updates_before_anna_answers(
     node.daemon.kill()
     assert server.process
     server.process.send_signal(signal.SIGSTOP)
-    launch("--storage", "anna", "--anna-routing", server.routing, "--ip", node.name)
+    launch(
+        "--storage",
+        "anna",
+        "--anna-isolation=false",
+        "--anna-routing",
+        server.routing,
+        "--ip",
+        node.name,
+    )
 
     def listens() -> bool:
         with socket.socket() as probe:

@@ -84,7 +84,15 @@ class Pair:
         self.sidecars = {name: self.start(name) for name in self.offsets}
 
     def start(self, name: str) -> Daemon:
-        where = ("--storage", "anna", "--anna-routing", self.replicas.routing, "--ip", IP)
+        where = (
+            "--storage",
+            "anna",
+            "--anna-isolation=false",
+            "--anna-routing",
+            self.replicas.routing,
+            "--ip",
+            IP,
+        )
         how = ("--anna-durability", self.durability, "--anna-lands-within", "1")
         # The cache holds almost nothing, so that reads ask the store.
         who = ("--port-offset", self.offsets[name], "--cache-bytes-max", "20")

@@ -402,7 +402,7 @@ def test_routing_may_be_called_by_name(
     port = server.routing.rpartition(":")[2]
     # Names are resolved in the background, so an unknown name delays nothing.
     routing = f"{UNRESOLVABLE}:{port},localhost:{port}"
-    options = ("--storage", "anna", "--anna-routing", routing, "--ip", IP)
+    options = ("--storage", "anna", "--anna-isolation=false", "--anna-routing", routing, "--ip", IP)
     with Raw(start(*options).ipc) as raw:
         raw.write({f"{prefix}k": b"v"})
         assert raw.get(f"{prefix}k") == {f"{prefix}k": b"v"}

@@ -77,7 +77,7 @@ def test_a_client_refuses_the_value_of_a_minority(three):
 
 def test_a_client_gets_what_it_has_put_although_the_sidecar_writes_to_one_replica(prefix, tmp_path):
     with contextlib.ExitStack() as cleanup:
-        cloudburst = Cloudburst(Installation(), cleanup, replicas=2)
+        cloudburst = Cloudburst(Installation(), cleanup, "--anna-durability", "any", replicas=2)
         cloudburst.start()
         ask = cleanup.enter_context(client_at(cloudburst.ip, tmp_path))
         for number in range(20):

@@ -67,7 +67,14 @@ def test_a_taken_port_is_named(server: Server, place: Path) -> None:
         other.bind((ip, port))
         other.listen()
         ended = run(
-            *("sidecar", "--storage", "anna", "--anna-routing", server.routing),
+            *(
+                "sidecar",
+                "--storage",
+                "anna",
+                "--anna-isolation=false",
+                "--anna-routing",
+                server.routing,
+            ),
             *("--ipc-dir", str(place / "ipc"), "--ip", ip),
             *("--port-offset", offset or "0", "--peer", ip, "--admin", "127.0.0.1:0"),
         )

@@ -43,7 +43,7 @@ def names() -> list[str]:
 
 @pytest.fixture
 def node(launch: Callable[..., Daemon], server: Server) -> Callable[..., Daemon]:
-    store = ("--storage", "anna", "--anna-routing", server.routing)
+    store = ("--storage", "anna", "--anna-isolation=false", "--anna-routing", server.routing)
     return lambda name, *options: launch(*store, *at(name), *map(str, options), name=name)
 
 

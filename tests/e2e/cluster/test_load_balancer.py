@@ -184,7 +184,15 @@ def test_nodes_join_through_a_manager(
     try:
         balancer = balancer_of("--manager", manager_name)
         assert balancer.ask() == ""
-        shared = ("--storage", "anna", "--anna-routing", server.routing, "--manager", manager_name)
+        shared = (
+            "--storage",
+            "anna",
+            "--anna-isolation=false",
+            "--anna-routing",
+            server.routing,
+            "--manager",
+            manager_name,
+        )
         assert balancer.http("/v1/nodes?format=target")[0] == 503
         joined: set[str] = set()
         for name, _ in machines:

@@ -90,7 +90,8 @@ def test_the_default_directory_is_among_the_users_state_and_redis_syncs_each_com
 
 def test_a_cluster_on_anna_counts_with_isolation(local):
     assert "Redis has all" in local.refusal("up", "--store", "redis", "--anna-isolation")
-    local.nodes("up", "2", "--anna-isolation")
+    local.nodes("up", "2", "--store", "anna")
+    assert "keeps them" in local.refusal("up", "--anna-isolation=false")
     local.nodes("restart", "1")
     for node in 1, 2:
         with aft.Client(local.directory / f"{node}/ipc", deadline=WAIT_S) as client:
@@ -99,7 +100,8 @@ def test_a_cluster_on_anna_counts_with_isolation(local):
 
 def test_the_advice_after_a_refused_addition_works(local):
     advice = "aft cluster up --anna-isolation"
-    assert advice in local.run(BINARY, "cluster", "up", "1", "--store", "anna").stderr
+    local.nodes("up", "1", "--anna-isolation=false")
+    local.nodes("restart", "1")
     with aft.Client(local.directory / "1/ipc", deadline=WAIT_S) as client:
         client.put("count", b"5")
         with pytest.raises(aft.Unsupported, match=advice) as refused:
@@ -144,11 +146,10 @@ def test_nodes_come_and_go_while_a_counter_stays_exact(local):
     assert sorted(counts) == list(range(1, len(counts) + 1))
 
 
-def test_a_cluster_without_redis_warns_and_keeps_its_anna(local: LocalCluster) -> None:
+def test_a_cluster_without_redis_keeps_its_anna(local: LocalCluster) -> None:
     path, local.environment["PATH"] = local.environment["PATH"], "/nonexistent"
     assert "install Redis" in local.refusal("up", "1", "--store", "redis")
-    ended = local.run(BINARY, "cluster", "up", "1")
-    assert (ended.returncode, "no isolation level but read-atomic" in ended.stderr) == (0, True)
+    local.nodes("up", "1")
     # A release writes no such field.
     state = json.loads((local.directory / "cluster.json").read_text())
     del state["redis"]

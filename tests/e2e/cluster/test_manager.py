@@ -49,7 +49,8 @@ def shared(
     """The options for the shared store. It is Anna, unless a test names another store."""
     kind = getattr(request, "param", "anna")
     if kind == "anna":
-        yield ("--storage", "anna", "--anna-routing", request.getfixturevalue("server").routing)
+        routing = request.getfixturevalue("server").routing
+        yield ("--storage", "anna", "--anna-isolation=false", "--anna-routing", routing)
         return
     for name, value in CREDENTIALS.items():
         monkeypatch.setenv(name, value)

@@ -15,7 +15,7 @@ MIGRATION_PORT = 10000
 
 
 def shared(server: Server, offset: str, *peers: str) -> tuple[str, ...]:
-    store = ("--storage=anna", "--anna-routing", server.routing)
+    store = ("--storage=anna", "--anna-isolation=false", "--anna-routing", server.routing)
     return (*store, "--port-offset", offset, "--peer", ",".join(peers))
 
 

@@ -43,7 +43,7 @@ def running(stack, server):
 
 
 def on_anna(server):
-    return ["--storage", "anna", "--anna-routing", server.routing]
+    return ["--storage", "anna", "--anna-isolation=false", "--anna-routing", server.routing]
 
 
 def on_redis(redis):

@@ -46,7 +46,7 @@ def shared(
             stack.callback(redis.kill)
             is_cluster = request.param == "redis-cluster"
             url = (redis.start_cluster() if is_cluster else redis.start()).url
-            yield ("--storage=redis", "--redis-url", url)
+            yield ("--storage=redis", "--redis-isolation=false", "--redis-url", url)
         elif request.param == "postgres":
             postgres = stack.enter_context(contextlib.closing(Postgres())).start()
             yield ("--storage=postgres", "--postgres-url", postgres.url, "--create")

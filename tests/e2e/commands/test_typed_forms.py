@@ -61,7 +61,6 @@ def test_a_sidecar_listens_on_a_name_and_on_a_bare_port(start):
         ("--storage redis --redis-prefix shop:\r", {}, "carriage return"),
         ("--storage redis", {"AFT_REDIS_PREFIX": '"shop:"'}, "quotes"),
         ("--http :8080 --insecure-listen", {}, "0.0.0.0:8080"),
-        ("--storage dynamodb --create", {}, "--dynamodb-isolation"),
     ],
 )
 def test_a_probable_mistake_gets_a_warning(arguments, environment, says):
@@ -75,7 +74,7 @@ def test_a_probable_mistake_gets_a_warning(arguments, environment, says):
     [
         "--storage redis --peer 127.0.0.2:7777 --port-offset 7777",
         "--storage redis --data-dir /var/lib/shop",
-        "--storage dynamodb --create --dynamodb-isolation=false",
+        "--storage dynamodb --create",
     ],
 )
 def test_an_intended_option_gets_no_warning(arguments):

@@ -245,8 +245,19 @@ class ReaderAt(Reader):
 
 
 def storage(server: Server, *more: str) -> Sequence[str]:
-    """The options of a sidecar on this store."""
-    return ("--storage", "anna", "--anna-routing", server.routing, "--ip", IP, *more)
+    """The options of a sidecar on this store, which has no isolation levels unless `more` asks."""
+    where = ("--storage", "anna", "--anna-routing", server.routing, "--ip", IP)
+    return (*where, *choices(*more), *more)
+
+
+def choices(*given: str) -> list[str]:
+    """What a sidecar's options must add to these, so that it runs without coordination on any Anna."""
+    named = {word.partition("=")[0] for word in given}
+    chosen = [] if "--anna-isolation" in named else ["--anna-isolation=false"]
+    if EXTERNAL and "--anna-durability" not in named:
+        # That Anna may have only one replica.
+        chosen.append("--anna-durability=living")
+    return chosen
 
 
 def cpu_seconds(pid: int) -> float:

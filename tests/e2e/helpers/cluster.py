@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import aft
 
-from anna import EXTERNAL, IP, Server
+from anna import EXTERNAL, IP, Server, choices
 from daemon import Daemon, until
 from wire import Raw
 
@@ -78,7 +78,7 @@ class Cluster:
         A `store` other than Anna is given as its options.
         """
         if isinstance(store, Server):
-            store = ("--storage", "anna", "--anna-routing", store.routing)
+            store = ("--storage", "anna", "--anna-routing", store.routing, *choices(*options))
         names = ",".join(name for name, _ in machines)
         shared = (*store, "--peer", names, *options)
         self.nodes = [Node(name, (*shared, *at(name)), launch, on) for name, on in machines]

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 from typing import ClassVar
 
@@ -41,6 +42,8 @@ class Ministack:
     """The value of --storage, with which the other options begin."""
     option: ClassVar[str]
     """The option for the name of the table or bucket."""
+    choice: Sequence[str]
+    """The options that accept a store without isolation levels. A test may replace them."""
     used: ClassVar[str]
     """The counter in /status that grows with each write."""
     first_request: ClassVar[bytes]
@@ -63,7 +66,7 @@ class Ministack:
     def options_without_create(self) -> list[str]:
         """The options of a sidecar on this store, if the store exists."""
         where = [f"--{self.storage}-endpoint", self.url, f"--{self.option}", self.name]
-        return ["--storage", self.storage, f"--{self.storage}-region", "us-east-1", *where]
+        return ["--storage", self.storage, f"--{self.storage}-region", "us-east-1", *self.choice, *where]
 
     @property
     def options(self) -> list[str]:
@@ -128,6 +131,7 @@ class DynamoDb(Ministack):
     title = "DynamoDB"
     storage = "dynamodb"
     option = "dynamodb-table"
+    choice = ("--dynamodb-isolation=false",)
     used = "dynamodb_write_units"
     first_request = (
         b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\n"
@@ -141,5 +145,6 @@ class S3(Ministack):
     title = "S3"
     storage = "s3"
     option = "s3-bucket"
+    choice = ("--default-isolation=read-atomic",)
     used = "s3_puts"
     first_request = b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"

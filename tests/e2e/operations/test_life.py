@@ -47,7 +47,12 @@ def catches(daemon: Daemon, what: signal.Signals) -> bool:
         ("redis", "--redis-url", "redis://127.0.0.1:{port}"),
         ("anna", "--anna-routing", "127.0.0.1:{port}"),
         ("dynamodb", "--dynamodb-region", "x", "--dynamodb-endpoint", "http://127.0.0.1:{port}"),
-        ("s3", "--s3-region", "x", "--s3-endpoint", "http://127.0.0.1:{port}"),
+        (
+            "s3",
+            "--default-isolation=read-atomic",
+            "--s3-region=x",
+            "--s3-endpoint=http://127.0.0.1:{port}",
+        ),
     ],
     ids=lambda value: value[0] if isinstance(value, tuple) else value.name,
 )

@@ -277,7 +277,14 @@ def test_the_manager_and_the_balancer_show_the_cluster(
         stack.callback(manager.kill)
         balancer = Served(place / "lblog", ("lb", *at(balancer_name), "--peer", ",".join(names)))
         stack.callback(balancer.kill)
-        shared = ("--storage=anna", "--anna-routing", server.routing, "--manager", manager_name)
+        shared = (
+            "--storage=anna",
+            "--anna-isolation=false",
+            "--anna-routing",
+            server.routing,
+            "--manager",
+            manager_name,
+        )
         busy, doomed = (start(*shared, *at(name), name=name) for name in names)
         show(page, manager.wait_until_ready())
         expect(page.locator("#tiles")).to_contain_text("2 of 2")

@@ -63,7 +63,10 @@ class Stores:
         return storage(server, "--anna-lands-within", "1", *isolation)
 
     def dynamodb(self, file):
-        return self.amazon(DynamoDb, file).options_without_create
+        server = self.amazon(DynamoDb, file)
+        if file.name.startswith("dynamodb-3"):
+            server.choice = ()
+        return server.options_without_create
 
     def s3(self, file):
         return self.amazon(S3, file).options_without_create

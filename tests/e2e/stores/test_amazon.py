@@ -209,6 +209,30 @@ def test_what_the_original_left_must_be_there(place: Path) -> None:
     assert '"AftData"' in nothing_left.stderr
 
 
+def test_a_store_without_isolation_levels_needs_a_choice_but_can_be_exported(ours, start, place):
+    assert start(*ours.options).terminate() == 0
+    (choice,) = ours.choice
+    ours.choice = ()
+    where = ["--ipc-dir", str(place / "undecided"), "--admin", "127.0.0.1:0"]
+    for check in ([], ["--check-config=connect"]):
+        refused = run("sidecar", *check, *where, *ours.options)
+        said = refused.stdout + refused.stderr
+        assert refused.returncode != 0
+        assert choice.partition("=")[0] in said
+        assert "aft export" in said
+    assert run("backup", *ours.options_without_create, str(place / "copy")).returncode == 0
+    assert start(*ours.options, "--default-isolation=read-atomic").terminate() == 0
+
+
+@pytest.mark.parametrize("store", [DynamoDb], indirect=True)
+def test_sidecars_that_start_together_give_a_new_table_the_levels(ours, launch):
+    ours.choice = ()
+    starting = [launch(*ours.options, "--port-offset", free_offset(), name=name) for name in "abc"]
+    for number, sidecar in enumerate(starting, 1):
+        with aft.Client(sidecar.wait_until_ready().ipc, deadline=120) as client:
+            assert client.increment("counter") == number
+
+
 @pytest.mark.parametrize("store", [DynamoDb], indirect=True)
 def test_a_new_sidecar_does_not_poll_old_logs(ours: Ministack, start: Callable[..., Daemon]) -> None:
     logs = 8

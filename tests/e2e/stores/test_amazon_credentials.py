@@ -65,7 +65,12 @@ def amazon(place, monkeypatch):
 
 def on(store, amazon):
     name = {"s3": "--s3-bucket=aft", "dynamodb": "--dynamodb-table=aft"}[store]
-    return [f"--storage={store}", f"--{store}-endpoint={amazon.url}", name]
+    return [
+        f"--storage={store}",
+        f"--{store}-endpoint={amazon.url}",
+        name,
+        "--default-isolation=read-atomic",
+    ]
 
 
 @pytest.mark.parametrize("store", STORES)

@@ -15,7 +15,7 @@ def redis(request, place):
 
 
 def test_the_key_is_back_beside_the_rest_of_its_commit(redis, start):
-    daemon = start("--storage", "redis", "--redis-url", redis.url)
+    daemon = start("--storage", "redis", "--redis-url", redis.url, "--redis-isolation=false")
     with aft.Client(daemon.ipc) as client:
         with client.transaction() as txn:
             txn.put("a", b"1")

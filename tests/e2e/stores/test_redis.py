@@ -12,6 +12,7 @@ import pytest
 
 from daemon import Daemon, run, until
 from new_server import new_server_noticed_by
+from ports import free_offset
 from redis_server import Redis
 from tls import certificate
 from wire import ABORTED, Raw
@@ -41,6 +42,15 @@ def redis(serve: Callable[..., Redis]) -> Redis:
 
 def on(redis: Redis, *more: str) -> tuple[str, ...]:
     return ("--storage", "redis", "--redis-url", redis.url, *more)
+
+
+def refusals(place: Path, *options: str) -> Iterator[str]:
+    """What a start says, and what a check of the configuration says. Both must fail."""
+    where = ["--ipc-dir", str(place / "refused"), "--admin", "127.0.0.1:0"]
+    for check in ([], ["--check-config=connect"]):
+        ended = run("sidecar", *check, *where, *options)
+        assert ended.returncode != 0
+        yield ended.stdout + ended.stderr
 
 
 def test_transactions_with_the_client(redis: Redis, start: Callable[..., Daemon]) -> None:
@@ -321,6 +331,22 @@ def test_a_cluster_behind_silent_seeds(
         urls = f"redis://127.0.0.1:{silent.getsockname()[1]}," * 2 + cluster.url
         with Raw(start("--storage", "redis", "--redis-url", urls).ipc) as raw:
             raw.write({"k": b"v"})
+
+
+def test_a_new_store_in_a_cluster_gets_the_levels_and_one_without_them_needs_a_choice(
+    serve, launch, start, place
+):
+    cluster = serve().start_cluster()
+    starting = [launch(*on(cluster, "--port-offset", free_offset()), name=name) for name in "abc"]
+    for number, sidecar in enumerate(starting, 1):
+        with aft.Client(sidecar.wait_until_ready().ipc, deadline=120) as client:
+            assert client.increment("counter") == number
+
+    plain = on(cluster, "--redis-prefix", "plain:")
+    assert start(*plain, "--redis-isolation=false").terminate() == 0
+    assert all("--redis-isolation=false" in said for said in refusals(place, *plain))
+    assert run("backup", *plain, str(place / "copy")).returncode == 0
+    assert start(*plain, "--default-isolation=read-atomic").terminate() == 0
 
 
 def test_tls(serve: Callable[..., Redis], place: Path) -> None:

@@ -103,14 +103,17 @@ def test_on_a_redis_cluster(
 ) -> None:
     redis = Redis(place, "--appendonly", "yes").start_cluster()
     request.addfinalizer(redis.kill)
-    with connect(*options_of(redis.url)) as client:
+    with connect(*options_of(redis.url), "--redis-isolation=false") as client:
         client.run(lambda txn: txn.put("old", VALUE), deadline=60)
     up, down = Direction(), Direction()
     with relay(redis.url, up.carry, down.carry, piece_bytes=1 << 16) as url:
         # A cluster tells its clients where to connect.
         redis.cli("CONFIG", "SET", "cluster-announce-port", url.rpartition(":")[2])
         redis.cli("CONFIG", "SET", "cluster-announce-ip", "127.0.0.1")
-        with connect(*options_of(url), "--redis-timeout=2s") as client, ThreadPoolExecutor() as threads:
+        with (
+            connect(*options_of(url), "--redis-isolation=false", "--redis-timeout=2s") as client,
+            ThreadPoolExecutor() as threads,
+        ):
             written = threads.submit(client.run, lambda txn: txn.put("new", VALUE), deadline=60)
             assert until(lambda: read(client), 60) == VALUE
             written.result()

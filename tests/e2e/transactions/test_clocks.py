@@ -283,7 +283,15 @@ class Pair:
 
     def __init__(self, launch: Callable[..., Daemon], server: Server, wall: Wall, *options: str) -> None:
         (first, _), (second, _) = on_this_machine(2)
-        shared = ("--storage", "anna", "--anna-routing", server.routing, "--peer", f"{first},{second}")
+        shared = (
+            "--storage",
+            "anna",
+            "--anna-isolation=false",
+            "--anna-routing",
+            server.routing,
+            "--peer",
+            f"{first},{second}",
+        )
         self.right = launch(*shared, *at(first), *options, name="right")
         self.set = launch(*shared, *at(second), *options, name="set", environment=wall.environment)
         self.all = (self.right, self.set)

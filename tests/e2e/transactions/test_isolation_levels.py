@@ -101,7 +101,7 @@ def on_redis(start: Callable[..., Daemon], place: Path, nodes: int) -> Iterator[
 
 @pytest.fixture
 def on_redis_cluster(start: Callable[..., Daemon], place: Path, nodes: int) -> Iterator[Sidecars]:
-    yield from on_server(Redis(place).start_cluster(), start, nodes, "--redis-isolation")
+    yield from on_server(Redis(place).start_cluster(), start, nodes)
 
 
 @pytest.fixture
@@ -126,7 +126,8 @@ def on_dynamodb(
         monkeypatch.setenv(name, value)
     server = DynamoDb(place / "server")
     try:
-        made = Sidecars([*server.options, "--dynamodb-isolation"], start, nodes)
+        server.choice = ()
+        made = Sidecars(server.options, start, nodes)
         yield made
         made.close()
     finally:

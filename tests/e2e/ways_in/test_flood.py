@@ -179,7 +179,7 @@ def test_a_flood_at_the_ports_for_nodes(
     launch: Callable[..., Daemon], flood: Flood, says: bytes, server: object
 ) -> None:
     offset = free_offset()
-    store = ("--storage", "anna", "--anna-routing", server.routing)  # type: ignore[attr-defined]
+    store = ("--storage", "anna", "--anna-isolation=false", "--anna-routing", server.routing)  # type: ignore[attr-defined]
     daemon = launch(*store, "--port-offset", offset, "--peer", "127.0.0.2", on=limited())
     daemon.wait_until_ready()
     with Calling(daemon.ipc) as calling:

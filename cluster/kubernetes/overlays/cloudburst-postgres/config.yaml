@@ -11,5 +11,4 @@ data:
   AFT_POSTGRES_CONNECTIONS: "8"
   # This cache suits the memory in sidecar.yaml.
   AFT_CACHE_BYTES_MAX: 256MiB
-  AFT_ANNA_ISOLATION: null
   AFT_ANNA_FOREIGN_BYTES_MAX: null

@@ -8,5 +8,4 @@ data:
   AFT_REDIS_PREFIX: "cloudburst:"
   # This cache suits the memory in sidecar.yaml.
   AFT_CACHE_BYTES_MAX: 256MiB
-  AFT_ANNA_ISOLATION: null
   AFT_ANNA_FOREIGN_BYTES_MAX: null

@@ -7,8 +7,6 @@ metadata:
     aft/overlay: cloudburst
 data:
   AFT_STORAGE: anna
-  # Without the levels, concurrent calls can overwrite each other's updates. Anna keeps them permanently.
-  AFT_ANNA_ISOLATION: "true"
   # These two caches take most of the memory in sidecar.yaml. The second one holds objects that clients have uploaded.
   AFT_CACHE_BYTES_MAX: 3GiB
   AFT_ANNA_FOREIGN_BYTES_MAX: 1GiB

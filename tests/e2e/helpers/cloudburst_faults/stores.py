@@ -61,7 +61,7 @@ def real_anna(site: Site, has_isolation: bool, replicas: int = 3) -> Store:
                 lambda ip=machine.ip: all(log.exists() and ip in log.read_text() for log in logs),
                 PATIENCE_S,
             )
-    return _anna(machines, has_isolation)
+    return _anna(machines, has_isolation, *(["--anna-durability=any"] if replicas == 1 else []))
 
 
 def redis(site: Site, has_isolation: bool) -> Store:
@@ -90,10 +90,10 @@ def postgres(site: Site, has_isolation: bool) -> Store:
     return Store([machine], "", ["--storage", "postgres", "--postgres-url", url, "--create"], server)
 
 
-def _anna(machines: Sequence[Machine], has_isolation: bool) -> Store:
+def _anna(machines: Sequence[Machine], has_isolation: bool, *more: str) -> Store:
     routing = machines[0].ip
-    levels = ["--anna-isolation"] if has_isolation else []
-    return Store(machines, routing, ["--storage", "anna", "--anna-routing", routing, *levels])
+    levels = ["--anna-isolation" if has_isolation else "--anna-isolation=false"]
+    return Store(machines, routing, ["--storage", "anna", "--anna-routing", routing, *levels, *more])
 
 
 def _anna_settings(ip: str, routing: str, replicas: int) -> dict[str, object]:

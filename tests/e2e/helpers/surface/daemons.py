@@ -59,7 +59,16 @@ def lines(root, program):
 
 
 def stores(daemons, anna):
-    yield "anna", ("--storage", "anna", "--anna-routing", re.search(r"routing=(\S+)", anna.ready)[1])
+    yield (
+        "anna",
+        (
+            "--storage",
+            "anna",
+            "--anna-isolation=false",
+            "--anna-routing",
+            re.search(r"routing=(\S+)", anna.ready)[1],
+        ),
+    )
     yield "redis", ("--storage", "redis", "--redis-url", daemons.keep(Redis(daemons.place)).start().url)
     for kind in (DynamoDb, S3):
         yield kind.storage, daemons.keep(kind(daemons.place / f"{kind.storage}-server")).options
