@@ -46,6 +46,7 @@ class Machines:
     def _start_store(self) -> None:
         log = self.place / "redis.log"
         options = ["--bind", self.ip[STORE], "--protected-mode", "no", "--save", "", "--logfile", log]
+        options += ["--appendonly", "yes", "--appendfsync", "no"]
         redis = subprocess.Popen([*self._on[STORE], "redis-server", *options], cwd=self.place)
         self._cleanup.callback(redis.wait)
         self._cleanup.callback(redis.kill)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,7 +14,11 @@ SLOTS = 16_384
 
 
 class Redis:
-    """A Redis server. With `sentinel`, it is a sentinel that watches a master."""
+    """A Redis server. With `sentinel`, it is a sentinel that watches a master.
+
+    Unless the options name `--appendonly`, the server has an append-only file without syncs, which a
+    sidecar accepts. As after a power failure, that file is gone at each start, and `dump.rdb` is left.
+    """
 
     def __init__(self, place: Path, *options: str, sentinel: bool = False) -> None:
         self.port = free_port()
@@ -34,7 +39,7 @@ class Redis:
         """Start the server, also after it was killed."""
         port = ["--port", str(self.port)] if plain else ["--port", "0", "--tls-port", str(self.port)]
         where = [*port, "--bind", "127.0.0.1", "--dir", str(self.place)]
-        arguments: Sequence[str] = [str(self.file), *where, *self.options]
+        arguments: Sequence[str] = [str(self.file), *where, *self._new_file(), *self.options]
         self.process = subprocess.Popen(
             ["redis-server", *arguments], stdout=(self.place / "log").open("ab")
         )
@@ -43,6 +48,18 @@ class Redis:
         else:
             until(lambda: "Ready to accept" in (self.place / "log").read_text())
         return self
+
+    def _new_file(self) -> Sequence[str]:
+        """Begin the append-only file anew, and return the options for it."""
+        if "--appendonly" in self.options or "--sentinel" in self.options:
+            return ()
+        shutil.rmtree(self.place / "appendonlydir", ignore_errors=True)
+        file, snapshot = self.place / "appendonly.aof", self.place / "dump.rdb"
+        file.unlink(missing_ok=True)
+        # Such a server ignores the snapshot, but its file may begin with one.
+        if snapshot.exists():
+            shutil.copy(snapshot, file)
+        return "--appendonly", "yes", "--appendfsync", "no"
 
     def start_cluster(self) -> Redis:
         """Start the server as the only master of a cluster."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
+import signal
 import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -10,7 +12,7 @@ from pathlib import Path
 import aft
 import pytest
 
-from daemon import Daemon, run, until
+from daemon import BINARY, Daemon, run, until
 from new_server import new_server_noticed_by
 from ports import free_offset
 from redis_server import Redis
@@ -75,7 +77,44 @@ def test_a_server_that_comes_later(serve: Callable[..., Redis], launch: Callable
     with Raw(daemon.wait_until_ready().ipc) as raw:
         raw.write({"k": b"v"})
         assert raw.get("k") == {"k": b"v"}
-    daemon.wait_for_log("neither an append-only file nor replicas")
+
+
+def test_a_server_that_keeps_nothing_needs_consent_but_can_be_backed_up(serve, start, place):
+    redis = serve("--appendonly", "no").start()
+    for said in refusals(place, *on(redis)):
+        assert "appendonly yes" in said
+        assert "--redis-accept-risk" in said
+    with pytest.raises(aft.AftError, match="appendonly yes"):
+        aft.start(redis.url, program=BINARY)
+
+    accepting = start(*on(redis, "--redis-accept-risk"))
+    accepting.wait_for_log("neither an append-only file nor replicas")
+    with Raw(accepting.ipc) as raw:
+        raw.write({"k": b"v"})
+    assert run("backup", *on(redis), str(place / "copy")).returncode == 0
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["replica first", "sidecar first"])
+def test_commits_wait_for_a_replica_by_default(serve, start, is_late):
+    master = serve("--repl-diskless-sync-delay", "0").start()
+    early = start(*on(master)) if is_late else None
+    replica = serve("--replicaof", "127.0.0.1", str(master.port)).start()
+    until(lambda: "state=online" in master.cli("INFO", "replication"))
+    daemon = early or start(*on(master))
+    with aft.Client(daemon.ipc, deadline=2, commit_deadline=2) as client:
+
+        def is_held_up():
+            with contextlib.suppress(aft.AftError):
+                client.put("k", b"v")
+                return False
+            return True
+
+        until(lambda: not is_held_up())
+        replica.process.send_signal(signal.SIGSTOP)
+        # A sidecar learns of a new replica at its next check.
+        assert until(is_held_up) if is_late else is_held_up()
+        replica.process.send_signal(signal.SIGCONT)
+        until(lambda: not is_held_up(), 60)
 
 
 def test_no_error_shows_a_password_that_the_server_repeats(serve, launch, place):
@@ -266,7 +305,8 @@ def test_a_master_that_sentinels_watch(
     with Raw(daemon.ipc) as raw:
         raw.write({"before": b"v"})
     daemon.kill()
-    daemon = start(*on(sentinel, "--redis-sentinel", "mine"))
+    # The only replica becomes the master, so no replica is left to wait for.
+    daemon = start(*on(sentinel, "--redis-sentinel", "mine", "--redis-wait", "0"))
     with new_server_noticed_by(daemon):
         master.kill()
         until(lambda: "role:master" in replica.cli("INFO", "replication"), 30)

@@ -149,7 +149,7 @@ def test_a_watch_follows_a_failover_that_loses_commits(
     master = redis_of("--repl-diskless-sync-delay", "0")
     replica = redis_of("--replicaof", "127.0.0.1", str(master.port))
     until(lambda: "master_link_status:up" in replica.cli("INFO", "replication"))
-    clients = [connect(node) for node in two_nodes(start, master)]
+    clients = [connect(node) for node in two_nodes(start, master, "--redis-wait=0")]
     watchers = [one for client in clients for one in mirrors(client, ["a/1", "a/2", "a/3"], "a/")]
     write(clients[0], {"a/1": b"kept", "a/2": b"kept"})
     until(lambda: replica.cli("ZCARD", "aft:{0}:log") == "1")
