@@ -62,7 +62,7 @@ async fn a_dropped_transaction_has_no_effect() {
         let attempt = transaction.attempt().to_owned();
         drop(transaction);
         while client.get(Some(&attempt), &["key"]).await.is_ok() {}
-        let error = client.commit(&attempt, &[], Isolation::ReadAtomic).await.unwrap_err();
+        let error = client.commit(&attempt, &[], Isolation::Default).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Aborted, "{error}");
         assert_eq!(client.get(None, &["key"]).await.unwrap(), [None]);
     }
@@ -102,7 +102,7 @@ async fn an_aborted_id_goes_on_under_its_successor() {
 #[tokio::test]
 async fn conflicts_are_retried_until_no_update_is_lost() {
     for (_sidecar, client) in all_ways() {
-        let options = Options { isolation: Isolation::UpdateAtomic, ..Options::default() };
+        let options = Options::default();
         let tries = AtomicUsize::new(0);
         let increment = async |transaction: Transaction| {
             tries.fetch_add(1, Ordering::Relaxed);

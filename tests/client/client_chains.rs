@@ -2,15 +2,14 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use aft_client::{Change, Client, Done, Error, ErrorCode, Isolation, Lifetime, LockOptions};
+use aft_client::{Change, Client, Done, Error, ErrorCode, Lifetime, LockOptions};
 use aft_client::{Once, Options, Token, Transaction};
 
 use crate::client::all_ways;
 use crate::client_once::value_of;
 
 async fn reserve(client: &Client, id: &str) -> Transaction {
-    let once = Once::new(id).isolation(Isolation::UpdateAtomic);
-    let step = client.first_step("reserve", &once).await.unwrap();
+    let step = client.first_step("reserve", &Once::new(id)).await.unwrap();
     step.add("orders", 1).await.unwrap();
     step
 }

@@ -1,5 +1,6 @@
 //! When the Rust client runs work again, and what it does around a commit.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -67,11 +68,73 @@ async fn a_replaced_attempt_begins_again_as_the_sidecar_advises() {
     assert_eq!(*beginnings.lock(), [(0, 1_000), (1, 60_000)]);
 }
 
+async fn raise_level(transaction: Transaction) -> Result<i128, Error> {
+    transaction.add("sum", 1).await?;
+    count(transaction).await
+}
+
+#[tokio::test]
+async fn requests_carry_the_level_that_the_caller_has_named_and_no_other() {
+    let sidecar = Sidecar::start(&[]);
+    let (sender, levels) = std::sync::mpsc::channel();
+    let watch = move |request: &mut TransactRequest| {
+        // The abort of a dropped transaction has no level, and may come at any time.
+        if !request.wants_limits && !request.is_cleanup {
+            sender.send(request.isolation).unwrap();
+        }
+    };
+    let proxy = editing(sidecar.directory(), watch, |_| {});
+    let client = Client::new(&proxy);
+    let sent = || BTreeSet::from_iter(levels.try_iter());
+    for (level, expected) in [
+        (Isolation::Default, None),
+        (Isolation::ReadAtomic, Some(0)),
+        (Isolation::Serializable, Some(2)),
+    ] {
+        let once = Once::default().isolation(level);
+        client.increment(&once, "n", 1, Lifetime::default()).await.unwrap();
+        client.run_once(&once, raise_level).await.unwrap();
+        let fail = async |it: Transaction| raise_level(it).await.and(Err::<(), _>(sold_out()));
+        assert_eq!(client.run_once(&once, fail).await, Err(sold_out()));
+        let named = Once::new(format!("{level:?}")).isolation(level);
+        let first = client.first_step("first", &named).await.unwrap();
+        raise_level(first.clone()).await.unwrap();
+        let tokens = [first.hand_on().await.unwrap()];
+        assert_eq!(sent(), BTreeSet::from([expected]), "{level:?}");
+
+        client.finish("last", &tokens, &Once::default(), raise_level).await.unwrap();
+        assert_eq!(sent(), BTreeSet::from([None]), "after {level:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_rests_on_an_outdated_read_runs_again_unless_a_weaker_level_is_named() {
+    for (_sidecar, client) in all_ways() {
+        for (level, billed) in [
+            (Isolation::Default, "new"),
+            (Isolation::UpdateAtomic, "old"),
+            (Isolation::ReadAtomic, "old"),
+        ] {
+            set(&client, "price", "old").await;
+            let bill = async |transaction: Transaction| {
+                let price = transaction.get("price").await?.unwrap();
+                if price == "old" {
+                    set(&client, "price", "new").await;
+                }
+                transaction.put("bill", price).await
+            };
+            client.run_once(&Once::default().isolation(level), bill).await.unwrap();
+            assert_eq!(value_of(&client, "bill").await.unwrap(), billed, "{level:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn an_error_stands_only_if_its_reads_stand() {
     for (_sidecar, client) in all_ways() {
         for (level, expected) in [
             (Isolation::ReadAtomic, Err(sold_out())),
+            (Isolation::Default, Ok(())),
             (Isolation::UpdateAtomic, Ok(())),
             (Isolation::Serializable, Ok(())),
         ] {
@@ -251,8 +314,8 @@ async fn an_older_sidecar_gets_only_the_greeting_until_it_is_upgraded() {
     let mut old_replies = 0..2;
     let downgrade = move |reply: &mut TransactResponse| {
         if let Some((limits, _)) = reply.limits.as_mut().zip(old_replies.next()) {
-            limits.features.retain(|feature| feature != "lag");
-            limits.version = "0.8.0".into();
+            limits.features.retain(|feature| feature != "default_isolation");
+            limits.version = "0.9.0".into();
         }
     };
     let proxy = editing(sidecar.directory(), |_| {}, downgrade);
@@ -264,7 +327,7 @@ async fn an_older_sidecar_gets_only_the_greeting_until_it_is_upgraded() {
     ];
     for error in errors {
         assert_eq!((error.code, error.reason()), (ErrorCode::Unsupported, "old_sidecar"));
-        assert!(error.detail.contains("version 0.8.0, but this client needs 0.9.0"), "{error}");
+        assert!(error.detail.contains("version 0.9.0, but this client needs 0.10.0"), "{error}");
     }
     assert_eq!(value_of(&client, "n").await, None);
 }

@@ -8,7 +8,7 @@ use aft_grpc_http::grpc::proto::original::aft_client::AftClient as OriginalClien
 use aft_grpc_http::grpc::proto::original::aft_key_request::KeyPair;
 use aft_grpc_http::grpc::proto::original::{AftKeyRequest, TransactionStatus};
 use aft_grpc_http::grpc::proto::v1::aft_client::AftClient;
-use aft_grpc_http::grpc::proto::v1::{self, Change, Entry, Isolation};
+use aft_grpc_http::grpc::proto::v1::{self, Change, Entry};
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
@@ -53,8 +53,7 @@ async fn scan(client: &mut AftClient<Connection>, request: v1::ScanRequest) -> V
 }
 
 async fn commit(client: &mut AftClient<Connection>, attempt: &str) -> Result<String, Status> {
-    let isolation = Isolation::UpdateAtomic.into();
-    let request = v1::CommitRequest { attempt: attempt.into(), isolation, nodes: Vec::new() };
+    let request = v1::CommitRequest { attempt: attempt.into(), isolation: None, nodes: Vec::new() };
     Ok(client.commit(request).await?.into_inner().token)
 }
 

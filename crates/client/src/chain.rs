@@ -59,7 +59,7 @@ impl ChainStep {
         TransactRequest {
             resume: Some(resume),
             function: Some(self.function()),
-            isolation: once.options.isolation.into(),
+            isolation: once.options.isolation.named(),
             fresh,
             tries: once.tries,
             ..TransactRequest::default()

@@ -6,15 +6,11 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 
-use crate::{Error, Isolation};
+use crate::Error;
 
 /// Begins each field of the sealed part.
 const SEALED: &[u8] = b"\x0a\x010\x7a";
-const LEVELS: [(Isolation, &str); 3] = [
-    (Isolation::ReadAtomic, "read-atomic"),
-    (Isolation::UpdateAtomic, "update-atomic"),
-    (Isolation::Serializable, "serializable"),
-];
+const LEVELS: [&str; 3] = ["read-atomic", "update-atomic", "serializable"];
 
 /// A running transaction between two functions. Its text is safe in URLs and headers, and shows no key or value.
 ///
@@ -23,7 +19,6 @@ const LEVELS: [(Isolation, &str); 3] = [
 pub struct Token {
     text: String,
     pub(crate) attempt: String,
-    pub(crate) isolation: Isolation,
 }
 
 impl Token {
@@ -39,11 +34,11 @@ impl Token {
         let (head, commits) = fields.split_at_checked(1 + usize::from(version))?;
         let text_at = |at: usize| std::str::from_utf8(head.get(at)?).ok();
         let attempt = text_at(0)?;
-        let level = text_at(3).unwrap_or("read-atomic");
-        let (isolation, _) = *LEVELS.iter().find(|(_, name)| *name == level)?;
+        let has_known_level = text_at(3).is_none_or(|level| LEVELS.contains(&level));
         let is_sealed = commits.iter().any(|field| field.starts_with(SEALED));
         let is_whole = is_sealed && !attempt.is_empty() && rest.is_empty();
-        is_whole.then(|| Self { text: text.to_owned(), attempt: attempt.to_owned(), isolation })
+        (is_whole && has_known_level)
+            .then(|| Self { text: text.to_owned(), attempt: attempt.to_owned() })
     }
 }
 

@@ -5,10 +5,11 @@ use aft_api::v1::{Failure, LimitsResponse, TransactRequest, TransactResponse};
 use crate::transport::Lost;
 use crate::{Client, ErrorCode};
 
-/// The oldest release that obeys all that this client sends.
-const OLDEST_RELEASE: &str = "0.9.0";
+/// The oldest release that obeys all that this client sends. An older one would lose updates, because it takes a request
+/// without a level for read-atomic.
+const OLDEST_RELEASE: &str = "0.10.0";
 /// That release is the first one with this word in its `features`.
-const MARK_OF_OLDEST_RELEASE: &str = "lag";
+const MARK_OF_OLDEST_RELEASE: &str = "default_isolation";
 
 impl Client {
     /// Whether a sidecar has answered, and is new enough.

@@ -1,16 +1,16 @@
-//! A client of the sidecar: read-atomic transactions from Rust programs.
+//! A client of the sidecar: transactions from Rust programs.
 //!
 //! [`Client::new`] reaches the sidecar on this machine by its socket `call`. [`Client::grpc`] reaches any sidecar over gRPC.
 //! [`Client::at`] takes any form of address. All other methods are the same for all of them.
 //! `docs/rust.md` is the manual.
 //!
 //! ```no_run
-//! use aft_client::{Client, Error, Isolation, Once, Transaction};
+//! use aft_client::{Client, Error, Once, Transaction};
 //!
 //! # async fn example() -> Result<(), Error> {
 //! let client = Client::new("/tmp/aft");
 //! // The id makes the work take effect once, however often it runs.
-//! let once = Once::new("order-17").isolation(Isolation::UpdateAtomic).keys(["seat/3"]);
+//! let once = Once::new("order-17").keys(["seat/3"]);
 //! let reserve = async |transaction: Transaction| {
 //!     let is_free = transaction.get("seat/3").await?.is_none();
 //!     if is_free {
@@ -26,7 +26,7 @@
 //!
 //! # Layout
 //!
-//! - `once`: what names work, and what work returns. `exact` finds results that JSON would change.
+//! - `once`: what names work, and what work returns. `isolation` has the levels, and `exact` finds results that JSON would change.
 //! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
 //! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
 //!   `transaction/dag` hands it to other functions, in a `dag_token`, and `chain` begins named steps. `addition` adds at the commit.
@@ -57,6 +57,7 @@ mod greeting;
 mod groups;
 pub mod grpc;
 mod http;
+mod isolation;
 mod lease;
 mod lock;
 mod messages;
@@ -84,7 +85,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub use aft_api::ErrorCode;
-pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
 pub use addition::AddOptions;
@@ -96,6 +96,7 @@ pub use emit::EmitOptions;
 pub use errors::{Error, RunError};
 use exchange::Learned;
 pub use groups::{GroupDetails, GroupOptions};
+pub use isolation::Isolation;
 pub use lock::{Lock, LockOptions};
 pub use messages::{Consumer, DeadLetters, Message};
 pub use once::{Done, NoValue, Once, Options};
@@ -112,7 +113,7 @@ pub use watch::{Watch, WatchState};
 /// A client of one sidecar. All clones share one connection in each Tokio runtime, which any number of tasks can use at the same time.
 ///
 /// The client connects with its first request, and again after the connection has ended. Before that first request, it asks for
-/// the limits, and refuses a sidecar before 0.9.0 as [`ErrorCode::Unsupported`].
+/// the limits, and refuses a sidecar before 0.10.0 as [`ErrorCode::Unsupported`].
 ///
 /// Each read and each transaction of a client sees the earlier commits of the client and its clones, on every node.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ const OPERATION_BYTES_MAX: usize = 1_024;
 pub struct Options {
     /// Work under one id takes effect at most once, however often and wherever it runs. `None` for a new id.
     pub id: Option<String>,
-    /// What the commit must guarantee.
+    /// What the commit must guarantee. By default, the sidecar decides.
     pub isolation: Isolation,
     /// Commits that the transaction must see.
     pub after: Vec<SessionToken>,
@@ -34,7 +34,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         let within = Duration::from_secs(30);
-        Self { id: None, isolation: Isolation::ReadAtomic, after: Vec::new(), within }
+        Self { id: None, isolation: Isolation::Default, after: Vec::new(), within }
     }
 }
 
@@ -89,7 +89,7 @@ impl Once {
         self
     }
 
-    /// What the commit must guarantee.
+    /// What the commit must guarantee. Without this call, the transaction has [`Isolation::Default`].
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.options.isolation = isolation;
         self
@@ -145,9 +145,12 @@ impl Once {
 
     /// The same work as a step of a chain.
     pub(crate) fn in_step(&self, step: ChainStep) -> Self {
-        let levels = step.tokens.iter().map(|token| token.isolation);
-        let isolation = levels.fold(self.options.isolation, Isolation::max);
-        Self { step: Some(step), ..self.clone() }.isolation(isolation)
+        Self { step: Some(step), ..self.clone() }
+    }
+
+    /// Whether the transaction may be above read-atomic from its beginning. In a chain, another function may have raised it.
+    pub(crate) fn may_check_reads(&self) -> bool {
+        self.options.isolation != Isolation::ReadAtomic || self.step.is_some()
     }
 
     /// Whether a duplicate may run under the same id: one of the caller, or one in tokens.
@@ -184,8 +187,7 @@ impl Once {
             function: self.function(),
             begin: Some(v1::Begin { wait_ms: self.wait_ms.unwrap_or(0) }),
             once: Some(name),
-            // The levels have the same numbers in both protocols.
-            isolation: self.options.isolation.into(),
+            isolation: self.options.isolation.named(),
             after: client.session_with(&self.options.after),
             fresh: self.is_fresh || client.is_fresh,
             tries: self.tries,

@@ -143,8 +143,7 @@ impl Client {
         let commit =
             v1::Commit { nodes: branches.to_vec(), is_repeated: true, ..v1::Commit::default() };
         let request = of(attempt, Some(End::Commit(commit)))?;
-        // The levels have the same numbers in both protocols.
-        let request = TransactRequest { isolation: isolation.into(), ..request };
+        let request = TransactRequest { isolation: isolation.named(), ..request };
         let reply = self.exchange(request).await.map_err(|lost| lost.unknown())?;
         let token = SessionToken::of(&reply.token);
         match Error::in_reply(&reply) {

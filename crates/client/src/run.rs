@@ -31,8 +31,8 @@ impl Client {
     /// Runs `work` in a transaction and commits it. If nothing took effect and a retry may help, runs `work` again. Errors
     /// of `work` itself abort the transaction and are returned.
     ///
-    /// Above read-atomic, an error of `work` is returned only after the sidecar has confirmed the reads. Otherwise `work` runs
-    /// again. If the time is over before a confirmation, the error is a retryable one.
+    /// Unless you name read-atomic, an error of `work` is returned only after the sidecar has confirmed the reads. If one is
+    /// outdated, `work` runs again. If the time is over before a confirmation, the error is a retryable one.
     ///
     /// Under an id, the commit stores the value of `work` as JSON. If the id has taken effect, `work` does not run, and the
     /// result has the stored value.

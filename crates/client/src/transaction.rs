@@ -26,8 +26,8 @@ use crate::retries::Refusal;
 use crate::transport::Lost;
 use crate::values::{get_step, may_reach_reserved, put_step};
 use crate::{
-    Change, Client, Error, ErrorCode, Isolation, Lifetime, Once, Options, Outcome, Page, Range,
-    Scan, SessionToken, Value,
+    Change, Client, Error, ErrorCode, Lifetime, Once, Options, Outcome, Page, Range, Scan,
+    SessionToken, Value,
 };
 
 /// A write is sent at once if the last request is older than this. So writes keep a long transaction alive.
@@ -104,8 +104,8 @@ struct Progress {
     /// What the beginning has read, without the keys that were written since.
     read_ahead: HashMap<String, v1::Entry>,
     last_request: Instant,
-    /// The level that the caller and the steps have asked for.
-    isolation: Isolation,
+    /// The transaction may be above read-atomic, so its failure stands only if the sidecar confirms its reads.
+    may_check_reads: bool,
     phase: Phase,
     /// The work has aborted by itself, and must not run again.
     has_given_up: bool,
@@ -147,7 +147,7 @@ impl Client {
         once: &Once,
         name: v1::Once,
     ) -> Result<Beginning, Refusal> {
-        let mut progress = Progress::new(name, once.options.isolation);
+        let mut progress = Progress::new(name, once.may_check_reads());
         progress.session_changes = once.step.is_some().then(|| self.session_changes());
         let place = OnceLock::new();
         // Under an id, the work must not run before the sidecar has said that this is no replay.
@@ -356,14 +356,14 @@ impl Transaction {
         let has_id = self.0.once.has_id();
         // The answer about an attempt that a refusal has ended would be "run again", and each run would meet that refusal.
         let is_running = self.0.may_run(&progress.phase);
-        if !is_running || !has_id && progress.isolation == Isolation::ReadAtomic {
+        if !is_running || !has_id && !progress.may_check_reads {
             return Confirmation::Stands;
         }
         progress.fail(Error::new(ErrorCode::Aborted, "the work has failed"));
         let request = TransactRequest {
             confirm: true,
             once: has_id.then(|| progress.name.clone()),
-            isolation: progress.isolation.into(),
+            isolation: self.0.once.options.isolation.named(),
             tries: self.0.once.tries,
             ..self.0.abortion(self.attempt())
         };
@@ -422,7 +422,7 @@ impl Transaction {
             progress.read_ahead.remove(&addition.key);
         }
         if matches!(step, Step::Ack(_) | Step::Accumulate(_)) {
-            progress.isolation = progress.isolation.max(Isolation::UpdateAtomic);
+            progress.may_check_reads = true;
         }
         let is_due = self.0.place.get().is_some() && progress.last_request.elapsed() > BUFFER_FOR;
         if self.0.mode == Mode::Batched && !is_due && self.fits(&progress, &step) {
@@ -441,7 +441,7 @@ impl Transaction {
         progress.read_ahead.retain(|_, entry| entry.value.is_some());
         if let Step::Add(add) = &step {
             progress.read_ahead.remove(&add.key);
-            progress.isolation = progress.isolation.max(Isolation::UpdateAtomic);
+            progress.may_check_reads = true;
         }
         if !progress.buffer.is_empty() && !self.fits(&progress, &step) {
             self.send(&mut progress, None, None).await?;
@@ -545,7 +545,7 @@ impl Transaction {
             None => once.beginning(client, progress.name.clone()),
             Some((attempt, _)) => TransactRequest {
                 attempt: attempt.clone(),
-                isolation: once.options.isolation.into(),
+                isolation: once.options.isolation.named(),
                 tries: once.tries,
                 side_commits: may_read_old.then(|| self.side_commits(progress)).flatten(),
                 ..TransactRequest::default()
@@ -621,13 +621,13 @@ impl Running {
 }
 
 impl Progress {
-    fn new(name: v1::Once, isolation: Isolation) -> Self {
+    fn new(name: v1::Once, may_check_reads: bool) -> Self {
         Self {
             name,
             buffer: Buffer::default(),
             read_ahead: HashMap::new(),
             last_request: Instant::now(),
-            isolation,
+            may_check_reads,
             phase: Phase::Open,
             has_given_up: false,
             session_changes: None,

@@ -7,7 +7,7 @@ use aft_api::v1::{self, State, TransactRequest};
 
 use super::{Mode, Phase, Progress, Running, Transaction, cancelled};
 use crate::retries::{Refusal, Retries};
-use crate::{Error, ErrorCode, Isolation, SessionToken, Token};
+use crate::{Error, ErrorCode, SessionToken, Token};
 
 impl Transaction {
     /// Ends a step of a chain, and returns the token for the next ones. Its text has at most 2,000 characters.
@@ -53,7 +53,7 @@ impl Transaction {
     /// Ends the transaction without effect, and its work does not run again. In a step of a chain, no attempt of the
     /// id that has begun before can commit afterwards. If a duplicate has committed first, the error is [`ErrorCode::AlreadyCommitted`].
     ///
-    /// Above read-atomic, [`Client::run_once`] and [`Client::finish`] first check the reads, and run the work again if one is outdated.
+    /// Unless the level is read-atomic, [`Client::run_once`] and [`Client::finish`] first check the reads, and run the work again if one is outdated.
     pub async fn abort(&self) -> Result<(), Error> {
         let mut progress = self.0.progress.lock().await;
         if matches!(progress.phase, Phase::Committing(_) | Phase::Committed(_)) {
@@ -73,13 +73,13 @@ impl Transaction {
 
     async fn confirm_reads_if_retried(&self, progress: &mut Progress) -> Result<(), Error> {
         let is_running = self.0.place.get().is_some() && matches!(progress.phase, Phase::Open);
-        if !is_running || !self.0.is_of_run_once() || progress.isolation == Isolation::ReadAtomic {
+        if !is_running || !self.0.is_of_run_once() || !progress.may_check_reads {
             return Ok(());
         }
         let request = TransactRequest {
             attempt: self.attempt().to_owned(),
             confirm: true,
-            isolation: progress.isolation.into(),
+            isolation: self.0.once.options.isolation.named(),
             ..TransactRequest::default()
         };
         // Whatever the answer is, this attempt must not commit.

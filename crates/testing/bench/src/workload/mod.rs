@@ -300,7 +300,7 @@ impl Subject<'_> {
         let isolation = self.options.isolation;
         let client = match (way, self.sidecar) {
             (Way::Grpc, Some(sidecar)) => {
-                return Ok(Box::new(GrpcSession::new(&sidecar.address("grpc"), isolation.into())?));
+                return Ok(Box::new(GrpcSession::new(&sidecar.address("grpc"), isolation)?));
             }
             (Way::Http, Some(sidecar)) => {
                 return Ok(Box::new(HttpSession::new(&sidecar.address("http"), isolation)));

@@ -27,7 +27,12 @@ pub(super) struct GrpcSession {
 }
 
 impl GrpcSession {
-    pub(super) fn new(address: &str, isolation: Isolation) -> Result<Self, BenchError> {
+    pub(super) fn new(address: &str, level: IsolationLevel) -> Result<Self, BenchError> {
+        let isolation = match level {
+            IsolationLevel::ReadAtomic => Isolation::ReadAtomic,
+            IsolationLevel::UpdateAtomic => Isolation::UpdateAtomic,
+            IsolationLevel::Serializable => Isolation::Serializable,
+        };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(cannot("start a client"))?;
         let client = Client::grpc(address, Credentials::default()).map_err(failed)?;
