@@ -24,7 +24,7 @@ async function main([address, redisAddress, count = "20000"]: string[]): Promise
           await transaction.put(KEYS[1], String(to! + 1));
           return from! - 1;
         },
-        { id, keys: KEYS, isolation: "update-atomic" },
+        { id, keys: KEYS },
       ),
     ioredis: async (id: string) => {
       const result = `bench/results/${id}`;

@@ -36,11 +36,13 @@ export class Attempt {
   readonly callbacks: (() => unknown)[] = [];
   /** The attempt id, once the sidecar has begun the attempt. */
   #attempt?: string;
-  #isolation: number;
+  /** The level that the caller has named. The sidecar itself remembers those of earlier functions, and raised ones. */
+  readonly #isolation?: number;
+  /** The transaction may be above read-atomic, so its failure stands only if the sidecar confirms its reads. */
+  #mayCheckReads: boolean;
   readonly #fence?: Step;
   /** Tells whether the client has committed other work since this attempt was made. */
   readonly #sessionChangesBefore: number;
-  #hasAdded = false;
   #hasReturned = false;
   #isOver = false;
   /** The sidecar has confirmed the function's own abort. */
@@ -66,6 +68,8 @@ export class Attempt {
     this.once = once;
     this.chainStep = chainStep;
     this.#isolation = isolationOf(call.options.isolation);
+    // In a chain, another function may have raised the level.
+    this.#mayCheckReads = call.options.isolation !== "read-atomic" || chainStep !== undefined;
     this.#fence = fenceStep(call.options.lock);
     this.#sessionChangesBefore = sidecar.session.changes;
   }
@@ -114,7 +118,6 @@ export class Attempt {
   /** Continues the transaction of earlier functions, and merges their branches. */
   async #resume(tokens: Token[], get?: Step): Promise<Reply> {
     const { attempt = "", id } = tokens[0]!;
-    this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
     // The name in an attempt id is the escaped id. Only a long id is in the token.
     this.once.id = id || unescape(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
     const fresh = this.sidecar.freshIn(this.call);
@@ -195,11 +198,10 @@ export class Attempt {
     // The answer about an attempt that a refusal has ended would be "run again", and each run would meet the same refusal.
     const isRunning =
       this.#attempt && !wasOver && !(this.failure?.error instanceof AftError && this.failure.error.endsAttempt);
-    const needsAnswer = isRunning && (hasId || this.#isolation > 0 || this.#hasAdded);
+    const needsAnswer = isRunning && (hasId || this.#mayCheckReads);
     if (!needsAnswer || this.call.options.signal?.aborted) return void (await this.abort());
-    const request = { ...this.#abortion(), confirm: true };
-    const isolation = this.#levelOfReads();
-    return this.sidecar.tryAsking({ ...request, isolation, once: hasId ? this.once : undefined }, this.call);
+    const request = { ...this.#abortion(), confirm: true, isolation: this.#isolation };
+    return this.sidecar.tryAsking({ ...request, once: hasId ? this.once : undefined }, this.call);
   }
 
   /** Ends the attempt without effect, unless its commit is under way or over. */
@@ -237,13 +239,8 @@ export class Attempt {
   /** `run` and `finish` call a function again whose decision to abort rests on an outdated value. */
   async #confirmReadsIfRetried(): Promise<void> {
     if (this.chainStep?.handsOn || !this.#attempt || this.failure) return;
-    const request = { attempt: this.#attempt, confirm: true, isolation: this.#levelOfReads() };
-    if (request.isolation > 0) await this.sidecar.ask(request, this.call);
-  }
-
-  /** A refused increment has read a value, too. */
-  #levelOfReads(): number {
-    return Math.max(this.#isolation, this.#hasAdded ? isolationOf("update-atomic") : 0);
+    const request = { attempt: this.#attempt, confirm: true, isolation: this.#isolation };
+    if (this.#mayCheckReads) await this.sidecar.ask(request, this.call);
   }
 
   async #abortForGood(): Promise<void> {
@@ -307,7 +304,8 @@ export class Attempt {
   #noteAddition(addition?: { key?: string }): void {
     if (!addition) return;
     this.#readAhead.delete(addition.key!);
-    this.#hasAdded = true;
+    // A refused increment has read a value, too.
+    this.#mayCheckReads = true;
   }
 
   async #take(step: Step): Promise<StepResult> {
@@ -350,7 +348,7 @@ export class Attempt {
   #noted(reply: Reply): Reply {
     if (reply.id) this.once = { ...this.once, id: reply.id, scope: undefined };
     this.#attempt = reply.attempt ?? this.#attempt;
-    this.#isolation = Math.max(this.#isolation, reply.isolation ?? 0);
+    if (reply.isolation) this.#mayCheckReads = true;
     this.#lastRequestAt = performance.now();
     return reply;
   }

@@ -35,7 +35,7 @@ export interface StepOptions extends RunOptions {
 }
 
 export interface FinishOptions extends Omit<ReadOptions, "after">, Pick<RunOptions, "keys" | "lock"> {
-  /** The transaction commits with the strongest level that one of its functions names. */
+  /** The transaction commits with the strongest level that one of its functions names, or else with the default. */
   isolation?: Isolation;
   /** The name of this step in errors. The default is the name of the function. */
   name?: string;
@@ -54,7 +54,7 @@ export class Client {
 
   /**
    * Runs `work` in a transaction and commits it. If nothing took effect and a retry may help, runs `work` again. An error of
-   * `work` itself aborts the transaction. Above `read-atomic`, `work` runs again if it has failed on outdated values.
+   * `work` itself aborts the transaction. Unless you name `read-atomic`, `work` runs again if it has failed on outdated values.
    *
    * Under an id, the commit stores the value of `work`. If the id has taken effect, `work` does not run, and the result has the
    * stored value.

@@ -167,7 +167,7 @@ export function lost(reason: "no_reply" | "not_sent", message: string, cause?: u
 /** @internal */
 export function tooOld(version?: string): AftError {
   const cause = version ? `has version ${version}, but` : "is too old, because";
-  const why = `the sidecar ${cause} this client needs 0.9.0 or newer: upgrade the sidecar`;
+  const why = `the sidecar ${cause} this client needs 0.10.0 or newer: upgrade the sidecar`;
   return new InvalidRequestError("UNSUPPORTED", "old_sidecar", why);
 }
 

@@ -58,7 +58,7 @@ export interface OnceOptions extends CallOptions {
 }
 
 export interface RunOptions extends OnceOptions, ReadOptions {
-  /** What the commit guarantees. The default is `read-atomic`. */
+  /** What the commit guarantees. By default, a transaction is serializable if it writes, and read-atomic if it only reads. */
   isolation?: Isolation;
   /** Keys that the beginning reads. A get of these keys then needs no round trip. */
   keys?: readonly string[];
@@ -175,8 +175,9 @@ export function fenceStep(lock: RunOptions["lock"]): Step | undefined {
   throw invalid("lock", "lock must be the awaited result of client.lock, or have its name and its token as a bigint");
 }
 
-/** @internal */
-export function isolationOf(isolation: Isolation = "read-atomic"): number {
+/** @internal Any level in a request replaces the sidecar's default, so a level that is not named stays `undefined`. */
+export function isolationOf(isolation: Isolation | undefined): number | undefined {
+  if (isolation === undefined) return undefined;
   const level = ISOLATIONS.indexOf(isolation);
   if (level < 0) throw invalid("isolation", `isolation is ${isolation}, and must be one of ${ISOLATIONS.join(", ")}`);
   return level;

@@ -25,8 +25,8 @@ const [FIRST_PAUSE_MS, PAUSE_MAX_MS, CONFLICT_PAUSE_MAX_MS] = [5, 2000, 200];
 /** The codes that say how a commit has ended. Other codes refuse one copy of it, and say nothing about an earlier copy. */
 const FINAL = new Set(["ABORTED", "CONFLICT", "ID_REUSED", "ALREADY_COMMITTED", "INVALID", "TOO_LARGE", "UNSUPPORTED"]);
 
-/** Release 0.9.0 is the first one that names this feature. */
-const REQUIRED_FEATURE = "lag";
+/** Release 0.10.0 is the first one with this feature. An older one takes a request without a level for read-atomic. */
+const REQUIRED_FEATURE = "default_isolation";
 
 /** A UUID of version 7 tells its age. */
 const hasAge = (id = ""): boolean => id[14] === "7";

@@ -66,7 +66,7 @@ export class Transaction {
     await this.#write(() => deleteStep(keys));
   }
 
-  /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes update-atomic. */
+  /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes at least update-atomic. */
   async increment<N extends Amount = number>(key: string, amount = 1 as N, lifetime: Lifetime = {}): Promise<Sum<N>> {
     this.#attempt.checked(() => checkNoMore("increment of a transaction", arguments, 3));
     this.#attempt.checked(() => checkOptions("increment of a transaction", lifetime, OPTIONS.lifetime));
@@ -80,7 +80,7 @@ export class Transaction {
 
   /**
    * Adds to the newest value of a number at the commit, so concurrent additions rarely conflict. A read of the key
-   * sees the sum, and can conflict as `increment` does. The transaction becomes update-atomic.
+   * sees the sum, and can conflict as `increment` does. The transaction becomes at least update-atomic.
    */
   async add(key: string, amount: Amount = 1, options: AddOptions = {}): Promise<void> {
     this.#attempt.checked(() => checkNoMore("add", arguments, 3));
@@ -93,8 +93,8 @@ export class Transaction {
 
   /**
    * Ends the transaction without effect. In a chain, no token of this try can commit afterwards. The call then throws the
-   * function's error, or an `AbortedError` if the function returns. Above `read-atomic`, `run` and `finish` first check the
-   * reads, and run the function again if one is outdated.
+   * function's error, or an `AbortedError` if the function returns. Unless the level is `read-atomic`, `run` and `finish`
+   * first check the reads, and run the function again if one is outdated.
    */
   async abort(): Promise<void> {
     await this.#attempt.giveUp();

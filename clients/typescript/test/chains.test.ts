@@ -14,7 +14,7 @@ const decline = () => Promise.reject(declined);
 const charge = (txn: Transaction) => txn.add("charged", 30);
 
 async function first(client: Client, work: Work<unknown> = nothing, id = "order"): Promise<string> {
-  return (await client.step(work, { id, name: "reserve", isolation: "update-atomic" })).token;
+  return (await client.step(work, { id, name: "reserve" })).token;
 }
 
 async function next(client: Client, tokens: string, name: string, work: Work<unknown>): Promise<string> {

@@ -14,7 +14,7 @@ onBoth("conflicts are retried until no update is lost", async (client) => {
     tries += 1;
     await transaction.put("n", String(Number((await transaction.get("n")) ?? 0) + 1));
   };
-  await Promise.all(Array.from({ length: 20 }, () => client.run(count, { isolation: "update-atomic" })));
+  await Promise.all(Array.from({ length: 20 }, () => client.run(count)));
   assert.equal(String(await client.get("n")), "20");
   assert.ok(tries > 20);
 });

@@ -1,4 +1,4 @@
-/** A sidecar before 0.9.0 would ignore fields that it does not know, so it gets nothing but the greeting. */
+/** A sidecar before 0.10.0 would lose updates of transactions that name no level, so it gets nothing but the greeting. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -16,8 +16,8 @@ test("an older sidecar is refused in the greeting, and works once it is upgraded
     const response = await fetch(...request);
     if (isUpgraded) return response;
     const reply = decode(TransactResponse, Buffer.from(await response.arrayBuffer()));
-    const features = reply.limits!.features!.filter((feature) => feature !== "lag");
-    return new Response(encode(TransactResponse, { limits: { version: "0.8.0", features } }), response);
+    const features = reply.limits!.features!.filter((feature) => feature !== "default_isolation");
+    return new Response(encode(TransactResponse, { limits: { version: "0.9.0", features } }), response);
   };
   const client = new Client({ address: sidecar.url("http"), fetch: asOlder });
   const calls = [
@@ -28,7 +28,7 @@ test("an older sidecar is refused in the greeting, and works once it is upgraded
     () => client.lock("leader"),
     () => client.consumer("orders", "mail").messages().next(),
   ];
-  const message = "the sidecar has version 0.8.0, but this client needs 0.9.0 or newer: upgrade the sidecar";
+  const message = "the sidecar has version 0.9.0, but this client needs 0.10.0 or newer: upgrade the sidecar";
   for (const call of calls) await assert.rejects(call(), { ...REFUSAL, message }, String(call));
   isUpgraded = true;
   assert.equal((await client.increment("n")).value, 1);
@@ -37,5 +37,5 @@ test("an older sidecar is refused in the greeting, and works once it is upgraded
 test("a sidecar without the route is refused, too", async () => {
   const headers = { "content-type": "application/problem+json" };
   const client = new Client({ address: ":1", fetch: async () => new Response("{}", { status: 404, headers }) });
-  await assert.rejects(client.put("a", "1"), { ...REFUSAL, message: /is too old.*needs 0.9.0/ });
+  await assert.rejects(client.put("a", "1"), { ...REFUSAL, message: /is too old.*needs 0.10.0/ });
 });

@@ -52,6 +52,55 @@ test("a replaced attempt begins again as the sidecar advises", async (context) =
   assert.equal(JSON.stringify(beginnings), "[[0,1000],[1,60000]]");
 });
 
+test("requests carry the level that the caller has named, and no other", async (context) => {
+  const sidecar = await new Sidecar(context).start();
+  const levels = new Set<number | undefined>();
+  const client = watched(sidecar, ({ isolation, wantsLimits }) => wantsLimits || levels.add(isolation));
+  const levelsOf = async (call: () => Promise<unknown>) => {
+    levels.clear();
+    await call();
+    return [...levels];
+  };
+  // Both steps raise the level, and the replies and tokens show that.
+  const raise = async (transaction: Transaction) => {
+    await transaction.add("sum", 1);
+    await count(transaction);
+  };
+  const fail = (transaction: Transaction) => raise(transaction).then(() => Promise.reject(SOLD_OUT));
+  const cases = [
+    [undefined, undefined],
+    ["read-atomic", 0],
+    ["serializable", 2],
+  ] as const;
+  assert.deepEqual(await levelsOf(() => client.increment("n")), [undefined]);
+  for (const [isolation, sent] of cases) {
+    let token = "";
+    const first = { id: isolation ?? "default", name: "first", isolation };
+    assert.deepEqual(await levelsOf(() => client.run(raise, { isolation })), [sent]);
+    assert.deepEqual(await levelsOf(() => assert.rejects(client.run(fail, { isolation }), SOLD_OUT)), [sent]);
+    assert.deepEqual(await levelsOf(async () => ({ token } = await client.step(raise, first))), [sent]);
+    assert.deepEqual(await levelsOf(() => client.finish(token, raise)), [undefined]);
+  }
+});
+
+onBoth("a write that rests on an outdated read runs again, unless a weaker level is named", async (client) => {
+  const cases = [
+    [undefined, "new"],
+    ["update-atomic", "old"],
+    ["read-atomic", "old"],
+  ] as const;
+  for (const [isolation, billed] of cases) {
+    const bill = async (transaction: Transaction) => {
+      const price = String(await transaction.get("price"));
+      if (price === "old") await client.put("price", "new");
+      await transaction.put("bill", price);
+    };
+    await client.put("price", "old");
+    await client.run(bill, { isolation });
+    assert.equal(String(await client.get("bill")), billed, isolation);
+  }
+});
+
 onBoth("an error stands only if its reads stand", async (client) => {
   const buy = async (transaction: Transaction) => {
     if (String(await transaction.get("stock")) !== "0") return;
@@ -59,8 +108,8 @@ onBoth("an error stands only if its reads stand", async (client) => {
     throw SOLD_OUT;
   };
   await client.put("stock", "0");
-  await assert.rejects(client.run(buy), SOLD_OUT);
-  for (const isolation of ["update-atomic", "serializable"] as const) {
+  await assert.rejects(client.run(buy, { isolation: "read-atomic" }), SOLD_OUT);
+  for (const isolation of [undefined, "update-atomic", "serializable"] as const) {
     let runs = 0;
     const refuse = async (transaction: Transaction) => {
       if (++runs === 1) await buy(transaction);
@@ -71,7 +120,7 @@ onBoth("an error stands only if its reads stand", async (client) => {
     await assert.rejects(client.run(refuse, { isolation }), SOLD_OUT);
     assert.equal(runs, 2);
     await client.put("stock", "0");
-    await assert.rejects(client.step(buy, { id: isolation, name: "buy", isolation }), {
+    await assert.rejects(client.step(buy, { id: isolation ?? "default", name: "buy", isolation }), {
       code: "CONFLICT",
       cause: SOLD_OUT,
     });
