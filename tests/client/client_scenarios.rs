@@ -111,8 +111,8 @@ async fn perform(client: &Client, call: &Call) -> Result<(Value, bool), Code> {
         once = once.fingerprint(fingerprint);
     }
     if let Some(level) = &call.isolation {
-        assert_eq!(level, "update-atomic");
-        once = once.isolation(Isolation::UpdateAtomic);
+        assert_eq!(level, "read-atomic");
+        once = once.isolation(Isolation::ReadAtomic);
     }
     if let Some((key, amount)) = &call.increment {
         let done = client.increment(&once, key, (*amount).into(), Lifetime::default()).await?;

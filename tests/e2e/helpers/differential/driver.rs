@@ -110,6 +110,7 @@ fn once(options: &Value) -> Once {
             ("fresh", _) => once.fresh(),
             ("waitMs", _) => once.wait(time(value).unwrap()),
             ("rememberMs", _) => once.remember(time(value).unwrap()),
+            ("isolation", Some("read-atomic")) => once.isolation(Isolation::ReadAtomic),
             ("isolation", Some("update-atomic")) => once.isolation(Isolation::UpdateAtomic),
             ("isolation", Some("serializable")) => once.isolation(Isolation::Serializable),
             _ => once,

@@ -72,6 +72,9 @@ class Attempt:
     model: Model
     level: int
     is_first: bool
+    #: Whether the call has named its level. Otherwise the attempt is serializable once it has written.
+    is_named: bool
+    has_emitted: bool = False
     #: The committed values that the attempt has read.
     reads: dict[str, Any] = field(default_factory=dict)
     writes: dict[str, Any] = field(default_factory=dict)
@@ -130,9 +133,11 @@ class Attempt:
 
     def emit(self, topic: str, payload: str, key: str | None = None) -> None:
         require(len(topic) <= TOPIC_BYTES_MAX)
+        self.has_emitted = True
         self.messages.append((topic, Message(payload, key)))
 
     def remind(self, topic: str, cancels: bool) -> None:
+        self.has_emitted = True
         if not cancels:
             self.messages.append((topic, Message("later", is_delayed=True)))
 
@@ -156,16 +161,21 @@ class Attempt:
     def take(self, steps: list[list[Any]]) -> list[Any]:
         return [getattr(self, name)(*given) for name, *given in steps]
 
+    def is_serializable(self) -> bool:
+        if self.is_named:
+            return LEVELS[self.level] == "serializable"
+        return bool(self.writes or self.amounts or self.has_emitted)
+
     def guarded(self, has_failed: bool) -> list[str]:
         """The keys that must be unchanged. A failure rests on all reads."""
         if LEVELS[self.level] == "read-atomic":
             return []
-        guards_all = has_failed or LEVELS[self.level] == "serializable"
+        guards_all = has_failed or self.is_serializable()
         return [key for key in self.reads if guards_all or key in self.writes]
 
     def must_run_again(self, has_failed: bool) -> bool:
         changed = (self.model.values.get(key) != self.reads[key] for key in self.guarded(has_failed))
-        scans = self.scans if LEVELS[self.level] == "serializable" else []
+        scans = self.scans if self.is_serializable() else []
         phantoms = (listed(self.model.values, prefix, bounds) != keys for prefix, bounds, keys in scans)
         return self.is_replaced or any(changed) or any(phantoms)
 
@@ -207,7 +217,8 @@ class Model:
         if name in self.done:
             return {"value": self.replay(name, options), "replayed": True, "called": 0}
         self.fence(options)
-        attempt = Attempt(self, LEVELS.index(options.get("isolation", LEVELS[0])), is_first)
+        level = LEVELS.index(options.get("isolation", "update-atomic"))
+        attempt = Attempt(self, level, is_first, is_named="isolation" in options)
         attempt.get(options.get("keys", []))
         try:
             value = attempt.take(steps)

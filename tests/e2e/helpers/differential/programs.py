@@ -125,8 +125,13 @@ class Author:
         writes = [self.write() for _ in range(self.random.randint(0, 2))]
         return writes + [["fail"]] * (self.random.random() < failures)
 
+    def level(self) -> dict[str, Any]:
+        """Two of five calls name no level."""
+        level = self.random.choice([*model.LEVELS, None, None])
+        return {"isolation": level} if level else {}
+
     def options(self) -> dict[str, Any]:
-        options: dict[str, Any] = {"isolation": self.random.choice(model.LEVELS)}
+        options = self.level()
         if self.random.random() < 0.2:
             options["keys"] = self.random.sample(KEYS, 2)
         if self.random.random() < 0.2:
@@ -174,14 +179,14 @@ class Author:
     def chain(self) -> Call:
         draw = self.random.choice([self.steps, self.steps_on_sums])
         functions = [draw() + self.ending(0.05) for _ in range(self.random.randint(2, 4))]
-        return call("chain", functions, id=self.value(), isolation=self.random.choice(model.LEVELS))
+        return call("chain", functions, id=self.value(), **self.level())
 
     def rivalled_range(self) -> Call:
         """Another transaction adds a key, inside or outside of the range of a scan."""
         key = f"r/{self.random.randrange(10)}{self.value()}"
         scan = ["scan", "r/", self.range([f"r/{digit}" for digit in range(10)])]
         steps = [scan, ["meanwhile", call("put", key, "rival")], ["put", "u", self.value()]]
-        return call("run", steps, isolation=self.random.choice([*model.LEVELS, "serializable"]))
+        return call("run", steps, **self.level())
 
     def watch(self) -> Call:
         """Each transaction writes one of the watched keys, so the watch has one state for each."""
