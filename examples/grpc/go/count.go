@@ -48,7 +48,7 @@ func count(client aft.AftClient, event string) (int, error) {
 	if _, err = client.Put(ctx, &aft.PutRequest{Attempt: attempt, Changes: changes}); err != nil {
 		return 0, err
 	}
-	_, err = client.Commit(ctx, &aft.CommitRequest{Attempt: attempt, Isolation: aft.Isolation_ISOLATION_UPDATE_ATOMIC})
+	_, err = client.Commit(ctx, &aft.CommitRequest{Attempt: attempt})
 	return visits, err
 }
 

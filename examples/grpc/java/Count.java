@@ -4,7 +4,6 @@ import aft.v1.AftOuterClass.Change;
 import aft.v1.AftOuterClass.CommitRequest;
 import aft.v1.AftOuterClass.Entry;
 import aft.v1.AftOuterClass.GetRequest;
-import aft.v1.AftOuterClass.Isolation;
 import aft.v1.AftOuterClass.PutRequest;
 import aft.v1.AftOuterClass.StartRequest;
 import com.google.protobuf.ByteString;
@@ -29,7 +28,7 @@ public final class Count {
     ByteString value = ByteString.copyFromUtf8(Long.toString(visits));
     Change change = Change.newBuilder().setKey("visits").setValue(value).build();
     aft.put(PutRequest.newBuilder().setAttempt(attempt).addChanges(change).build());
-    aft.commit(CommitRequest.newBuilder().setAttempt(attempt).setIsolation(Isolation.ISOLATION_UPDATE_ATOMIC).build());
+    aft.commit(CommitRequest.newBuilder().setAttempt(attempt).build());
     return visits;
   }
 

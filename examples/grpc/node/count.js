@@ -26,7 +26,7 @@ async function count() {
   const { entries } = await call("get", { attempt, keys: ["visits"] });
   const visits = Number(entries[0].value ?? 0) + 1;
   await call("put", { attempt, changes: [{ key: "visits", value: Buffer.from(String(visits)) }] });
-  await call("commit", { attempt, isolation: "ISOLATION_UPDATE_ATOMIC" });
+  await call("commit", { attempt });
   return visits;
 }
 
