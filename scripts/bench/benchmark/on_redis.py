@@ -113,7 +113,9 @@ def chain(rig: Rig) -> list[Figure]:
 
     def two_functions() -> None:
         written = next(keys)
-        with here.step(id=aft.new_id(), name="first", token_chars_max=6000) as first:
+        with here.step(
+            id=aft.new_id(), name="first", isolation=work.PAPER_LEVEL, token_chars_max=6000
+        ) as first:
             first.put(written, work.VALUE)
             first.get(next(keys))
             first.get(next(keys))

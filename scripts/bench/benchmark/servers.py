@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 READY_WITHIN_S = 60
 
@@ -44,7 +45,9 @@ def redis(directory: Path, under: Sequence[str] = ()) -> Iterator[str]:
     """Run a Redis server, and yield its URL. ``under`` is a command that runs the server."""
     port = free_port()
     options = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), "--save", ""]
-    with _running([*under, "redis-server", *options], subprocess.DEVNULL):
+    # The server has no persistence. A variable also reaches the children of `aft.start`.
+    accepted = mock.patch.dict(os.environ, AFT_REDIS_ACCEPT_RISK="true")
+    with accepted, _running([*under, "redis-server", *options], subprocess.DEVNULL):
         _wait_until(lambda: _is_open(port), "Redis")
         yield f"redis://127.0.0.1:{port}"
 

@@ -7,12 +7,15 @@ import os
 import random
 import uuid
 from collections.abc import Iterator
+from typing import Final
 
 import aft
 
 KEYS = [f"item/{rank}" for rank in range(1, 1001)]
 ACCOUNTS = [f"account/{number}" for number in range(1000)]
 VALUE = os.urandom(4096)
+PAPER_LEVEL: Final = "read-atomic"
+"""The paper's transactions measure its coordination-free protocol, whose commits check no reads."""
 
 _DRAWS = 20_000
 """Keys are drawn ahead, so that the draw is no part of a measured time."""
@@ -26,7 +29,7 @@ def popular_keys() -> Iterator[str]:
 
 def paper_transaction(client: aft.Client, keys: Iterator[str]) -> None:
     """Run two functions in one transaction. Each writes once and reads twice."""
-    with client.transaction() as txn:
+    with client.transaction(isolation=PAPER_LEVEL) as txn:
         paper_function(txn, keys)
         paper_function(txn, keys)
 
@@ -40,7 +43,7 @@ def paper_function(txn: aft.Transaction, keys: Iterator[str]) -> None:
 
 def paper_in_batches(client: aft.Client, keys: Iterator[str]) -> None:
     """Run the same transaction, with one call for the two reads of each function."""
-    with client.transaction() as txn:
+    with client.transaction(isolation=PAPER_LEVEL) as txn:
         for _ in range(2):
             txn.put(next(keys), VALUE)
             txn.get_many((next(keys), next(keys)))
@@ -48,7 +51,7 @@ def paper_in_batches(client: aft.Client, keys: Iterator[str]) -> None:
 
 def paper_as_chain(here: aft.Client, there: aft.Client, keys: Iterator[str]) -> None:
     """Run each of these functions on a sidecar of its own. The token travels as text."""
-    with here.step(id=aft.new_id(), name="first", token_chars_max=6000) as first:
+    with here.step(id=aft.new_id(), name="first", isolation=PAPER_LEVEL, token_chars_max=6000) as first:
         first.put(next(keys), VALUE)
         first.get_many((next(keys), next(keys)))
     with there.step(str(first.token), name="last") as second:

@@ -30,6 +30,14 @@ impl Anna {
     /// The options of a sidecar on this Anna.
     pub(crate) fn args(&self) -> StoreArgs {
         let ip = self.ip.to_string();
-        StoreArgs::new("anna", &[("--anna-routing", &self.routing), ("--ip", &ip)])
+        let options = [
+            ("--anna-routing", self.routing.as_str()),
+            ("--ip", ip.as_str()),
+            // The benchmarks measure the paper's coordination-free protocol.
+            ("--anna-isolation", "false"),
+            // Anna's own client waits for one replica, too, and the Anna may have no further one.
+            ("--anna-durability", "any"),
+        ];
+        StoreArgs::new("anna", &options)
     }
 }

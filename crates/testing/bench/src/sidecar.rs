@@ -25,6 +25,14 @@ impl StoreArgs {
         Self { args: args.collect(), env: Vec::new() }
     }
 
+    /// Adds options such as `--name=value`. Each one replaces an earlier option of its name.
+    pub(crate) fn override_with(&mut self, options: &[String]) {
+        for option in options {
+            self.args.retain(|earlier| earlier.split('=').next() != option.split('=').next());
+        }
+        self.args.extend_from_slice(options);
+    }
+
     /// The embedded store in a directory of the run.
     pub(crate) fn embedded(run: &Run, name: &str) -> Self {
         let dir = run.path(name).display().to_string();

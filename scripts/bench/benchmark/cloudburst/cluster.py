@@ -71,8 +71,10 @@ class Cluster:
             self._store_options = self._start_other_store(delay_s)
         else:
             self._anna = self._start_anna(delay_s)
-            levels = ["--anna-isolation"] if variant.setup == ISOLATION else []
-            self._store_options = ["--storage=anna", f"--anna-routing={self._anna}", *levels]
+            levels = "--anna-isolation" if variant.setup == ISOLATION else "--anna-isolation=false"
+            # This Anna has one replica, as it has for Cloudburst alone.
+            risk = "--anna-durability=any"
+            self._store_options = ["--storage=anna", f"--anna-routing={self._anna}", levels, risk]
         self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
         nodes = [machines.add() for _ in range(_NODES)]
         nodes = self._start_sidecars(nodes) if self._has_aft else self._start_caches(nodes)

@@ -48,6 +48,8 @@ pub(super) async fn open(run: &Run, endpoint: Option<&str>) -> Result<Store, Ben
         ("--dynamodb-endpoint", url.as_str()),
         ("--dynamodb-region", &region),
         ("--dynamodb-table", &name),
+        // The benchmarks measure the paper's coordination-free protocol.
+        ("--dynamodb-isolation", "false"),
         ("--create", "true"),
     ];
     let mut args = StoreArgs::new("dynamodb", &options);

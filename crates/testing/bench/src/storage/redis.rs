@@ -36,9 +36,15 @@ pub(super) async fn open(run: &Run, url: Option<&str>) -> Result<Store, BenchErr
     let client = Client::open(info.set_tcp_settings(tcp)).map_err(cannot("open a Redis client"))?;
     let connection = connect(&client).await?;
     let prefix = format!("{}:", new_name());
+    let options = [
+        ("--redis-url", url.as_str()),
+        ("--redis-prefix", prefix.as_str()),
+        // Nobody needs the keys of a benchmark after a crash, so the server may run without persistence.
+        ("--redis-accept-risk", "true"),
+    ];
     Ok(Store {
         direct: Arc::new(Redis { client, connection }),
-        args: StoreArgs::new("redis", &[("--redis-url", &url), ("--redis-prefix", &prefix)]),
+        args: StoreArgs::new("redis", &options),
         is_shared: true,
         _server: server,
     })

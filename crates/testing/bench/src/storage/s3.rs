@@ -38,6 +38,8 @@ pub(super) fn open(url: Option<&str>) -> Result<Store, BenchError> {
         ("--s3-region", REGION),
         ("--s3-bucket", BUCKET),
         ("--s3-prefix", &prefix),
+        // S3 has no other level.
+        ("--default-isolation", "read-atomic"),
         ("--create", "true"),
     ];
     let args = StoreArgs::new("s3", &options);

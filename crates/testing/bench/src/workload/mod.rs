@@ -171,7 +171,7 @@ pub(crate) fn run(options: &WorkloadOptions) -> Result<String, BenchError> {
     let store = runtime.block_on(options.servers.open(&run, options.store))?;
     let needs_sidecar = options.over.iter().any(|way| way.needs_sidecar());
     let mut args = store.args.clone();
-    args.args.extend(options.sidecar_option.iter().cloned());
+    args.override_with(&options.sidecar_option);
     let ports = [(Way::Grpc, "--grpc"), (Way::Http, "--http")].into_iter();
     let ports = ports.filter(|(way, _)| options.over.contains(way));
     let ports: Vec<_> = ports.map(|(_, option)| (option, "127.0.0.1:0")).collect();
