@@ -1,7 +1,7 @@
 /** The times of a cron expression in a zone. They are those of Python's worker, so both kinds can share a schedule. */
 
 import { Cron } from "croner";
-import { invalid, warn } from "./errors.ts";
+import { invalid } from "./errors.ts";
 
 const NICKNAMES: Record<string, string> = {
   "@YEARLY": "0 0 1 1 *",
@@ -13,45 +13,56 @@ const NICKNAMES: Record<string, string> = {
   "@HOURLY": "0 * * * *",
 };
 const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
-const WEEKDAY_NUMBER = /(?<![/#\d])[1-7]/g;
+const WEEKDAY_NUMBER = /(?<![/#\d])[1-7]/;
 const FIELD_SIZES = [60, 60, 24, 31, 12, 7];
 
-/** The fields of an expression with the same times. Warns if other crons read it otherwise. */
-function plainFields(expression: string): string[] {
+/** The fields of an expression, in capitals. */
+function fieldsOf(expression: string): string[] {
   const text = expression.trim().toUpperCase();
-  let fields = (NICKNAMES[text] ?? text).split(/\s+/);
-  if (![5, 6].includes(fields.length)) throw new Error("it needs five fields, or six with the seconds first");
-  const doubts = [];
-  // Only the day and the weekday take a question mark. So its place shows that the year comes last.
-  if (fields[5] === "*" && [fields[2], fields[4]].includes("?") && fields[3] !== "?") {
-    fields = [...fields.slice(0, 4), fields[4]!.replace(WEEKDAY_NUMBER, (day) => String(Number(day) - 1))];
-    doubts.push("it has the form of AWS, with the year last and Sunday as 1");
-  }
-  if (fields[3] === "?" && fields[5]?.match(WEEKDAY_NUMBER)) {
-    doubts.push("it has the form of Quartz, but Sunday is 0 here and not 1, so give the weekday by name");
-  }
-  fields = fields.map((field) => (field === "?" ? "*" : field));
-  const weekdays = fields.pop()!;
-  fields.push(weekdays.split(",").map(endingOnSaturday).join());
-  if (fields.at(-1) !== weekdays) doubts.push("some crons let this step of weekdays reach Sunday");
-  for (const [place, field] of fields.entries()) {
-    const size = FIELD_SIZES.at(place - fields.length)!;
-    // croner refuses a longer step. One of the field's size has the same times.
-    fields[place] = field.replace(/(?<=\/)\d+/g, (step) => (Number(step) > size ? String(size) : step));
-    if (fields[place] !== field)
-      doubts.push(`the step of ${field} is longer than its field, so only its start matches`);
-  }
-  if (doubts.length > 0) {
-    warn(`the cron expression "${expression}" is doubtful: ${doubts.join("; ")}. It runs as "${fields.join(" ")}"`);
-  }
-  return fields;
+  return (NICKNAMES[text] ?? text).split(/\s+/);
 }
 
-/** Gives a term such as `1/2` an end, if it would reach 7, the second number of Sunday. */
-function endingOnSaturday(term: string): string {
+/** Why crons read the fields in different ways, if they do. No reading is then sure to be the one that the user means. */
+function ambiguityOf(fields: string[]): string | undefined {
+  // Only the day and the weekday take a question mark. So its place shows that the year comes last.
+  if (fields.length === 6 && [fields[2], fields[4]].includes("?") && fields[3] !== "?") {
+    return "it has the form of AWS, with the year last and Sunday as 1; leave out the year, and give the weekday by name";
+  }
+  if (fields[3] === "?" && fields[5]?.match(WEEKDAY_NUMBER)) {
+    return "it has the form of Quartz, where Sunday is 1 and not 0; give the weekday by name";
+  }
+  const term = fields.at(-1)!.split(",").find(reachesSunday);
+  if (term) return `some crons let the step ${term} reach Sunday; list the weekdays instead`;
+  const field = fields.find((one, place) => longestStepIn(one) > FIELD_SIZES.at(place - fields.length)!);
+  if (!field) return undefined;
+  const advice = "use a step in the next larger field, or list the times";
+  return `the step of ${field} is longer than its field, so only its start would match; ${advice}`;
+}
+
+/** Whether a term such as `1/2` reaches 7, the second number of Sunday. */
+function reachesSunday(term: string): boolean {
   const [, start = "", step] = /^(\w+)\/([1-6])$/.exec(term) ?? [];
   const day = WEEKDAYS.includes(start) ? WEEKDAYS.indexOf(start) : Number(start);
-  return day > 0 && day < 7 && (7 - day) % Number(step) === 0 ? `${day}-6/${step}` : term;
+  return day > 0 && day < 7 && (7 - day) % Number(step) === 0;
+}
+
+function longestStepIn(field: string): number {
+  return Math.max(0, ...(field.match(/(?<=\/)\d+/g) ?? []).map(Number));
+}
+
+/** The fields of an expression that has only one reading, without question marks. */
+function plainFields(expression: string): string[] {
+  const fields = fieldsOf(expression);
+  if (![5, 6].includes(fields.length)) {
+    throw refusal(expression, "wrong", "it needs five fields, or six with the seconds first");
+  }
+  const ambiguity = ambiguityOf(fields);
+  if (ambiguity) throw refusal(expression, "ambiguous", ambiguity);
+  return fields.map((field) => (field === "?" ? "*" : field));
+}
+
+function refusal(expression: string, verdict: "wrong" | "ambiguous", why: string): Error {
+  return invalid("expression", `the cron expression "${expression}" is ${verdict}: ${why}`);
 }
 
 function hasAllHours(hours: string): boolean {
@@ -78,8 +89,8 @@ export class CronTimes {
     } catch {
       throw invalid("zone", `the time zone "${zone}" is not known: give a name such as Europe/Berlin`);
     }
+    const fields = plainFields(expression);
     try {
-      const fields = plainFields(expression);
       const [hours = "", days = "", , weekdays = ""] = fields.slice(-4);
       // As in Debian's cron, either the day or the weekday must match, unless one of them begins with a star.
       const domAndDow = days.startsWith("*") || weekdays.startsWith("*");
@@ -87,7 +98,7 @@ export class CronTimes {
       if (!this.#cron.nextRun()) throw new Error("no date matches");
       this.#namesHours = !hasAllHours(hours);
     } catch (error) {
-      throw invalid("expression", `the cron expression "${expression}" is wrong: ${(error as Error).message}`);
+      throw refusal(expression, "wrong", (error as Error).message);
     }
   }
 

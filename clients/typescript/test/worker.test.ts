@@ -177,18 +177,19 @@ test("a schedule keeps to its zone when the clocks change", () => {
   assert.equal(next("30 * * * *", "2027-10-31T00:00Z"), "31T02:30:00+02:00 31T02:30:00+01:00 31T03:30:00+01:00");
 });
 
-test("expressions have the times and the warnings of Python's worker", (context) => {
-  const { defaults, rows, refused } = JSON.parse(readFileSync(`${ROOT}/tests/schedules.json`, "utf8"));
-  const warnings = context.mock.method(process, "emitWarning").mock;
+test("expressions have the times and the refusals of Python's worker", () => {
+  const { defaults, rows, ambiguous, refused } = JSON.parse(readFileSync(`${ROOT}/tests/schedules.json`, "utf8"));
   for (const row of rows) {
-    const { expressions, zone, after, times, doubt = "^$" } = { ...defaults, ...row };
+    const { expressions, zone, after, times } = { ...defaults, ...row };
     for (const expression of expressions) {
-      warnings.resetCalls();
       const schedule = new CronTimes(expression, zone);
       let timeS = Date.parse(after) / 1000;
       for (const time of times) assert.equal((timeS = schedule.after(timeS)), Date.parse(time) / 1000, expression);
-      assert.match(warnings.calls.map((call) => call.arguments[0]).join(), new RegExp(doubt), expression);
     }
+  }
+  for (const { expressions, why } of ambiguous) {
+    const refusal = { reason: "expression", message: new RegExp(`is ambiguous: .*${why}`) };
+    for (const expression of expressions) assert.throws(() => new CronTimes(expression, "UTC"), refusal, expression);
   }
   for (const expression of refused) assert.throws(() => new CronTimes(expression, "UTC"), /is wrong/, expression);
 });
