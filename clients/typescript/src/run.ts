@@ -1,5 +1,6 @@
 /** Runs the user's functions: until they have taken effect, or once as a part of a longer transaction. */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { Attempt, type ChainStep } from "./attempt.ts";
 import type { FinishOptions, StepOptions } from "./client.ts";
 import { AftError, AlreadyCommittedError, OutcomeUnknownError } from "./errors.ts";
@@ -35,6 +36,8 @@ const spendsTokens = (error: unknown): boolean => error instanceof AftError && !
 
 /** The steps of this process that have no token yet. */
 const runningSteps = new Set<ChainStep>();
+/** The step whose function has made the present call. */
+const enclosingStep = new AsyncLocalStorage<ChainStep>();
 
 /** The tries of one call of `run` or `finish`. */
 class Run<T> {
@@ -122,11 +125,22 @@ export function finish<T>(
 ): Promise<Result<T>> {
   const name = options.name === undefined ? work.name || "finish" : checkedName(options.name);
   const tokens = readTokensOfStep(texts);
-  for (const step of runningSteps) {
-    if (step.tokens?.[0]?.attempt !== tokens[0]?.attempt) continue;
-    warn(`finish commits without a run of the step ${JSON.stringify(step.name)}, which has not ended: await its token`);
-  }
+  checkRunningSteps(tokens[0]?.attempt);
   return untilDone(new Run(sidecar, work, options, { name, tokens, handsOn: false }));
+}
+
+/** No token has the writes of a step that has not ended, so `finish` would commit without them. */
+function checkRunningSteps(attempt: string | undefined): void {
+  const steps = [...runningSteps].filter((step) => step.tokens?.[0]?.attempt === attempt);
+  const enclosing = steps.find((step) => step === enclosingStep.getStore());
+  if (enclosing) {
+    const why = `finish would commit without the step ${JSON.stringify(enclosing.name)}, so it has not run`;
+    throw invalid("ended", `${why}: call it after that step, with that step's token`);
+  }
+  // Any other run may be a slow one that a retry has replaced, and must not hold up the commit.
+  for (const { name } of steps) {
+    warn(`finish commits without a run of the step ${JSON.stringify(name)}, which has not ended: await its token`);
+  }
 }
 
 function untilDone<T>(tries: Run<T>): Promise<Result<T>> {
@@ -144,7 +158,8 @@ function untilDone<T>(tries: Run<T>): Promise<Result<T>> {
 export function runStep<T>(sidecar: Sidecar, work: Work<T>, options: StepOptions): Promise<Stepped<T>> {
   const step = chainStepOf(options);
   if (step.tokens) runningSteps.add(step);
-  return runOnce(sidecar, work, options, step).finally(() => runningSteps.delete(step));
+  const stepped = enclosingStep.run(step, () => runOnce(sidecar, work, options, step));
+  return stepped.finally(() => runningSteps.delete(step));
 }
 
 function checkedName(name: unknown): string {

@@ -188,11 +188,23 @@ onBoth("a token of the greatest size goes on", async (client) => {
   assert.ok(large.equals((await client.get("large"))!));
 });
 
-onBoth("finish inside of a step gets a warning", async (client) => {
+onBoth("finish inside of a step is refused, and commits nothing", async (client) => {
+  const reserved = await first(client, charge);
+  const early = next(client, reserved, "charge", () => client.finish(reserved, nothing));
+  await assert.rejects(early, { code: "INVALID", message: /without the step "charge"/ });
+  assert.equal(await client.get("charged"), undefined);
+});
+
+onBoth("finish commits the retry of a step whose first run still hangs, with a warning", async (client) => {
   const reserved = await first(client);
+  const hang = Promise.withResolvers<void>();
+  const slow = Promise.allSettled([next(client, reserved, "charge", () => hang.promise)]);
   const warned = once(process, "warning");
-  await Promise.allSettled([next(client, reserved, "charge", () => client.finish(reserved, nothing))]);
+  await client.finish(await next(client, reserved, "charge", charge), nothing);
+  hang.resolve();
+  await slow;
   assert.match((await warned)[0].message, /without a run of the step "charge"/);
+  assert.equal(String(await client.get("charged")), "30");
 });
 
 onBoth("an undefined amount is refused", async (client) => {
