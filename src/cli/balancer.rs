@@ -51,7 +51,7 @@ pub struct BalancerArgs {
     /// File with the secret of the cluster (see aft keys). The load balancer then speaks mutual TLS to the nodes
     #[arg(long, env = "AFT_CLUSTER_KEY", value_name = "FILE", help_heading = "Cluster")]
     cluster_key: Option<PathBuf>,
-    /// Beside --cluster-key, also speak to daemons without the key, on the plain ports
+    /// Speak to daemons without the cluster key, on unencrypted ports that only a firewall protects
     #[arg(long, env = "AFT_PLAIN_PEERS", value_name = "BOOL", default_value = "false", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set, help_heading = "Cluster")]
     plain_peers: bool,
@@ -126,7 +126,7 @@ const EXAMPLES: &str = "Over HTTP (--http):
   DELETE /v1/nodes/NODE/drain       send clients to the node again
 
 Examples:
-  aft lb --ip 10.0.0.8 --manager 10.0.0.9 --http 10.0.0.8:8080
+  aft lb --ip 10.0.0.8 --manager 10.0.0.9 --cluster-key cluster.pem --http 10.0.0.8:8080
   aft lb --peer 127.0.0.2,127.0.0.3 --http 127.0.0.1:8080
   curl '127.0.0.1:8080/v1/node?key=cart/17'
   curl -X PUT 127.0.0.1:8080/v1/nodes/127.0.0.2/drain";
@@ -156,6 +156,10 @@ pub fn run(args: BalancerArgs, parsed: &Parsed) -> ExitCode {
             insecure_listen: args.insecure_listen,
         },
     };
+    let others = options.peers.iter().chain(&options.manager).map(String::as_str);
+    if let Err(error) = options.key.check(options.ip, others) {
+        return super::fail(&error, super::EXIT_USAGE);
+    }
     match balancer::run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ BalancerError::PortOffset(_)) => super::fail(&error, super::EXIT_USAGE),

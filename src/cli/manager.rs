@@ -62,9 +62,9 @@ pub struct ManagerArgs {
 }
 
 const EXAMPLES: &str = "Examples:
-  aft manager --ip 10.0.0.9 --storage anna --anna-routing 10.0.0.7
-  aft manager --ip 10.0.0.9 --storage redis --redis-url redis://10.0.0.7
-  aft sidecar --ip 10.0.0.21 --manager 10.0.0.9 --storage anna --anna-routing 10.0.0.7
+  aft manager --ip 10.0.0.9 --cluster-key cluster.pem --storage anna --anna-routing 10.0.0.7
+  aft manager --ip 10.0.0.9 --cluster-key cluster.pem --storage redis --redis-url redis://10.0.0.7
+  aft sidecar --ip 10.0.0.21 --manager 10.0.0.9 --cluster-key cluster.pem --storage anna --anna-routing 10.0.0.7
   aft manager --port-offset 90                 # on one machine with sidecars
   curl 127.0.0.1:9466/status                   # live nodes and counts";
 
@@ -99,6 +99,9 @@ pub fn run(args: ManagerArgs, parsed: &Parsed) -> ExitCode {
     let (ip, port_offset) = (serving.ip, serving.port_offset);
     let cluster = &config.cluster;
     let key = KeyOptions { file: cluster.cluster_key.clone(), plain_peers: cluster.plain_peers };
+    if let Err(error) = key.check(ip, None) {
+        return super::fail(&error, super::EXIT_USAGE);
+    }
     let options = Options { ip, port_offset, node_timeout, gossip_bound, key };
     let store = parsed.is_given("storage").then(|| config.store_config());
     match manager::run(&options, store.as_ref(), &config.admin_options()) {

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use aft_client::Address;
+use aft_cluster::channels::LinkError;
+use aft_cluster::peer::PeerError;
 use aft_config::{CommandLine, Config, ConfigError, Parsed};
 use aft_daemon::preflight;
 use aft_daemon::reload::{ConfigFile, Loaded};
@@ -95,7 +97,10 @@ pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
     let file = args.file.map(|path| ConfigFile { path, load: Arc::new(move || load(&line)) });
     match sidecar::run(Loaded { config, values: parsed.values }, file) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error @ SidecarError::Descriptors(_)) => super::fail(&error, super::EXIT_USAGE),
+        Err(
+            error @ (SidecarError::Descriptors(_)
+            | SidecarError::Peer(PeerError::Link(LinkError::NoKey(_)))),
+        ) => super::fail(&error, super::EXIT_USAGE),
         Err(error) => super::fail(&error, 1),
     }
 }

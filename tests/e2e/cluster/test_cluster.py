@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from anna import Server
-from cluster import Cluster, Node, on_this_machine, sharing_an_address
+from cluster import Cluster, Node, at, on_this_machine, sharing_an_address
 from daemon import Daemon, run, until
 
 GOSSIP_PORT = 7777
@@ -67,16 +67,9 @@ def test_a_taken_port_is_named(server: Server, place: Path) -> None:
         other.bind((ip, port))
         other.listen()
         ended = run(
-            *(
-                "sidecar",
-                "--storage",
-                "anna",
-                "--anna-isolation=false",
-                "--anna-routing",
-                server.routing,
-            ),
-            *("--ipc-dir", str(place / "ipc"), "--ip", ip),
-            *("--port-offset", offset or "0", "--peer", ip, "--admin", "127.0.0.1:0"),
+            *("sidecar", "--storage", "anna", "--anna-routing", server.routing),
+            *("--ipc-dir", str(place / "ipc"), *at(name), "--anna-isolation=false"),
+            *("--peer", ip, "--admin", "127.0.0.1:0"),
         )
     assert ended.returncode == 1
     assert str(port) in ended.stderr

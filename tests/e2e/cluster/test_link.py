@@ -135,6 +135,36 @@ def test_a_node_without_the_right_key_is_refused_once_on_each_side(
     assert stranger.wait_until_ready().status()["sockets"]["peers"]["messages_received"] == 0
 
 
+@pytest.mark.own_network
+@pytest.mark.parametrize(
+    "command",
+    [
+        "sidecar --ip 192.0.2.1 --peer 127.0.0.2",
+        "sidecar --ip 192.0.2.1 --dns localhost",
+        "sidecar --peer 127.0.0.2,192.0.2.1",
+        "sidecar --manager 192.0.2.1",
+        "sidecar --manager 192.0.2.1 --check-config",
+        "manager --ip 192.0.2.1",
+        "lb --ip 192.0.2.1 --peer 127.0.0.2",
+        "lb --manager 192.0.2.1",
+    ],
+)
+def test_a_daemon_without_a_key_refuses_addresses_beyond_loopback(command: str, place: Path) -> None:
+    store = ("--storage=redis", f"--ipc-dir={place / 'ipc'}") if "sidecar" in command else ()
+    ended = run(*command.split(), *store, "--admin=127.0.0.1:0")
+    assert ended.returncode == 64, ended.stderr
+    for says in ("192.0.2.1 is not a loopback address", "--cluster-key", "--plain-peers"):
+        assert says in ended.stderr
+
+
+@pytest.mark.own_network
+def test_a_name_that_resolves_beyond_loopback_gets_no_messages_without_a_key(
+    other: Callable[..., Served], names: list[str]
+) -> None:
+    # An address resolves to itself.
+    other("lb", names[0], "--dns", "192.0.2.1").wait_for_log("peer.needs_key")
+
+
 def test_the_authority_of_clients_does_not_count(
     node: Callable[..., Daemon], certificates: Path, key: Path, names: list[str]
 ) -> None:

@@ -235,7 +235,7 @@ def test_a_cluster_moves_to_a_key_rotates_it_and_survives_faults(network: Networ
     with contextlib.ExitStack() as cleanup:
         machines = Machines(network, place, cleanup)
         for number in (MANAGER, *NODES):
-            machines.start(number, program=OLD)
+            machines.start(number, "--plain-peers", program=OLD)
         machines.wait_until_whole()
         with load.running():
             load.wait_for_progress()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import ipaddress
 import itertools
 import os
 import time
@@ -132,6 +133,7 @@ def sharing_an_address(count: int) -> list[tuple[str, Sequence[str]]]:
 
 
 def at(name: str) -> Sequence[str]:
-    """The options for a node with this name."""
+    """The options for a node with this name. Beyond loopback, it needs no cluster key either."""
     ip, _, offset = name.partition(":")
-    return ("--ip", ip, "--port-offset", offset or "0")
+    plain = () if ipaddress.ip_address(ip).is_loopback else ("--plain-peers",)
+    return ("--ip", ip, "--port-offset", offset or "0", *plain)

@@ -38,9 +38,10 @@ pub struct Cluster {
     /// daemon reads a changed file within seconds.
     #[arg(long, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
-    /// Beside --cluster-key, also speak to daemons without the key, on the plain ports
+    /// Speak to daemons without the cluster key, on unencrypted ports that only a firewall protects
     ///
-    /// A running cluster moves to a key in two rolling restarts: first with this option, and then without.
+    /// Without this option and without --cluster-key, all addresses of the cluster must be loopback addresses. A running
+    /// cluster moves to a key in two rolling restarts: first with both options, and then with the key alone.
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub plain_peers: bool,

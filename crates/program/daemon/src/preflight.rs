@@ -60,6 +60,11 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
     if let Some(path) = &config.cluster.cluster_key {
         findings.push(finding("cluster-key", aft_cluster::channels::describe_key(path)));
     }
+    if config.cluster.is_clustered()
+        && let Err(why) = crate::sidecar::key_options(config)
+    {
+        findings.push(Finding { option: "cluster-key", result: Err(why.to_string()) });
+    }
     let cluster = config.cluster.dns.iter().map(|name| ("dns", name.clone()));
     let peers = config.cluster.peers();
     let peers = peers

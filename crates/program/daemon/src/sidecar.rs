@@ -20,7 +20,7 @@ use super::reload::{self, ConfigFile, Loaded};
 use super::restores::Replacement;
 use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
-use aft_cluster::channels::{self, Channels, KeyOptions};
+use aft_cluster::channels::{self, Channels, KeyOptions, LinkError};
 use aft_cluster::members::{self, Members};
 use aft_cluster::peer::{IdentityKeeper, NodeAddress, PeerError, PeerSockets};
 use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
@@ -422,9 +422,16 @@ fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runti
 }
 
 fn open_channels(config: &Config) -> Result<Channels, PeerError> {
-    let (cluster, serving) = (&config.cluster, &config.serving);
+    let own = NodeAddress::new(config.serving.ip, config.serving.port_offset);
+    Ok(Channels::open(own, &key_options(config)?)?)
+}
+
+/// The options of the link, if they protect the traffic of a sidecar that has other nodes.
+pub(super) fn key_options(config: &Config) -> Result<KeyOptions, LinkError> {
+    let cluster = &config.cluster;
     let key = KeyOptions { file: cluster.cluster_key.clone(), plain_peers: cluster.plain_peers };
-    Ok(Channels::open(NodeAddress::new(serving.ip, serving.port_offset), &key)?)
+    key.check(config.serving.ip, cluster.remote_node())?;
+    Ok(key)
 }
 
 /// Sends the worker the list of the other nodes now, and after each change.

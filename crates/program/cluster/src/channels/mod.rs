@@ -2,22 +2,23 @@
 //!
 //! | options | link | plain ports |
 //! | --- | --- | --- |
-//! | none | no | yes |
+//! | none | no | only on loopback |
+//! | `--plain-peers` | no | yes |
 //! | `--cluster-key` and `--plain-peers` | yes | yes, for receivers without a link |
 //! | `--cluster-key` | yes | no |
 //!
-//! A daemon of the second row speaks to daemons of all three. So a cluster moves to the key in two rolling restarts.
+//! A daemon with both options speaks to daemons of all rows. So a cluster moves to the key in two rolling restarts.
 
 mod key;
 mod plain_peers;
 mod probe;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use aft_link::RefusalLog;
-use aft_transport::address::NodeAddress;
+use aft_transport::address::{NodeAddress, may_be_remote};
 use aft_transport::{Sockets, link_connections_max};
 
 use key::WatchedKey;
@@ -42,8 +43,33 @@ pub(crate) mod kind {
 pub struct KeyOptions {
     /// The file that `aft keys` has written.
     pub file: Option<PathBuf>,
-    /// Whether the plain ports stay in use beside the link.
+    /// Whether the plain ports are in use beside the link, and beyond loopback.
     pub plain_peers: bool,
+}
+
+impl KeyOptions {
+    /// Refuses unprotected traffic with other machines, unless the operator has asked for it. `own` is the address of this
+    /// daemon, and `others` are the daemons that its options name.
+    pub fn check<'a>(
+        &self,
+        own: IpAddr,
+        others: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(), LinkError> {
+        if !self.is_for_loopback_only() {
+            return Ok(());
+        }
+        if !own.is_loopback() {
+            return Err(LinkError::NoKey(own.to_string()));
+        }
+        match others.into_iter().find(|name| may_be_remote(name)) {
+            Some(name) => Err(LinkError::NoKey(name.to_owned())),
+            None => Ok(()),
+        }
+    }
+
+    fn is_for_loopback_only(&self) -> bool {
+        self.file.is_none() && !self.plain_peers
+    }
 }
 
 /// Why the link cannot be used.
@@ -52,6 +78,13 @@ pub enum LinkError {
     /// The key file cannot be used. Holds its path and the reason.
     #[error("--cluster-key: {0}")]
     Key(String),
+    /// The daemon would use the plain ports beyond loopback. Holds the address.
+    #[error(
+        "{0} is not a loopback address, and without a cluster key, everyone who reaches the daemons can read and end \
+         their transactions. Make a key with aft keys new, and give it to all daemons in --cluster-key; or, if a \
+         firewall protects their ports, give --plain-peers"
+    )]
+    NoKey(String),
     /// The port offset moves the port above 65535.
     #[error("the port-offset is too large: ports end at 65535")]
     PortOffset,
@@ -66,6 +99,8 @@ pub struct Channels {
     own: NodeAddress,
     key: Option<WatchedKey>,
     has_plain: bool,
+    is_for_loopback_only: bool,
+    remote_peer_warning: Arc<Once>,
     refusals: Arc<RefusalLog>,
     plain_peers: Arc<PlainPeers>,
 }
@@ -73,6 +108,7 @@ pub struct Channels {
 impl Channels {
     /// Reads the key, if there is one. `own` is the address of this daemon.
     pub fn open(own: NodeAddress, options: &KeyOptions) -> Result<Self, LinkError> {
+        options.check(own.ip(), None)?;
         let key = options.file.as_deref().map(WatchedKey::open).transpose();
         let key = key.map_err(LinkError::Key)?;
         let has_plain = key.is_none() || options.plain_peers;
@@ -83,7 +119,15 @@ impl Channels {
                  use --cluster-key without --plain-peers"
             );
         }
-        Ok(Self { own, key, has_plain, refusals: Arc::default(), plain_peers: Arc::default() })
+        Ok(Self {
+            own,
+            key,
+            has_plain,
+            is_for_loopback_only: options.is_for_loopback_only(),
+            remote_peer_warning: Arc::new(Once::new()),
+            refusals: Arc::default(),
+            plain_peers: Arc::default(),
+        })
     }
 
     /// Reads the key file again and again, until the runtime ends.
@@ -150,6 +194,10 @@ impl Channels {
         (kind, port): (u8, u16),
         body: Vec<u8>,
     ) {
+        // The start cannot refuse an address that comes later, from a host name, a manager or a reloaded file.
+        if self.is_for_loopback_only && !to.ip().is_loopback() {
+            return self.warn_of_remote_peer(to.ip());
+        }
         if let Some((link, address)) = sockets.link().zip(to.socket(LINK_PORT)) {
             if !self.has_plain || link.is_connected(address) {
                 return link.send(address, kind, body);
@@ -158,6 +206,44 @@ impl Channels {
         }
         if let Some(endpoint) = to.endpoint(port).filter(|_| self.has_plain) {
             sockets.outbox().send(&endpoint, body);
+        }
+    }
+
+    fn warn_of_remote_peer(&self, peer: IpAddr) {
+        self.remote_peer_warning.call_once(|| {
+            tracing::warn!(
+                event = "peer.needs_key",
+                peer = %peer,
+                "this daemon sends nothing to a peer beyond loopback, because it has no cluster key; \
+                 give it --cluster-key, or --plain-peers"
+            );
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_machines_need_a_key_or_an_explicit_permission() {
+        let keyed = KeyOptions { file: Some("cluster.pem".into()), plain_peers: false };
+        let plain = KeyOptions { file: None, plain_peers: true };
+        for (own, other, is_local) in [
+            ("127.0.0.1", "127.0.0.2:10", true),
+            ("::1", "localhost", true),
+            ("10.0.0.1", "127.0.0.2", false),
+            ("0.0.0.0", "127.0.0.2", false),
+            ("127.0.0.1", "10.0.0.2:10", false),
+        ] {
+            let own: IpAddr = own.parse().unwrap();
+            assert_eq!(
+                KeyOptions::default().check(own, [other]).is_ok(),
+                is_local,
+                "{own} {other}"
+            );
+            assert!(keyed.check(own, [other]).is_ok());
+            assert!(plain.check(own, [other]).is_ok());
         }
     }
 }

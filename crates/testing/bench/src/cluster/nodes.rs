@@ -68,7 +68,11 @@ impl Cluster {
                 ("--gossip-interval", &interval),
                 ("--peer", &peers),
             ];
-            more.extend(key.as_deref().map(|path| ("--cluster-key", path)));
+            // Without a key, the benchmark measures the plain ports, on whatever address Anna needs.
+            more.push(match key.as_deref() {
+                Some(path) => ("--cluster-key", path),
+                None => ("--plain-peers", "true"),
+            });
             let sidecar = Sidecar::launch(run, &format!("{name}-{number}"), &anna.args(), &more)?;
             Ok(Node { sidecar, address: address(offset) })
         };
