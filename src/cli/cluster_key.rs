@@ -116,6 +116,8 @@ fn change(
     path: &Path,
     step: impl FnOnce(KeyFile) -> Result<KeyFile, KeyError>,
 ) -> Result<&Path, String> {
+    // The new key would be as open as the old one.
+    aft_grpc_http::check_private(path)?;
     let (shown, mut text) = (path.display(), Vec::new());
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|why| format!("cannot read {shown}: {why}"))?;

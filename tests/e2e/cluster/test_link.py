@@ -203,6 +203,25 @@ def test_a_damaged_file_leaves_the_key_in_use(
     assert "this is no cluster key" in checked.stdout + checked.stderr
 
 
+def test_a_key_that_all_users_may_read_is_refused(
+    other: Callable[..., Served], key: Path, names: list[str]
+) -> None:
+    before = key.read_bytes()
+    key.chmod(0o644)
+    manager = ("manager", *at(names[0]), "--admin=127.0.0.1:0", "--cluster-key")
+    check = ("sidecar", "--check-config", "--storage=memory", "--cluster-key")
+    for command in (manager, check, ("keys", "add")):
+        ended = run(*command, str(key))
+        assert ended.returncode != 0
+        assert f"chmod o-rw {key}" in ended.stderr
+    assert key.read_bytes() == before
+    # Kubernetes mounts a secret as a link to a file that the pod's group may read.
+    key.chmod(0o440)
+    mounted = key.with_name("mounted.pem")
+    mounted.symlink_to(key)
+    assert other("manager", names[0], "--cluster-key", mounted).is_alive()
+
+
 def test_a_key_file_is_private_and_never_overwritten(key: Path) -> None:
     before = key.read_bytes()
     assert key.stat().st_mode & 0o777 == 0o600

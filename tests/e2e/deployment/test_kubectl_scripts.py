@@ -88,6 +88,7 @@ def test_a_cluster_is_created(scripts: Scripts, place: Path) -> None:
     assert files == named(applied, "Secret", "aft-clients")["data"].keys()
     key = base64.b64decode(named(applied, "Secret", "aft-cluster-key")["data"]["cluster.pem"])
     (place / "cluster.pem").write_bytes(key)
+    (place / "cluster.pem").chmod(0o600)
     rotated = run("keys", "add", str(place / "cluster.pem"))
     assert rotated.returncode == 0, rotated.stderr
     assert "aft-plain-peers" not in {one["metadata"]["name"] for one in applied}

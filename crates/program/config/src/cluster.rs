@@ -35,7 +35,7 @@ pub struct Cluster {
     /// File with the secret of the cluster (see aft keys)
     ///
     /// With a key, the daemons of a cluster speak mutual TLS on TCP port 7778, and their plain ports stay closed. A
-    /// daemon reads a changed file within seconds.
+    /// daemon reads a changed file within seconds, and refuses a file that all users may read or write.
     #[arg(long, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
     /// Speak to daemons without the cluster key, on unencrypted ports that only a firewall protects

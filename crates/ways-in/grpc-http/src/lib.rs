@@ -36,7 +36,7 @@ mod watcher;
 mod web_page;
 
 pub use admin::{AdminAccess, AdminOptions, Operator, Viewer};
-pub use files::FromFiles;
+pub use files::{FromFiles, check_private};
 pub use gateway::{Addresses, Gateway, Serving};
 pub use options::{GatewayError, Options};
 pub use tls::TlsFiles;

@@ -22,7 +22,7 @@ impl WatchedKey {
         let parse = |files: &[Vec<u8>]| {
             KeyFile::parse(&files.concat()).and_then(ClusterKey::new).map_err(|why| why.to_string())
         };
-        Ok(Self(Arc::new(FromFiles::open(vec![path.to_owned()], parse)?)))
+        Ok(Self(Arc::new(FromFiles::open_private(path.to_owned(), parse)?)))
     }
 
     pub(super) fn current(&self) -> Arc<ClusterKey> {
