@@ -26,7 +26,7 @@ const STREAM_FOR: Duration = Duration::from_secs(60);
 /// How a command finds the daemon: by its admin address, or as clients find a sidecar.
 #[derive(Args)]
 pub struct AdminArgs {
-    /// Token with admin = true, if other machines can reach --admin. Prefer the environment variable: other users can read a
+    /// Token with admin = true, for other machines and other users. Prefer the environment variable: other users can read a
     /// command line
     #[arg(long, env = "AFT_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     token: Option<String>,
@@ -107,7 +107,7 @@ pub(super) struct Endpoint {
 impl Endpoint {
     /// Returns the HTTP status and the body of a probe.
     pub(super) fn probe(&self, path: &str) -> Result<(u16, String), String> {
-        let mut answer = self.agent.get(self.url(path)).call().map_err(|why| self.away(&why))?;
+        let mut answer = self.request(path).call().map_err(|why| self.away(&why))?;
         let body = answer.body_mut().read_to_string().map_err(|why| self.away(&why))?;
         Ok((answer.status().as_u16(), body))
     }

@@ -59,8 +59,9 @@ const EXIT_USAGE: u8 = 64;
 const GRPC: &str = "127.0.0.1:7654";
 
 /// The help of --tokens and --insecure-listen for daemons that use these options for the admin endpoint only.
-const ADMIN_TOKENS_HELP: &str = "TOML file of tokens. If other machines can reach --admin, all but the probes and /metrics need a token with admin = true";
-const ADMIN_INSECURE_HELP: &str = "Without --tokens, open all paths of --admin to other machines";
+const ADMIN_TOKENS_HELP: &str = "TOML file of tokens. On --admin, other machines and other users need a token with admin = true for all but the probes and /metrics";
+const ADMIN_INSECURE_HELP: &str =
+    "Without --tokens, open all paths of --admin to everybody who reaches the port";
 
 /// Read-atomic transactions for serverless functions.
 ///

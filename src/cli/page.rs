@@ -24,8 +24,8 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// each group. On an embedded store, they also count the transactions of the application. On a shared store, each process of the
 /// application has a sidecar of its own, whose transactions they do not count.
 ///
-/// A click on a group shows its messages and the causes of its dead letters. All users of this machine can see their payloads and
-/// error texts. Other machines need a token for that.
+/// A click on a group shows its messages and the causes of its dead letters. You and root can see their payloads and
+/// error texts. Other users and other machines need a token.
 ///
 /// The command prints one line that begins with "ready", and runs until SIGTERM or SIGINT ends it.
 #[derive(Args)]

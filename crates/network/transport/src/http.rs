@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::ConnectInfo;
 use axum::http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -25,6 +24,7 @@ use tokio::time::{Instant, timeout};
 
 pub use crate::accept_loop::Serving;
 use crate::accept_loop::{IDLE_AT_LEAST, Server, accept_all};
+use crate::sending_user::Ends;
 
 /// The most open connections.
 const CONNECTIONS_MAX: usize = 64;
@@ -77,7 +77,7 @@ impl Connection {
     }
 }
 
-/// Accepts and serves connections until the runtime ends. Each request has its sender as `ConnectInfo<SocketAddr>`.
+/// Accepts and serves connections until the runtime ends. Each request has its [`Ends`] as an extension.
 pub fn serve(listener: TcpListener, router: Router) -> Serving {
     accept_all(listener, Arc::new(Port { router, connections: Mutex::default() }))
 }
@@ -122,9 +122,10 @@ async fn serve_one(
     router: Router,
     usage: Arc<Mutex<Usage>>,
 ) {
+    let Ok(receiver) = stream.local_addr() else { return };
     let router = TowerToHyperService::new(router);
     let answer = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ConnectInfo(sender));
+        request.extensions_mut().insert(Ends { sender, receiver });
         let is_counted = request.uri().path() == INSPECT_PATH;
         let is_stream = request.uri().path() == EVENTS_PATH;
         let within = if is_counted { INSPECT_TIMEOUT } else { RESPONSE_TIMEOUT };

@@ -42,7 +42,7 @@ pub struct Network {
     pub tokens: Option<PathBuf>,
     /// Serve other machines on --grpc and --http without TLS, or without certificates and tokens
     ///
-    /// Without --tokens, this also opens all of --admin to other machines, with the names of keys and the log level.
+    /// Without --tokens, this also opens all of --admin to everybody who reaches it, with the names of keys and the log level.
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub insecure_listen: bool,

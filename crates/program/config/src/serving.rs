@@ -30,8 +30,8 @@ pub struct Serving {
     pub port_offset: u16,
     /// Address of the HTTP endpoint for the status page, probes and /metrics
     ///
-    /// If another process uses the default address, the sidecar starts without this endpoint. On an address that
-    /// other machines can reach, all but the probes and /metrics need a token of --tokens with admin = true.
+    /// If another process uses the default address, the sidecar starts without this endpoint. For all but the probes
+    /// and /metrics, other machines and users who may not use --ipc-dir need a token of --tokens with admin = true.
     #[arg(long, value_name = "ADDR:PORT", default_value_t = DEFAULT_ADMIN, value_parser = socket_address)]
     pub admin: SocketAddr,
     /// Serve beside a function that may be frozen or killed at any moment

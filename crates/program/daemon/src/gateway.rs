@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use aft_door::Service;
 use aft_grpc_http::{Gateway, GatewayError, Options, Serving};
-use aft_transport::network_connections_max;
+use aft_transport::{LocalUsers, network_connections_max};
+use aft_unix_zeromq::UNIX_SOCKET_NAME;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -31,6 +32,11 @@ pub(crate) fn options(config: &Config) -> Option<Options> {
         keys_max: config.limits.keys_max,
         connections_max: network_connections_max(),
     })
+}
+
+/// The users of this machine who need no token on loopback: those who may use the sidecar's sockets.
+pub(super) fn local_users(config: &Config) -> LocalUsers {
+    LocalUsers::of_socket(config.serving.ipc_dir.join(UNIX_SOCKET_NAME))
 }
 
 /// Opens the ports, if the configuration has any.

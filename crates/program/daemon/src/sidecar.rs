@@ -164,6 +164,7 @@ pub(super) fn serve(
     let admin_address = admin.as_ref().map(|(_, address)| *address);
     crate::admin_note::write(&config.serving.ipc_dir, admin_address);
     let admin_access = aft_grpc_http::AdminAccess::open(&config.admin_options())?;
+    let admin_access = admin_access.trusting(gateway::local_users(config));
     let gateway = gateway::open(config)?;
     let channels = config.cluster.is_clustered().then(|| open_channels(config)).transpose()?;
     let opening = signals.unless_terminated(open_store(&loaded, runtime.handle()));

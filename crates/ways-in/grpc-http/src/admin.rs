@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use aft_api::ErrorCode;
 use aft_door::Rights;
-use axum::extract::{ConnectInfo, FromRef, FromRequestParts};
+use aft_transport::{Ends, LocalUsers};
+use axum::extract::{FromRef, FromRequestParts};
 use http::request::Parts;
 use tokio::time::interval;
 
@@ -24,7 +25,7 @@ pub struct AdminOptions {
     pub address: SocketAddr,
     /// The file of tokens.
     pub tokens: Option<PathBuf>,
-    /// Without tokens, all paths are open to other machines, too.
+    /// Without tokens, all paths are open to everybody who reaches the port.
     pub insecure_listen: bool,
 }
 
@@ -32,17 +33,17 @@ pub struct AdminOptions {
 const PROXY_HEADERS: [&str; 5] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"];
 
-/// The rule for the paths that are not open to all. Programs of this machine pass every rule.
+/// The rule for the paths that are not open to all. Programs of the [`LocalUsers`] pass every rule.
 #[derive(Clone)]
 pub struct AdminAccess {
     rule: Rule,
+    users: LocalUsers,
+    is_loopback: bool,
     shows_payloads: bool,
 }
 
 #[derive(Clone)]
 enum Rule {
-    /// Open to the programs of this machine, but not to the web pages in its browsers.
-    Local,
     Open,
     Tokens(Arc<FromFiles<Tokens>>),
     Closed,
@@ -69,19 +70,25 @@ enum Admitted {
 }
 
 impl AdminAccess {
-    /// Reads the tokens, if other machines can reach the endpoint.
+    /// Reads the tokens, if there are any.
     pub fn open(options: &AdminOptions) -> Result<Self, GatewayError> {
         let rule = match &options.tokens {
-            _ if options.address.ip().is_loopback() => Rule::Local,
             Some(path) => Rule::Tokens(Arc::new(Tokens::open(path.clone())?)),
             None if options.insecure_listen => Rule::Open,
             None => Rule::Closed,
         };
-        Ok(Self { rule, shows_payloads: false })
+        let is_loopback = options.address.ip().is_loopback();
+        Ok(Self { rule, users: LocalUsers::default(), is_loopback, shows_payloads: false })
     }
 
-    /// Lets the programs of this machine see payloads without a token. All users of the machine can reach a port, so only an
-    /// endpoint that a user has opened to look at the store does this.
+    /// Trusts these users of the machine. Without this call, only root and the daemon's own user need no token.
+    #[must_use]
+    pub fn trusting(self, users: LocalUsers) -> Self {
+        Self { users, ..self }
+    }
+
+    /// Lets the trusted users of this machine see payloads without a token. Only an endpoint that a user has opened to look
+    /// at the store does this.
     #[must_use]
     pub fn showing_payloads(self, shows_payloads: bool) -> Self {
         Self { shows_payloads, ..self }
@@ -101,19 +108,27 @@ impl AdminAccess {
 
     fn check(&self, request: &Parts) -> Result<Admitted, Error> {
         let headers = &request.headers;
-        let why = match &self.rule {
-            _ if is_from_this_machine(request) => return Ok(Admitted::ThisMachine),
-            Rule::Local => {
-                return web_page::check(&request.uri, headers).map(|()| Admitted::Anybody);
+        let ends = request.extensions.get::<Ends>();
+        let is_trusted_user = ends.is_some_and(|ends| self.users.have_opened(*ends));
+        if is_trusted_user && is_from_this_machine(request) {
+            return Ok(Admitted::ThisMachine);
+        }
+        if self.is_loopback {
+            web_page::check(&request.uri, headers)?;
+            // Only a proxy that a trusted user runs can open a port on loopback to others.
+            if is_trusted_user {
+                return Ok(Admitted::Anybody);
             }
+        }
+        let why = match &self.rule {
             Rule::Open => return Ok(Admitted::Anybody),
             Rule::Tokens(tokens) => match tokens.get().rights(headers)? {
                 rights if rights.is_admin => return Ok(Admitted::Token(rights)),
                 _ => "the token does not have admin = true",
             },
             Rule::Closed => {
-                "other machines can reach this port, so this path needs a token: start the daemon with --tokens, or with \
-                 --insecure-listen. Or ask on the daemon's own machine, at 127.0.0.1"
+                "this path needs a token: start the daemon with --tokens, or with --insecure-listen. Or ask on the daemon's \
+                 own machine, at 127.0.0.1, as root, as the daemon's user, or as a user who may use its --ipc-dir"
             }
         };
         Err(Error::new(ErrorCode::Forbidden, "not_admin", why))
@@ -122,8 +137,7 @@ impl AdminAccess {
 
 /// Whether a program of this machine has sent a request for itself: neither for a web page, nor as a proxy.
 fn is_from_this_machine(request: &Parts) -> bool {
-    let sender = request.extensions.get::<ConnectInfo<SocketAddr>>();
-    sender.is_some_and(|ConnectInfo(sender)| is_own(sender.ip()))
+    request.extensions.get::<Ends>().is_some_and(|ends| is_own(ends.sender.ip()))
         && web_page::check(&request.uri, &request.headers).is_ok()
         && !PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
 }

@@ -82,7 +82,7 @@ impl Control {
         self.open_endpoint(options, false)
     }
 
-    /// As [`open_admin`](Self::open_admin), and the programs of this machine see the payloads of messages.
+    /// As [`open_admin`](Self::open_admin), and this user and root see the payloads of messages.
     pub fn open_page(&mut self, options: &AdminOptions) -> Result<SocketAddr, String> {
         self.open_endpoint(options, true)
     }

@@ -9,7 +9,7 @@
 //! | `/messages` | the messages of a group, for the page |
 //! | `/status`, `/inspect`, `/transactions`, `/explain`, `/outcome`, `/log-level` | for the commands of operators |
 //!
-//! If other machines can reach the port, the paths of the last three rows need a token. No path shows the value of a key.
+//! The paths of the last three rows, and the reasons in `/readyz`, are only for an [`Operator`]. No path shows the value of a key.
 //! [`Viewer`] says who sees the payloads and the error texts of messages.
 
 pub mod explanation;
@@ -29,7 +29,8 @@ use std::sync::Arc;
 
 use aft_api::v1::{Failure, Peek, StepResult};
 use aft_core::Key;
-use aft_grpc_http::{AdminAccess, Viewer};
+use aft_grpc_http::http::Problem;
+use aft_grpc_http::{AdminAccess, Operator, Viewer};
 use aft_node::RunningTransaction;
 use aft_transport::http::{self, EVENTS_PATH, INSPECT_PATH};
 use async_trait::async_trait;
@@ -204,8 +205,13 @@ async fn livez(State(admin): State<Admin>) -> impl IntoResponse {
     }
 }
 
-async fn readyz(State(admin): State<Admin>) -> impl IntoResponse {
+async fn readyz(
+    operator: Result<Operator, Problem>,
+    State(admin): State<Admin>,
+) -> impl IntoResponse {
+    let sees_reasons = operator.is_ok();
     let readiness = admin.daemon.readiness().await;
+    let readiness = if sees_reasons { readiness } else { readiness.without_reasons() };
     let code = if readiness.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(readiness.to_json()))
 }

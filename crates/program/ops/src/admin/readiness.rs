@@ -30,6 +30,14 @@ impl Readiness {
         self.0.iter().all(|check| check.failure.is_none())
     }
 
+    /// Tells only which conditions do not hold. A reason may quote an error of the store, with the name of a key.
+    pub(super) fn without_reasons(mut self) -> Self {
+        for check in self.0.iter_mut().filter(|check| check.failure.is_some()) {
+            check.failure = Some(format!("the check {} fails", check.name));
+        }
+        self
+    }
+
     /// `reason` names what is wrong, for people who see only the answer to a failed probe.
     pub fn to_json(&self) -> serde_json::Value {
         let reasons: Vec<&str> =
