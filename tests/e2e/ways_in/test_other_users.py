@@ -41,7 +41,7 @@ def get(user: int, address: str, path: str, **headers: str) -> tuple[int, str]:
 
 @pytest.fixture
 def daemon(start: Callable[..., Daemon]) -> Daemon:
-    started = start("--storage=memory")
+    started = start("--storage=memory", "--http=127.0.0.1:0")
     with aft.Client(started.ipc, deadline=60) as client:
         client.put(SECRET, b"ann")
     return started
@@ -55,28 +55,31 @@ def test_a_stranger_gets_only_the_probes_and_the_metrics(daemon: Daemon) -> None
     for path in ("/", "/livez", "/readyz", "/metrics"):
         status, text = get(STRANGER, daemon.admin_address, path)
         assert (status, SECRET in text) == (200, False), path
+    status, text = get(STRANGER, daemon.url("http"), "/v1/keys")
+    assert (status, json.loads(text)["reason"]) == (403, "other_user")
 
 
 @needs_root
 def test_the_group_of_the_sockets_is_served(daemon: Daemon, place: Path) -> None:
     member = pwd.getpwuid(65_534)
-    asked = [(daemon.admin_address, "/status")]
-    assert [get(member.pw_uid, *one)[0] for one in asked] == [403]
+    asked = [(daemon.admin_address, "/status"), (daemon.url("http"), "/v1/keys")]
+    assert [get(member.pw_uid, *one)[0] for one in asked] == [403, 403]
     place.chmod(0o755)
     for path in (daemon.ipc, daemon.ipc / "call"):
         os.chown(path, -1, member.pw_gid)
-    assert [get(member.pw_uid, *one)[0] for one in asked] == [200]
+    assert [get(member.pw_uid, *one)[0] for one in asked] == [200, 200]
 
 
 @needs_root
 def test_a_token_or_an_option_admits_a_stranger(start: Callable[..., Daemon], place: Path) -> None:
     (place / "tokens").write_text(f'[[token]]\nname = "operator"\ntoken = "{TOKEN}"\nadmin = true\n')
-    options = ("--storage=memory",)
+    options = ("--storage=memory", "--http=127.0.0.1:0")
     guarded = start(*options, f"--tokens={place / 'tokens'}", name="guarded")
     opened = start(*options, "--insecure-listen", name="opened")
     assert get(STRANGER, guarded.admin_address, "/status")[0] == 401
     for one, headers in ((guarded, {"authorization": f"Bearer {TOKEN}"}), (opened, {})):
         assert get(STRANGER, one.admin_address, "/status", **headers)[0] == 200
+        assert get(STRANGER, one.url("http"), "/v1/keys", **headers)[0] == 200
 
 
 @needs_root

@@ -15,11 +15,12 @@ pub struct Network {
     /// Address on which the sidecar serves gRPC, such as 127.0.0.1:7654
     ///
     /// Clients on other machines need TLS, and a certificate or a token: see --tls-cert, --tls-client-ca and --tokens.
+    /// Without these, a loopback address serves only the users who may use --ipc-dir.
     #[arg(long, value_name = "ADDR:PORT", value_parser = socket_address)]
     pub grpc: Option<SocketAddr>,
     /// Address on which the sidecar serves HTTP with JSON
     ///
-    /// The rules for clients on other machines are those of --grpc.
+    /// The rules for other machines and other users are those of --grpc.
     #[arg(long, value_name = "ADDR:PORT", value_parser = socket_address)]
     pub http: Option<SocketAddr>,
     /// Certificate of this sidecar for TLS on --grpc and --http, in PEM format
@@ -40,7 +41,7 @@ pub struct Network {
     /// reading (read-only = true). aft token makes a token and its entry.
     #[arg(long, value_name = "FILE")]
     pub tokens: Option<PathBuf>,
-    /// Serve other machines on --grpc and --http without TLS, or without certificates and tokens
+    /// Serve other machines and users on --grpc and --http without TLS, or without certificates and tokens
     ///
     /// Without --tokens, this also opens all of --admin to everybody who reaches it, with the names of keys and the log level.
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",

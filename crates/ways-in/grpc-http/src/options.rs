@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aft_transport::LocalUsers;
+
 use crate::TlsFiles;
 
 /// How often the certificates and tokens are read again.
@@ -21,6 +23,8 @@ pub struct Options {
     pub tls: Option<TlsFiles>,
     /// The file of tokens. If set, each request needs a token.
     pub tokens: Option<PathBuf>,
+    /// If set, only these users of the machine may send requests.
+    pub only_users: Option<LocalUsers>,
     /// The address of the sidecar among the nodes of its cluster.
     pub node: String,
     /// The largest request, in bytes.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
+use aft_transport::Ends;
 use aft_transport::accept_loop::Server;
 use axum::Router;
 use axum::body::Body;
@@ -94,9 +95,9 @@ impl Server for Port {
         self.connections.has_room()
     }
 
-    fn start(self: Arc<Self>, stream: TcpStream, _sender: SocketAddr) {
+    fn start(self: Arc<Self>, stream: TcpStream, sender: SocketAddr) {
         let usage = Usage::new(&self.connections);
-        let task = tokio::spawn(self.clone().serve_one(stream, usage.clone()));
+        let task = tokio::spawn(self.clone().serve_one(stream, sender, usage.clone()));
         self.connections.add(task.abort_handle(), usage);
     }
 
@@ -139,24 +140,33 @@ impl Port {
         }
     }
 
-    async fn serve_one(self: Arc<Self>, stream: TcpStream, usage: Arc<Usage>) {
+    async fn serve_one(self: Arc<Self>, stream: TcpStream, sender: SocketAddr, usage: Arc<Usage>) {
+        let is_stranger = self.is_stranger(&stream, sender);
         // Without this, small replies would wait for the client's acknowledgement of the reply before.
         let _ = stream.set_nodelay(true);
-        let Some(tls) = &self.shared.tls else { return self.serve_http(stream, usage).await };
+        let Some(tls) = &self.shared.tls else {
+            return self.serve_http(stream, is_stranger, usage).await;
+        };
         let acceptor = TlsAcceptor::from((*tls.get()).clone());
         match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => self.serve_http(stream, usage).await,
+            Ok(Ok(stream)) => self.serve_http(stream, is_stranger, usage).await,
             Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake has failed"),
             Err(_) => tracing::debug!("a TLS handshake took too long"),
         }
     }
 
-    async fn serve_http<S>(&self, stream: S, usage: Arc<Usage>)
+    /// Whether a connection is from somebody else than the only users whom the gateway serves.
+    fn is_stranger(&self, stream: &TcpStream, sender: SocketAddr) -> bool {
+        let Some(users) = &self.shared.options.only_users else { return false };
+        !stream.local_addr().is_ok_and(|receiver| users.have_opened(Ends { sender, receiver }))
+    }
+
+    async fn serve_http<S>(&self, stream: S, is_stranger: bool, usage: Arc<Usage>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let _notice = CloseNotice { door: &*self.door, connection: usage.number };
-        let service = service_fn(|request| self.answer(request, &usage));
+        let service = service_fn(|request| self.answer(request, is_stranger, &usage));
         let connection = self.http.serve_connection(TokioIo::new(Checked::new(stream)), service);
         let mut connection = std::pin::pin!(connection);
         let mut ending = self.shared.ending.subscribe();
@@ -172,12 +182,14 @@ impl Port {
     fn answer(
         &self,
         mut request: Request<Incoming>,
+        is_stranger: bool,
         usage: &Arc<Usage>,
     ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
         let in_url = watch::authorization_in_url(&request).filter(|_| self.shared.needs_tokens());
         let is_for_pages = in_url.is_some();
         request.headers_mut().extend(in_url.map(|token| (AUTHORIZATION, token)));
-        let rights = self.shared.rights(request.headers());
+        let rights =
+            if is_stranger { Err(other_user()) } else { self.shared.rights(request.headers()) };
         let refusal = self.refusal(&request, usage);
         let is_public = self.protocol == Protocol::Grpc && !grpc::needs_caller(request.uri());
         let open = usage.begin(is_public || rights.is_err() || refusal.is_some());
@@ -254,4 +266,11 @@ impl Port {
         }
         Ok(())
     }
+}
+
+/// The refusal of a user to whom the port would give what the permissions of the sockets deny.
+fn other_user() -> Error {
+    let why = "this port serves only the users who may use the sidecar's --ipc-dir, so the request had no effect; add \
+               this user to the group of the sockets, or start the sidecar with --tokens or --insecure-listen";
+    Error::new(ErrorCode::Forbidden, "other_user", why)
 }
