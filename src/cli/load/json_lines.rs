@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, Read};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -40,19 +41,41 @@ pub(super) fn lines<'a>(mut text: impl BufRead + 'a, bytes_max: u64) -> Lines<'a
         // Each of several joined files may begin with a byte order mark.
         let line = line.strip_prefix(BOM).unwrap_or(&line).trim_ascii_end();
         if !line.is_empty() {
-            return io::Result::Ok(Some(Line { number, pair: Some(pair_of(line)), remark: None }));
+            let pair = pair_of(line);
+            // Each further line of such a file would get an error of its own, and none would name the cause.
+            if pair.is_err() && is_continued(line, text.fill_buf()?) {
+                return Err(io::Error::other(format!(
+                    "line {number}: the object spans several lines; write one object on each line, as jq -c . does"
+                )));
+            }
+            return io::Result::Ok(Some(Line { number, pair: Some(pair), remark: None }));
         }
     };
     Box::new(std::iter::from_fn(move || next().transpose()))
 }
 
+/// Whether a line ends inside of its JSON, and the text after it does not begin as a new row does.
+fn is_continued(line: &[u8], rest: &[u8]) -> bool {
+    let is_unfinished = serde_json::from_slice::<IgnoredAny>(line).is_err_and(|why| why.is_eof());
+    is_unfinished && matches!(rest.first(), Some(b' ' | b'\t' | b'"' | b',' | b'}' | b']'))
+}
+
+/// The cause of a parser's error in a line.
+fn cause(line: &str, why: &serde_json::Error) -> String {
+    let rest = line.get(why.column().saturating_sub(1)..).unwrap_or_default();
+    if line.contains("}\r{") {
+        "the lines end with a carriage return alone; save the file with line feeds".to_owned()
+    } else if rest.starts_with("NaN") || rest.starts_with("Infinity") {
+        "JSON has neither NaN nor Infinity; write null or a string instead".to_owned()
+    } else {
+        // The parser sees one line, so its number would mislead.
+        why.to_string().replace("line 1 column", "column")
+    }
+}
+
 fn pair_of(line: &[u8]) -> Result<(String, Vec<u8>), String> {
     let line = str::from_utf8(line).map_err(|_| "the line is not UTF-8; save the file as UTF-8")?;
-    // The parser sees one line, so its number would mislead.
-    let unreadable = |why: serde_json::Error| match line.contains("}\r{") {
-        true => "the lines end with a carriage return alone; save the file with line feeds".into(),
-        false => why.to_string().replace("line 1 column", "column"),
-    };
+    let unreadable = |why: serde_json::Error| cause(line, &why);
     let entry: Entry = serde_json::from_str(line).map_err(unreadable)?;
     let value = match (entry.value.map(RawValue::get), entry.value_base64) {
         (Some(text), None) if text.starts_with('"') => {

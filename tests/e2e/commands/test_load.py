@@ -107,6 +107,7 @@ def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
         (good + b"\n{", "line 3: EOF"),
         (good + b'{"key": "b", "value": "1", "ttl": 5}', "line 2: unknown field `ttl`"),
         (good + b'{"key": "b", "value_base64": "!"}', "line 2: value_base64"),
+        (good + b'{"key": "b", "value": [NaN]}', "line 2: JSON has neither NaN"),
         (good + b'{"key": "", "value": "1"}', "line 2: the key is empty"),
         (good + b'{"key": "_aft.results/b", "value": "1"}', "line 2: the sidecar keeps"),
         (good + b" " * (2 << 20) + b"\n" + good, "line 2: the line has more"),
@@ -131,6 +132,22 @@ def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
         assert status == 1
         assert says in complaints + report["error"]["detail"]
     assert stored(daemon) == {}
+
+
+def test_indented_json_gets_one_message_with_the_cause(start):
+    daemon = start("--storage=memory")
+    row = {"key": "a", "value": {"name": "lamp"}}
+    compact = json.dumps(row) + "\n"
+    indented = [json.dumps(row, indent=indent) + "\n" for indent in (0, 2, "\t")]
+    for text in (*indented, indented[1].replace("\n", "\r\n"), compact.replace(", ", ",\n ")):
+        status, report, complaints = load(daemon, (compact + text * 2).encode(), "--skip-invalid")
+        assert status == 1
+        assert "line 2: the object spans several lines" in report["error"]["detail"]
+        assert "EOF" not in complaints
+    assert stored(daemon) == {}
+    # A line that was cut off is one invalid row.
+    assert load(daemon, (compact[:12] + "\n" + compact).encode(), "--skip-invalid")[0] == 0
+    assert list(stored(daemon)) == ["a"]
 
 
 def test_a_file_that_is_named_as_json_lines_is_not_taken_for_a_table(daemon, place):
