@@ -122,7 +122,7 @@ const EXAMPLES: &str = "Over HTTP (--http):
   GET    /v1/node?key=KEY           the node for a key
   GET    /v1/nodes                  all nodes, with their state
   GET    /v1/nodes?format=target    live nodes for a gRPC channel: ipv4:ADDR:PORT,ADDR:PORT
-  PUT    /v1/nodes/NODE/drain       send no more clients to a node (only if --http is a loopback address)
+  PUT    /v1/nodes/NODE/drain       send no more clients to a node (only on loopback, for this user and root)
   DELETE /v1/nodes/NODE/drain       send clients to the node again
 
 Examples:

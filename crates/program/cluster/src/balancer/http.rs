@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aft_transport::{Ends, LocalUsers};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use serde_json::json;
 
 use super::nodes::{NodeState, NodeStatus};
@@ -79,18 +80,27 @@ async fn list(State(http): State<Http>, Query(listing): Query<Listing>) -> Respo
     }
 }
 
-async fn drain(http: State<Http>, node: Path<String>) -> Response {
-    order_drain(http, node, true).await
+async fn drain(http: State<Http>, ends: Extension<Ends>, node: Path<String>) -> Response {
+    order_drain(http, ends, node, true).await
 }
 
-async fn take_back(http: State<Http>, node: Path<String>) -> Response {
-    order_drain(http, node, false).await
+async fn take_back(http: State<Http>, ends: Extension<Ends>, node: Path<String>) -> Response {
+    order_drain(http, ends, node, false).await
 }
 
-async fn order_drain(State(http): State<Http>, Path(node): Path<String>, drain: bool) -> Response {
+async fn order_drain(
+    State(http): State<Http>,
+    Extension(ends): Extension<Ends>,
+    Path(node): Path<String>,
+    drain: bool,
+) -> Response {
     if !http.may_drain {
         let why = "nodes can be drained only at a load balancer whose --http is a loopback address, such as 127.0.0.1; \
                    start one with the same --peer, --manager or --dns";
+        return problem(StatusCode::FORBIDDEN, why);
+    }
+    if !LocalUsers::default().have_opened(ends) {
+        let why = "only root and the load balancer's own user can drain a node or put it back; ask as one of them";
         return problem(StatusCode::FORBIDDEN, why);
     }
     let name = match peer::normalize(&node) {
