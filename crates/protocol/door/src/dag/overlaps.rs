@@ -310,9 +310,10 @@ impl Judge<'_> {
     }
 
     fn for_puts(&self, kind: Kind, left: &Writer, right: &Writer) -> Option<Sanction> {
-        // Above read-atomic, a plan is refused and not repaired, whichever of its calls has read the key.
+        // At a higher level that it has asked for, a plan is refused and not repaired, whichever of its calls has read the key.
+        let is_strict = matches!(self.level, Isolation::UpdateAtomic | Isolation::Serializable);
         let is_read = left.is_read_elsewhere || right.is_read_elsewhere;
-        if is_read && kind == Kind::Planned && self.level > Isolation::ReadAtomic {
+        if is_read && kind == Kind::Planned && is_strict {
             return Some(Sanction::Refusal);
         }
         // Blind writes lose nothing: the later one wins, as in a row.
