@@ -7,7 +7,7 @@ import time
 from aft._protocol.flow import Request
 from aft._version import VERSION
 from aft._wire import v1_pb2 as v1
-from aft.errors import quoted
+from aft.errors import InvalidRequest, quoted
 from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
@@ -46,6 +46,15 @@ def limits_of(isolation: Level, scans: bool) -> v1.LimitsResponse:
         scans=scans,
         version="fake",
     )
+
+
+def default_level_of(strongest: Level, chosen: str | None) -> Level | None:
+    """Give the level of transactions that name none; ``None`` if it depends on their writes."""
+    if chosen is None:
+        return Level.READ_ATOMIC if strongest is Level.READ_ATOMIC else None
+    if (level := Level.parse(chosen)) > strongest:
+        raise InvalidRequest(f"default_isolation is {chosen!r}, but the store has only '{strongest}'")
+    return level
 
 
 def check_amount(

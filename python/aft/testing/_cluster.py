@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import dataclasses
 import enum
 import itertools
 import time
@@ -289,8 +290,14 @@ class View:
     writes: dict[str, Stored] = field(default_factory=dict)
     #: What the commit adds to the written values, or else to the newest ones.
     additions: dict[str, Addition] = field(default_factory=dict)
-    #: The highest level that a request of the transaction has named.
+    #: The highest level that a request of the transaction has named, or that its steps need.
     isolation: Level = Level.READ_ATOMIC
+    #: Whether a request of the transaction has named a level.
+    names_level: bool = False
+    #: The sidecar's level for transactions that name none. With ``None``, that depends on their writes.
+    default_level: Level | None = None
+    #: Whether the user has written. Stored results and acknowledgements do not count.
+    has_written: bool = False
     written_bytes: int = 0
     #: The locks that the commit needs, each with its token.
     fences: set[tuple[str, int]] = field(default_factory=set)
@@ -320,12 +327,52 @@ class View:
     #: The commits that all further functions must see.
     after: frozenset[bytes] = frozenset()
 
+    @property
+    def level(self) -> Level:
+        """The level at which the transaction runs."""
+        if self.names_level:
+            return self.isolation
+        default = Level.UPDATE_ATOMIC if self.default_level is None else self.default_level
+        return max(self.isolation, default)
+
+    @property
+    def follows_writes(self) -> bool:
+        """Whether the transaction is serializable if it writes, and read-atomic if it only reads."""
+        is_default = not self.names_level and self.default_level is None
+        return is_default and self.isolation < Level.SERIALIZABLE
+
+    @property
+    def commit_level(self) -> Level:
+        """The level at which the commit checks the reads."""
+        if not self.follows_writes:
+            return self.level
+        return Level.SERIALIZABLE if self.has_written else self.isolation
+
+    @property
+    def join_level(self) -> Level:
+        """The level at which overlaps are judged. By default, a plan may repair them by a serial run."""
+        return self.isolation if self.follows_writes else self.level
+
+    def checked_reads(self) -> ReadSet:
+        """Give the reads that must still hold. By default, a polled key counts as it was found."""
+        reads = self.reads
+        if not self.follows_writes:
+            return reads
+        # A listing has missed the key for good, and a write may rest on its absence.
+        listed = {key for key in reads.appeared if any(key in scanned for scanned in reads.ranges)}
+        written = reads.appeared & (self.writes.keys() | self.additions.keys())
+        return dataclasses.replace(reads, appeared=listed | written)
+
 
 class Cluster:
     """The store and the network. All nodes see a commit at once."""
 
-    def __init__(self, clock: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self, clock: Callable[[], float] = time.time, default_level: Level | None = None
+    ) -> None:
         self._clock = clock
+        #: See `View.default_level`.
+        self.default_level = default_level
         self.versions = Versions()
         #: Outcomes by the name of the transaction id.
         self.outcomes: dict[str, Outcome] = {}

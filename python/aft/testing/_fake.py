@@ -28,7 +28,7 @@ from aft.errors import InvalidRequest, SidecarUnavailable, WrongType
 from aft.ids import id_of_attempt, name_of_id
 from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Level, Nested, Retry
 from aft.results import Outcome
-from aft.testing._checks import Refusal, limits_of
+from aft.testing._checks import Refusal, default_level_of, limits_of
 from aft.testing._cluster import Cluster
 from aft.testing._faults import KINDS, Fault, Killed, Plan, refusal_of
 from aft.testing._locks import Locks
@@ -66,17 +66,20 @@ class FakeAft:
         nodes: int = 1,
         isolation: Isolation = "serializable",
         scans: bool = True,
+        default_isolation: Isolation | None = None,
     ) -> None:
         """Begin with the committed ``values``.
 
         ``nodes`` is the number of sidecars on the store. ``isolation`` is the strongest isolation that
-        the store supports, and ``scans`` says whether it can list keys.
+        the store supports, and ``scans`` says whether it can list keys. ``default_isolation`` is the
+        sidecar's ``--default-isolation``.
         """
         # A signal handler may use a client while the interrupted thread holds the lock.
         self._lock = threading.RLock()
         self._began_s = time.time()
-        self._cluster = Cluster(self._wall_clock)
-        told = limits_of(Level.parse(isolation), scans)
+        strongest = Level.parse(isolation)
+        self._cluster = Cluster(self._wall_clock, default_level_of(strongest, default_isolation))
+        told = limits_of(strongest, scans)
         outbox = self._outbox = Outbox(self._cluster, self.advance)
         addresses = [f"127.0.0.{number}" for number in range(1, nodes + 1)]
         locks = Locks(self._cluster)
@@ -100,7 +103,7 @@ class FakeAft:
         deadline: float = DEADLINE_S,
         commit_deadline: float | None = None,
         restart_deadline: float = RESTART_DEADLINE_S,
-        isolation: Isolation = "read-atomic",
+        isolation: Isolation | None = None,
         codec: Codec[V] | None = None,
         nested: Nested = "join",
         on_retry: Callable[[Retry], object] | None = None,
@@ -120,7 +123,7 @@ class FakeAft:
         deadline: float = DEADLINE_S,
         commit_deadline: float | None = None,
         restart_deadline: float = RESTART_DEADLINE_S,
-        isolation: Isolation = "read-atomic",
+        isolation: Isolation | None = None,
         codec: Codec[V] | None = None,
         nested: Nested = "join",
         on_retry: Callable[[Retry], object] | None = None,

@@ -37,6 +37,9 @@ from aft.tokens import attempt_of_commit
 Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
 """Surrounds each part of a request, given its kind and its attempt. Planned faults strike there."""
 
+_USER_WRITES = ("put", "add", "accumulate", "emit")
+"""After one of these steps, a commit at the default level checks all reads."""
+
 _MESSAGE_LOST = "another consumer has taken the message over, or it is handled or cancelled"
 
 
@@ -188,6 +191,7 @@ class _Served:
                 view = View(self._cluster.now_ms(), id=self.reply.id, first=self._attempt)
                 if id_of_attempt(self._attempt) is None:
                     self._cluster.long_ids[self._name] = view.id
+                view.default_level = self._cluster.default_level
                 view.run = Run(self._request.function)
                 if view.id in self._cluster.ways:
                     view.way, view.updated, view.last_steps = self._cluster.ways[view.id]
@@ -223,7 +227,8 @@ class _Served:
             has_committed = self._outcome is Outcome.COMMITTED or self._is_remembered(first)
             if not has_committed:
                 views = tokens.opened(cluster, resume.tokens)
-                view = tokens.joined(cluster, views, level_of(self._request), self._request.function)
+                self._note_level(views[0])
+                view = tokens.joined(cluster, views, self._request.function)
                 if len(views) > 1:
                     tries.check_outdated_updates(cluster, view, only_of_plans=True)
                 self._attempt = tokens.begin_run(cluster, view, self._request)
@@ -233,6 +238,10 @@ class _Served:
             self._replay()
         else:
             self._go_on_in_new_attempt()
+
+    def _note_level(self, view: View) -> None:
+        view.isolation = max(view.isolation, level_of(self._request))
+        view.names_level |= self._request.HasField("isolation")
 
     def _is_remembered(self, view: View) -> bool:
         named, remember_ms = view.to_remember or ("", 0)
@@ -247,7 +256,7 @@ class _Served:
         request, reply = self._request, self.reply
         reply.state = v1.STATE_RUNNING
         if (view := self._node.running.get(self._attempt)) is not None:
-            view.isolation = max(view.isolation, level_of(request))
+            self._note_level(view)
             reply.isolation = view.isolation.number
             self._inherit_fingerprint(view)
             # These commits may be newer than the moment.
@@ -354,6 +363,8 @@ class _Served:
             case "emit":
                 result.message_id, change = self._node.outbox.message_for(step.emit)
                 self._put([change])
+        if step.WhichOneof("step") in _USER_WRITES and self._attempt in self._node.running:
+            self._node.running[self._attempt].has_written = True
         self.key = ""
 
     def _put(self, changes: Sequence[v1.Change]) -> None:
@@ -404,7 +415,7 @@ class _Served:
         cluster, view = self._cluster, self._node.running[self._attempt]
         try:
             branches = tokens.opened(cluster, self._request.commit.tokens)
-            tokens.joined(cluster, [view, *branches], view.isolation, view.run.function)
+            tokens.joined(cluster, [view, *branches], view.run.function)
             warnings = tokens.check_branches(view)
             tries.check_outdated_updates(cluster, view)
             acks = [self._node.outbox.acknowledged_by(ack) for ack in view.acks]
@@ -433,9 +444,10 @@ class _Served:
 
     def _check_guards(self, view: View) -> None:
         written = view.writes.keys() | view.additions.keys()
-        guards = view.reads.guards(written, view.isolation)
+        reads = view.checked_reads()
+        guards = reads.guards(written, view.commit_level)
         check_amount("the commit relies on {} keys", guards, limits.GUARDS_MAX, "too_many_guards")
-        if changed := self._cluster.versions.changed_since(view.reads, written, view.isolation):
+        if changed := self._cluster.versions.changed_since(reads, written, view.commit_level):
             raise tries.conflict(self._cluster, view, changed)
 
     def _abort(self) -> None:
@@ -474,8 +486,8 @@ class _Served:
             self._replay()
             return
         view = self._view()
-        if view.isolation > Level.READ_ATOMIC:
-            changed = self._cluster.versions.changed_since(view.reads, (), Level.SERIALIZABLE)
+        if view.level > Level.READ_ATOMIC:
+            changed = self._cluster.versions.changed_since(view.checked_reads(), (), Level.SERIALIZABLE)
             if changed:
                 self._cluster.end(self._attempt)
                 raise tries.conflict(self._cluster, view, changed)

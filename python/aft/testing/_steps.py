@@ -78,9 +78,9 @@ class Work:
         return Stored(sum_of(key, value, addition.amount), ends_ms)
 
     def check(self, check: v1.Check) -> None:
-        """Fail if a key has a value. The client sends no other check."""
+        """Fail if a key has a value, and the check excludes all. No other check of a client fails."""
         self._note_reads([check.key])
-        if self._read([check.key], None)[0].HasField("value"):
+        if self._read([check.key], None)[0].HasField("value") and check.none_of.any:
             raise Refusal("PRECONDITION_FAILED", "excluded_version", "the key has a value", check.key)
 
     def incremented(self, add: v1.Add) -> Stored:

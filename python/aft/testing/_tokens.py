@@ -10,7 +10,6 @@ from aft._protocol.flow import Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import InvalidRequest
 from aft.ids import id_of_attempt
-from aft.policy import Level
 from aft.testing import _limits as limits
 from aft.testing import _overlaps as overlaps
 from aft.testing import _tries as tries
@@ -79,10 +78,12 @@ def begin_run(cluster: Cluster, view: View, request: Request) -> str:
     return f"{view.first[:-8]}{next(cluster.nonces) ^ 0xFFFFFFFF:08x}"
 
 
-def joined(cluster: Cluster, views: list[View], level: Level, function: v1.Function) -> View:
+def joined(cluster: Cluster, views: list[View], function: v1.Function) -> View:
     """Merge the views of parallel branches into the first one, for a function."""
     view, *others = views
-    view.isolation = max(level, *(branch.isolation for branch in views))
+    view.isolation = max(branch.isolation for branch in views)
+    view.names_level = any(branch.names_level for branch in views)
+    view.has_written = any(branch.has_written for branch in views)
     if not others:
         return view
     view.joined_runs = tuple(other.run for other in others)
@@ -93,7 +94,7 @@ def joined(cluster: Cluster, views: list[View], level: Level, function: v1.Funct
             raise overlaps.duplicate_step(runs[0])
         why = "these tokens are of two transactions; join only the branches of one try"
         raise Refusal("INVALID", "token", why)
-    overlaps.check(runs, view.isolation)
+    overlaps.check(runs, view.join_level)
     if _disagree_on_birth(views):
         raise tries.disagreement(cluster, view, runs)
     try:
@@ -133,7 +134,7 @@ def check_branches(view: View) -> list[v1.Warning]:
     """Judge the overlaps for a commit, whose level may be above that of the joins."""
     if not view.has_branches:
         return []
-    return overlaps.check(in_order([view.run, *view.joined_runs]), view.isolation)
+    return overlaps.check(in_order([view.run, *view.joined_runs]), view.join_level)
 
 
 def _check_acks(one: list[v1.Ack], other: list[v1.Ack]) -> None:

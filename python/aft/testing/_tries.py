@@ -35,7 +35,7 @@ def note_side_commits(cluster: Cluster, view: View, told: v1.SideCommits) -> Non
 
 
 def _prefers_moment(view: View) -> bool:
-    if view.is_alone or view.isolation is Level.SERIALIZABLE:
+    if view.is_alone or view.level is Level.SERIALIZABLE:
         return False
     if view.run.kind is Kind.UNNAMED:
         return view.way is not Way.NEWEST
@@ -115,7 +115,7 @@ def disagreement(cluster: Cluster, view: View, runs: list[Run]) -> Refusal:
     """Refuse branches whose reads do not fit together."""
     has_names = any(run.kind is Kind.NAMED for run in runs)
     has_read_newest = view.way is Way.NEWEST or (has_names and view.way is Way.USUAL)
-    if has_read_newest and view.isolation is not Level.SERIALIZABLE:
+    if has_read_newest and view.level is not Level.SERIALIZABLE:
         _change_way(cluster, view, runs, Way.AT_MOMENT)
     why = "the branches of this transaction show a fraction of another one"
     return Refusal("ABORTED", "fractured", why, state=v1.STATE_ABORTED).caused_by(None)
@@ -217,7 +217,7 @@ def _behind_branches(view: View, runs: list[Run]) -> list[Run]:
 
 def check_outdated_updates(cluster: Cluster, view: View, *, only_of_plans: bool = False) -> None:
     """Refuse to erase a commit that one block would have read. Above read-atomic, the guards do that."""
-    if view.isolation > Level.READ_ATOMIC or not view.run.parents:
+    if view.join_level > Level.READ_ATOMIC or not view.run.parents:
         return
     runs = in_order([view.run, *view.joined_runs])
     for key, reader in _outdated_updates(runs):
