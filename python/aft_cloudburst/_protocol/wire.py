@@ -11,7 +11,7 @@ from google.protobuf import descriptor_pb2, message_factory
 Schema = Dict[str, List[Tuple[str, int, str]]]
 
 RESULT_FORMAT_BYTES, RESULT_FORMAT_NOT_STORED = 2, 5
-ISOLATION_UPDATE_ATOMIC = 1
+ISOLATION_READ_ATOMIC, ISOLATION_UPDATE_ATOMIC = 0, 1
 SET, ORDERED_SET = 2, 5
 
 SCHEMA: Schema = {

@@ -11,7 +11,7 @@ class RepeatablePut:
 
     def __init__(self, key: str, value: bytes) -> None:
         # After a fresh read, the commit is dated above all commits that have been acknowledged.
-        self._request = wire.TransactRequest(fresh=True)
+        self._request = wire.TransactRequest(fresh=True, isolation=wire.ISOLATION_READ_ATOMIC)
         self._request.once.is_generated = True
         add_change(self._request.steps.add().put.changes, key, value)
 

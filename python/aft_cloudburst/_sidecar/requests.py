@@ -217,7 +217,7 @@ class Sidecar:
 
     def put_future(self, key: str, value: bytes) -> bytes:
         """Write the future of a call without writes. The session token is empty on Anna."""
-        request = wire.TransactRequest(is_future=True)
+        request = wire.TransactRequest(is_future=True, isolation=wire.ISOLATION_READ_ATOMIC)
         request.steps.add().put.changes.add(key=key, value=value)
         token: bytes = self.ask(request, OUTCOME_S).token
         return token
@@ -253,6 +253,8 @@ class Sidecar:
 def request_after(after: Sequence[str]) -> Any:
     """Make a request whose reads see the commits of these session tokens."""
     request = wire.TransactRequest(after=for_sidecar(after), lag_max_ms=lag_max_ms(after))
+    # A call names its level, so that the sidecar's default does not apply. Its commit may raise it.
+    request.isolation = wire.ISOLATION_READ_ATOMIC
     if UNTOLD in after:
         request.fresh = True
     return request
