@@ -150,7 +150,7 @@ class Child:
         if not output:
             return _without_program(
                 f"{self._program} has ended with status {status} before it was ready; "
-                "aft.start needs version 0.9.0 or newer"
+                "aft.start needs version 0.10.0 or newer"
             )
         error = (InvalidRequest if status == _USAGE_STATUS else StoreUnavailable)(output.strip())
         error.reason, error.hint = "start", "check the URL and the flags of aft.start"

@@ -18,7 +18,7 @@ from aft._flows.running import maps
 from aft._protocol.arguments import checked_key, checked_prefix, checked_text
 from aft._protocol.flow import Flow
 from aft.codecs import BYTES, Codec, V, decoded, encoded
-from aft.policy import Isolation
+from aft.policy import Level
 
 if TYPE_CHECKING:
     from aft.aio._client import AsyncClient
@@ -104,7 +104,7 @@ class Map(MutableMapping[str, V]):
         return self._guarded(lambda attempt: maps.set_default(attempt, whole, default, self._codec))
 
     def clear(self) -> None:
-        self._as_one_call(lambda attempt: maps.clear(attempt, self._prefix), None)
+        self._as_one_call(lambda attempt: maps.clear(attempt, self._prefix), Level.READ_ATOMIC)
 
     def _pairs(self) -> Iterator[tuple[str, V]]:
         for key, data in self._client._enclosing_or_self().items(self._prefix):
@@ -116,10 +116,13 @@ class Map(MutableMapping[str, V]):
         return self._guarded(lambda attempt: maps.take(attempt, key, decode, fresh=True))
 
     def _guarded(self, change: Callable[[Attempt], Flow[T]]) -> T:
-        return self._as_one_call(change, self._client._guarded_isolation())
+        return self._as_one_call(change, Level.UPDATE_ATOMIC)
 
-    def _as_one_call(self, change: Callable[[Attempt], Flow[T]], isolation: Isolation | None) -> T:
+    def _as_one_call(self, change: Callable[[Attempt], Flow[T]], needed: Level) -> T:
         """Read and write in one turn: other threads may share the enclosing transaction."""
+        # Alone, the call needs no more than this level, so it also works where no scan can be checked.
+        # An enclosing transaction keeps its stronger one.
+        isolation = max(needed, self._client._settings.isolation or needed).isolation
         done = self._client.run(
             lambda txn: txn._in_turn(change(txn._attempt)), isolation=isolation, nested="join"
         )

@@ -63,7 +63,6 @@ from aft.policy import (
     RESTART_DEADLINE_S,
     RUN_DEADLINE_S,
     Isolation,
-    Level,
     Nested,
     Retry,
 )
@@ -93,7 +92,7 @@ class Client(Runner[V]):
         deadline: float = DEADLINE_S,
         commit_deadline: float | None = None,
         restart_deadline: float = RESTART_DEADLINE_S,
-        isolation: Isolation = "read-atomic",
+        isolation: Isolation | None = None,
         codec: Codec[V] | None = None,
         nested: Nested = "join",
         on_retry: Callable[[Retry], object] | None = None,
@@ -107,8 +106,8 @@ class Client(Runner[V]):
 
         ``deadline`` is the longest wait for one answer, in seconds; a commit or an abort can take
         longer. ``commit_deadline`` is how long the client repeats a commit whose outcome is not known,
-        in seconds; the default is 15, or ``deadline`` if that is longer. ``isolation`` is the isolation
-        of transactions that name none.
+        in seconds; the default is 15, or ``deadline`` if that is longer. ``isolation`` is the level of
+        calls that name none. Without it, they have the default level: see `transaction`.
 
         ``restart_deadline`` is how long `get`, `put` and their relatives wait for a sidecar that drains
         or restarts, in seconds. With 0, they raise at once. Conditional writes wait for 30 seconds
@@ -141,7 +140,8 @@ class Client(Runner[V]):
     def __repr__(self) -> str:
         settings = self._settings
         codec = "" if settings.codec is BYTES else f", codec={settings.codec!r}"
-        options = f"deadline={settings.deadline_s:g}, isolation={settings.isolation.isolation!r}{codec}"
+        level = "" if settings.isolation is None else f", isolation={settings.isolation.isolation!r}"
+        options = f"deadline={settings.deadline_s:g}{level}{codec}"
         return f"{type(self).__name__}({self._driver.transport.address!r}, {options})"
 
     def with_codec(self, codec: Codec[W]) -> Client[W]:
@@ -320,9 +320,7 @@ class Client(Runner[V]):
         ``deadline`` are those of `run`.
         """
         codec, lifetime = self._settings.codec, lifetime_of(ttl, None, keep_ttl)
-        options = Options(
-            id, scope, (), self._guarded_isolation(), serializer="bytes", remember=remember
-        )
+        options = Options(id, scope, serializer="bytes", remember=remember)
         options.name, options.keys = f"update {checked_key(key)}", (key,) if id is not None else ()
 
         def change(txn: Transaction[V]) -> bytes | None:
@@ -368,9 +366,6 @@ class Client(Runner[V]):
         with turn(transport.address, key, checked_deadline(deadline)) as left_s:
             options.deadline = left_s
             return self._driver.drive(add)
-
-    def _guarded_isolation(self) -> Isolation:
-        return max(self._settings.isolation, Level.UPDATE_ATOMIC).isolation
 
     @overload
     def scan(

@@ -56,6 +56,9 @@ _log = logging.getLogger(__name__)
 _TEMPORARY_ERRORS = (anna.TIMEOUT, anna.NO_SERVERS)
 """Errors of a read for which ``get`` returns ``None``: Cloudburst then repeats the read."""
 
+_LEVEL = v1.ISOLATION_READ_ATOMIC
+"""The original's executors expect no conflict, and cannot retry after one."""
+
 
 class Lattice(Protocol):
     """A lattice value: Anna's, or one of `aft.lattices`."""
@@ -102,14 +105,14 @@ class AftIpcClient:
 
     def start(self) -> Tag:
         """Begin a transaction. The other methods take the ``id`` of the result."""
-        request = Request(begin=v1.Begin(), after=self._settings.session.commits())
+        request = Request(begin=v1.Begin(), after=self._settings.session.commits(), isolation=_LEVEL)
         reply = self._driver.drive(retries.ask_patiently(self._settings, request))
         return Tag(reply.attempt, Status.RUNNING, reply.node)
 
     def continue_txn(self, tid: str, address: str, my_ip: str) -> Tag:
         """Continue a transaction that ran on the node ``address``, unless that is this node."""
         if address != my_ip:
-            request = Request(attempt=tid, from_node=address)
+            request = Request(attempt=tid, from_node=address, isolation=_LEVEL)
             self._driver.drive(outcomes.continue_attempt(self._settings, request, id_of_attempt(tid)))
         return Tag(tid, Status.RUNNING, address)
 
@@ -124,7 +127,8 @@ class AftIpcClient:
         self._commit(attempt, sorted(address for address in addresses if address))
 
     def _commit(self, attempt: str, nodes: list[str]) -> None:
-        request, id = Request(attempt=attempt, commit=v1.Commit(nodes=nodes)), id_of_attempt(attempt)  # noqa: A001
+        request = Request(attempt=attempt, commit=v1.Commit(nodes=nodes), isolation=_LEVEL)
+        id = id_of_attempt(attempt)  # noqa: A001
         reply = self._driver.drive(outcomes.decide(self._settings, request, id, None))
         if reply.state != v1.STATE_COMMITTED:
             raise error_of(reply, id, attempt)

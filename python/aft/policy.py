@@ -89,6 +89,11 @@ _TEXTS: tuple[Isolation, ...] = ("read-atomic", "update-atomic", "serializable")
 _LEVELS = tuple(Level)
 
 
+def strongest_named(*levels: Level | None) -> Level | None:
+    """Give the strongest of the named levels, or ``None`` if no level is named."""
+    return max((level for level in levels if level is not None), default=None)
+
+
 @dataclass(frozen=True)
 class RetryPolicy:
     """Exponential backoff with full jitter: each pause is random, from 0 to a ceiling that doubles.

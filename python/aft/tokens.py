@@ -70,7 +70,7 @@ class Token:
     """The transaction id, if the attempt id does not tell it."""
 
     isolation: Isolation = "read-atomic"
-    """The isolation with which the running transaction must commit."""
+    """The strongest level that a function has named or needed; ``"read-atomic"`` if there is none."""
 
     traceparent: str = ""
     """The trace of the running transaction, as W3C's header of this name. Empty without a trace."""

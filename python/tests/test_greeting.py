@@ -1,4 +1,4 @@
-"""A client refuses a sidecar below 0.9.0 in the greeting, and sends it nothing else."""
+"""A client refuses a sidecar below 0.10.0 in the greeting, and sends it nothing else."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from aft.cloudburst import AftIpcClient
 from tests.responder import LIMITS, Responder
 from tests.world import World
 
-OLDER = v1.LimitsResponse(version="0.8.0", features=["fresh", "queue", "steps", "tokens"])
-REFUSAL = r"the sidecar has version 0\.8\.0, but this client needs 0\.9\.0 or newer: upgrade the sidecar"
+OLDER = v1.LimitsResponse(version="0.9.0", features=["fresh", "lag", "queue", "steps", "tokens"])
+REFUSAL = r"the sidecar has version 0\.9\.0, but this client needs 0\.10\.0 or newer: upgrade the"
 
 
 def test_an_older_sidecar_is_refused_until_it_is_upgraded(

@@ -28,7 +28,8 @@ COMMIT = b"\x22\x00"
 HAND_ON = b"\x32\x00"
 WANTS_ID = b"\x80\x01\x01"
 FRESH = b"\x90\x01\x01"
-ISOLATIONS = (b"", b"\x50\x01", b"\x50\x02")
+ISOLATIONS: dict[int | None, bytes] = {None: b"", 0: b"\x50\x00", 1: b"\x50\x01", 2: b"\x50\x02"}
+"""By the named level. The field is optional, so read-atomic is sent although its number is 0."""
 
 LARGE_BYTES = 64 << 10
 """A value of this size is sent from its own memory."""
@@ -114,6 +115,12 @@ def put_step(writes: Iterable[tuple[str, bytes, Mapping[str, Any]]]) -> list[byt
     length = varint(size)
     parts[0] = STEP + varint(1 + len(length) + size) + b"\x1a" + length
     return parts
+
+
+def guard_step(key: str) -> bytes:
+    """Make a check that each version passes. Behind a put of the key, it asks for update-atomic."""
+    check = v1.Check(key=key, none_of=v1.Versions())
+    return field(STEP, v1.Step(check=check).SerializeToString())
 
 
 def add_step(key: str, by: int, lifetime: Mapping[str, Any]) -> bytes:

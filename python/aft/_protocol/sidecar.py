@@ -36,7 +36,7 @@ WRITE_BYTES = 256
 SILENCE_MAX_S = 0.25
 """A get or a put makes a request if the sidecar has heard nothing of the attempt for so long."""
 
-FEATURE_OF_0_9_0 = "lag"
+FEATURE_OF_0_10_0 = "default_isolation"
 """Each sidecar that this client can use has this word in its ``features``."""
 
 NEXT_ID_S = 20.0
@@ -109,10 +109,15 @@ class Sidecar:
         """Names the sidecar: clients with equal addresses can share a transaction."""
         raise NotImplementedError
 
+    @property
+    def lacks_levels(self) -> bool:
+        """Whether the store is known to have no level above read-atomic, which is then its default."""
+        return self.limits is not None and self.limits.isolation == v1.ISOLATION_READ_ATOMIC
+
     def note_greeting(self, reply: Reply) -> None:
         """Take the answer to the first request. Raises ``Unsupported`` if the sidecar is too old."""
-        # An older sidecar would silently ignore the fields that it does not know.
-        if FEATURE_OF_0_9_0 not in reply.limits.features:
+        # An older sidecar would run a transaction that names no level at read-atomic, and lose updates.
+        if FEATURE_OF_0_10_0 not in reply.limits.features:
             raise too_old(reply.limits.version)
         self.limits = Bounds(reply.limits)
         self.has_answered = True
@@ -136,10 +141,15 @@ class Sidecar:
         return new_id()
 
 
+def is_guarded(named: Level | None, sidecar: Sidecar) -> bool:
+    """Whether a transaction with this named level, or with none, counts as above read-atomic."""
+    return not sidecar.lacks_levels if named is None else named > Level.READ_ATOMIC
+
+
 def too_old(version: str = "") -> Unsupported:
     """Make the error for a sidecar that this client cannot use."""
     what = f"has version {version}, but" if version else "is too old, because"
-    return Unsupported(f"the sidecar {what} this client needs 0.9.0 or newer: upgrade the sidecar")
+    return Unsupported(f"the sidecar {what} this client needs 0.10.0 or newer: upgrade the sidecar")
 
 
 def info_of(limits: v1.LimitsResponse) -> SidecarInfo:

@@ -111,6 +111,9 @@ class AsyncRunner(Generic[V]):
           and the write of this transaction.
         - ``"serializable"``: no other transaction has changed anything that this transaction has read.
 
+        If neither the call nor the client names a level, the transaction is serializable if it writes,
+        and read-atomic if it only reads, unless the sidecar has another ``--default-isolation``.
+
         If the guarantee cannot be kept, the commit raises ``Conflict``, and nothing has taken effect.
         """
         options = None
@@ -147,7 +150,7 @@ class AsyncRunner(Generic[V]):
         The first step takes an ``id``, the options of `transaction`, and the ``fingerprint`` of `run`.
         A later step takes a token or its text. Several tokens of parallel functions join the branches.
         With neither an id nor a token, ``InvalidToken`` is raised. The transaction commits with the
-        strongest ``isolation`` of all steps.
+        strongest ``isolation`` that a step names, or at the default level if none does.
 
         The transaction does not commit at the end of the block. ``txn.token`` is then the token for the
         next functions, on any sidecar of the same store. A step sees the writes in its tokens and no
@@ -159,7 +162,7 @@ class AsyncRunner(Generic[V]):
 
         If the block raises, the transaction stays open, and the function can run again with the same
         tokens. ``txn.abort()`` ends the transaction, and so does an exception with ``abort_on_error``.
-        Above ``"read-atomic"``, ``Conflict`` replaces an exception that rests on outdated reads.
+        ``Conflict`` replaces an exception that rests on outdated reads, except at ``"read-atomic"``.
 
         The text of the token has at most ``token_chars_max`` characters, from 2,000, the default, to
         4,194,304. Writes that do not fit wait in the store, which costs a commit and a read.
@@ -280,10 +283,10 @@ class AsyncRunner(Generic[V]):
         the call. Until then, the call also waits for a sidecar that drains or restarts. This wait does
         not count against ``retries``.
 
-        An exception of the function is raised only if its reasons stand. Above ``"read-atomic"``, the
-        function runs again if it has read something outdated. If its ``id`` has taken effect meanwhile,
-        the result is a replay. If the store cannot tell, a ``RetryableError`` is raised from the
-        exception.
+        An exception of the function is raised only if its reasons stand. Except at ``"read-atomic"``,
+        the function runs again if it has read something outdated. If its ``id`` has taken effect
+        meanwhile, the result is a replay. If the store cannot tell, a ``RetryableError`` is raised from
+        the exception.
 
         An ``id`` of your own takes effect once across calls and processes. If it has taken effect, the
         function does not run, and the result has ``replayed`` set.

@@ -23,7 +23,7 @@ async def start(
     deadline: float = DEADLINE_S,
     commit_deadline: float | None = None,
     restart_deadline: float = RESTART_DEADLINE_S,
-    isolation: Isolation = "read-atomic",
+    isolation: Isolation | None = None,
     codec: Codec[V] | None = None,
     nested: Nested = "join",
     on_retry: Callable[[Retry], object] | None = None,

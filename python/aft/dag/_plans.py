@@ -30,7 +30,7 @@ from aft.dag._tasks import (
 from aft.dag._tries import reads_after
 from aft.decorator import default_client
 from aft.errors import InvalidRequest, RetryableError, WrongType
-from aft.policy import Isolation, Level, RetryPolicy
+from aft.policy import Isolation, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
 from aft.tokens import Token, Tokens, as_tuple
 from aft.transaction import Transaction
@@ -129,7 +129,7 @@ def run(
 
     def try_once(id: str) -> Uncommitted[Any]:  # noqa: A002
         nonlocal reads, has_needed_serial_run
-        dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, Level.READ_ATOMIC)
+        dag = dag_tries.current() or dag_tries.DagTry(id, chosen._settings.session, None)
         failure = dag.last_error
         if schedule is not None and schedule.is_serial:
             reads = "row"
@@ -172,7 +172,8 @@ def run(
 
     def call_plan(id: str, calls_min: int = 0) -> Uncommitted[Any]:  # noqa: A002
         nonlocal schedule
-        schedule = Schedule(chosen, lambda: begin(id), platform, timeout, reruns, reads)
+        level = chosen._settings.level(isolation)
+        schedule = Schedule(chosen, lambda: begin(id), platform, timeout, reruns, reads, level)
         try:
             return run_plan((schedule, calls_min))
         except BaseException as error:

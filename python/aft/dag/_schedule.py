@@ -28,6 +28,7 @@ from aft._flows.base.confirmation import is_decision
 from aft._flows.base.retries import needs_serial_run
 from aft._flows.base.session import Session, telling
 from aft._functions import calls
+from aft._protocol.sidecar import is_guarded
 from aft.client import Client
 from aft.dag._autonomous_commits import AutonomousCommits
 from aft.dag._branches import Branch, Call, history, latest, replaced, with_values
@@ -51,6 +52,7 @@ from aft.dag._tasks import (
     runs_in_thread,
 )
 from aft.errors import Conflict, InvalidRequest, quoted
+from aft.policy import Level
 from aft.results import Uncommitted
 from aft.tokens import Token
 
@@ -83,8 +85,11 @@ class Schedule:
         timeout_s: float,
         reruns: Reruns,
         reads: Reads,
+        level: Level | None,
     ) -> None:
         self._client = client
+        #: The level that the plan or its client names.
+        self._level = level
         #: Begins an attempt, and gives its token and the transaction id.
         self._begin = begin
         token, self._id = begin()
@@ -307,8 +312,9 @@ class Schedule:
         # The worker of a function has confirmed the error of that function.
         if error is self._failure or not is_decision(error, self._id):
             return ()
-        is_guarded = any(token.isolation != "read-atomic" for token in tokens_of(self._joined))
-        return self._joins.few_tokens_of(self._joined) if is_guarded else ()
+        is_raised = any(token.isolation != "read-atomic" for token in tokens_of(self._joined))
+        has_reasons = is_raised or is_guarded(self._level, self._client._driver.transport)
+        return self._joins.few_tokens_of(self._joined) if has_reasons else ()
 
     def add(self, function: AnyFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Branch[Any]:
         """Add a call, and start it if its inputs are there."""

@@ -26,6 +26,7 @@ from aft.dag._autonomous_commits import AutonomousCommits
 from aft.decorator import default_client
 from aft.errors import AftError, InvalidRequest, TransactionAborted, WrongType
 from aft.ids import id_of_attempt
+from aft.policy import Level, strongest_named
 from aft.tokens import Token
 from aft.transaction import Transaction
 
@@ -118,7 +119,7 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
     # The options of a default client concern no function on another kind of store.
     if named is not None or client_override.may_have_one_store(own_sidecar, chosen_sidecar):
         client = chosen._with_driver(chosen._driver, _joint_settings(own, chosen, named is not None))
-    elif own._settings.isolation > chosen._settings.isolation and not chosen_sidecar.is_in_memory:
+    elif _names_stronger_level(own._settings, chosen._settings) and not chosen_sidecar.is_in_memory:
         client_override.warn_once(
             "%s runs without the isolation of the default client, which may have another store: "
             "give that level to the plan, or use @client.function",
@@ -137,6 +138,12 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
         yield client
 
 
+def _names_stronger_level(own: Settings, chosen: Settings) -> bool:
+    # The default level includes update-atomic.
+    of_chosen = Level.UPDATE_ATOMIC if chosen.isolation is None else chosen.isolation
+    return own.isolation is not None and own.isolation > of_chosen
+
+
 def _joint_settings(own: Client[Any], chosen: Client[Any], keeps_codec: bool) -> Settings:
     of_own, of_chosen = own._settings, chosen._settings
     session = of_chosen.session
@@ -147,7 +154,7 @@ def _joint_settings(own: Client[Any], chosen: Client[Any], keeps_codec: bool) ->
     return replace(
         of_chosen,
         codec=of_own.codec if keeps_codec else of_chosen.codec,
-        isolation=max(of_own.isolation, of_chosen.isolation),
+        isolation=strongest_named(of_own.isolation, of_chosen.isolation),
         fresh=of_own.fresh or of_chosen.fresh,
         session=session,
     )

@@ -49,7 +49,7 @@ from aft._protocol.encoding import (
 )
 from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
 from aft._protocol.replies import error_of, values_of
-from aft._protocol.sidecar import SILENCE_MAX_S, Sidecar
+from aft._protocol.sidecar import SILENCE_MAX_S, Sidecar, is_guarded
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
@@ -60,7 +60,7 @@ from aft.errors import (
     TransactionAborted,
     quoted,
 )
-from aft.policy import Level
+from aft.policy import Level, strongest_named
 from aft.tokens import Token, commits_of, session_of
 
 T = TypeVar("T")
@@ -109,6 +109,8 @@ class Attempt:
     """Fields that each request of the attempt has."""
     sessions: tuple[Token, ...] = ()
     """The sessions that the attempt reads."""
+    known_level = Level.READ_ATOMIC
+    """The level that tokens or steps have given the attempt. The sidecar knows it, so it is not sent."""
     commit: Commit | None = None
     """The commit, once it may have been sent."""
     objection: AftError | None = None
@@ -118,14 +120,14 @@ class Attempt:
         self,
         settings: Settings,
         sidecar: Sidecar,
-        isolation: Level,
+        isolation: Level | None,
         options: AttemptOptions = OF_BLOCK,
         after: tuple[Token, ...] = (),
     ) -> None:
         self.options = options
         self.settings = settings
         self.sidecar = sidecar
-        #: The isolation of the commit. Some operations need more than the caller chose at the start.
+        #: The level that the requests name. With ``None``, the sidecar's default applies.
         self.isolation = isolation
         self.pid = NOTED_PID[0] or pid()
         self._entered_s = time.monotonic()
@@ -167,7 +169,7 @@ class Attempt:
     def can_begin_later(self) -> bool:
         """Whether the beginning may wait: the sidecar is known, and would accept the isolation."""
         limits = self.sidecar.limits
-        return limits is not None and self.isolation <= limits.isolation
+        return limits is not None and (self.isolation is None or self.isolation <= limits.isolation)
 
     def note_tries(self, tries: int) -> None:
         """Tell the sidecar how often the work has failed: its advice depends on that."""
@@ -381,9 +383,31 @@ class Attempt:
         lock: T = locks.get(make) or locks.setdefault(make, make())
         return lock
 
-    def raise_level(self, level: Level) -> None:
-        """Let the attempt commit with at least this level."""
-        self.isolation = max(self.isolation, level)
+    def name_level(self, level: Level | None) -> None:
+        """Name a level in the further requests, unless they name a stronger one."""
+        self.isolation = strongest_named(self.isolation, level)
+
+    def raise_level(self, level: Level | None) -> None:
+        """Let the attempt commit with at least this level, and never with less than it has."""
+        # A name would replace the default, which checks more than update-atomic does.
+        keeps_default = self.isolation is None and not self.sidecar.lacks_levels
+        if not keeps_default or level is Level.SERIALIZABLE:
+            self.name_level(level)
+        elif level is Level.UPDATE_ATOMIC:
+            # The operator, or another function of the chain, may have chosen read-atomic.
+            self.writes.needs_guards = True
+            self.note_level(level)
+
+    def note_level(self, level: Level) -> None:
+        """Note that the attempt has at least this level, whatever its requests name."""
+        self.known_level = max(self.known_level, level)
+
+    @property
+    def relies_on_reads(self) -> bool:
+        """Whether the attempt is known to run above read-atomic, as it does by default."""
+        if self.known_level > Level.READ_ATOMIC:
+            return True
+        return is_guarded(self.isolation, self.sidecar)
 
     def note_autonomous(self, session: Session, commit: bytes | None, checked_key: str) -> None:
         """Let a step see what a call in its context has committed or checked apart."""

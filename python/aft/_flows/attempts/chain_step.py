@@ -52,12 +52,11 @@ def of(attempt: Attempt) -> ChainStep:
     return attempt.chain
 
 
-def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
-    """Give the strongest isolation that the caller or one of the functions before has asked for."""
+def note_levels(attempt: Attempt, tokens: Iterable[Token]) -> None:
+    """Note the levels that the functions before have named or raised."""
     for token in tokens:
         if token.isolation != "read-atomic":
-            isolation = max(isolation, Level.parse(token.isolation))
-    return isolation
+            attempt.note_level(Level.parse(token.isolation))
 
 
 def run_step(attempt: Attempt, step: Step | None) -> None:
@@ -77,19 +76,18 @@ def join(attempt: Attempt, tokens: tuple[Token, ...], step: Step) -> Flow[None]:
     run_step(attempt, step)
     attempt.id = first.id or id_of_attempt(first.attempt) or ""
     attempt.traceparent = _telemetry.traceparent_after(first.traceparent)
-    attempt.isolation = strongest(attempt.isolation, tokens)
+    note_levels(attempt, tokens)
     attempt.sessions = tuple(Token(commits=token.commits) for token in tokens if token.commits)
     reply = yield from _resume(attempt, tokens, step)
     attempt.node = reply.node
     # An earlier function may have used another way in, whose token does not tell the level.
-    if reply.isolation > attempt.isolation:
-        attempt.isolation = Level(min(reply.isolation, max(Level)))
+    attempt.note_level(Level(min(reply.isolation, max(Level))))
     attempt.note_request()
 
 
 def _resume(attempt: Attempt, tokens: tuple[Token, ...], step: Step) -> Flow[Reply]:
     request = hand_over.resume_request(attempt.settings, attempt.sidecar, tokens, step)
-    if attempt.isolation:
+    if attempt.isolation is not None:
         request.isolation = attempt.isolation.number
     if attempt.traceparent:
         request.traceparent = attempt.traceparent

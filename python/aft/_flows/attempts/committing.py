@@ -72,7 +72,7 @@ def commit(
         yield from attempt.begin()
     if branches:
         tokens_of_one_transaction((Token(attempt.first or attempt.name, attempt.node), *branches))
-        attempt.isolation = chain_step.strongest(attempt.isolation, branches)
+        chain_step.note_levels(attempt, branches)
         attempt.sessions += tuple(Token(commits=branch.commits) for branch in branches)
     if not attempt.sending.acquire(False):
         yield from attempt.wait_for_sender()

@@ -125,6 +125,9 @@ def confirm(attempt: Attempt, aborts: bool = True) -> Flow[bool]:
     if aborts:
         request.MergeFrom(Request(abort=v1.Mark(), function=attempt.function_field()))
         request.keep_open = attempt.keeps_open
+        if attempt.writes.needs_guards and attempt.isolation is None:
+            # No write may have raised the level yet. The attempt ends, so a name weakens nothing.
+            request.isolation = Level.UPDATE_ATOMIC.number
         attempt.phase = Phase.ABORTED
     try:
         reply: Reply = yield request, attempt.settings.outcome_s
@@ -149,4 +152,4 @@ def confirm(attempt: Attempt, aborts: bool = True) -> Flow[bool]:
 def _has_reasons(attempt: Attempt) -> bool:
     """Whether the attempt is known to rely on its reads, or on an id that others may use."""
     has_chosen_id = attempt.once is not None and not attempt.once.is_generated
-    return has_chosen_id or attempt.isolation > Level.READ_ATOMIC
+    return has_chosen_id or attempt.relies_on_reads

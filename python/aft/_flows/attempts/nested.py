@@ -81,7 +81,7 @@ def record_uses(attempt: Attempt) -> KeyUses:
     return uses
 
 
-def nest(attempt: Attempt, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
+def nest(attempt: Attempt, call: Flow[T], isolation: Level | None, after: tuple[Token, ...]) -> Flow[T]:
     """Run a nested function as a part of this attempt, after the earlier ones beside it.
 
     The sidecar cannot take back a part of an attempt. So the attempt does not commit while the

@@ -32,7 +32,6 @@ from aft._protocol.encoding import (
     get_many_step,
     get_step,
     parsed,
-    put_step,
 )
 from aft._protocol.flow import Flow, Request, shielded
 from aft._protocol.replies import decoded_values, ttl_of, value_in
@@ -111,7 +110,8 @@ def put(
         waiting = list(values.items())
         while waiting and buffers(attempt, *waiting[-1], lifetime, BYTES, is_in_turn=True):
             waiting.pop()
-        step = put_step([(key, value, lifetime) for key, value in waiting]) if waiting else []
+        changes = [(key, value, lifetime) for key, value in waiting]
+        step = attempt.writes.steps_for(changes) if changes else []
     except BaseException as error:
         attempt.writes.note_failure(object(), error, len(writes))
         raise
@@ -171,7 +171,13 @@ def update(
 def _change_of(attempt: Attempt, key: str) -> contextlib.AbstractContextManager[None]:
     """Guard a key from its read to its write, against other transactions and other threads."""
     checked_key(key)
-    attempt.isolation = max(attempt.isolation, Level.UPDATE_ATOMIC)
+    attempt.raise_level(Level.UPDATE_ATOMIC)
+    return undisturbed(attempt, key)
+
+
+def _addition_to(attempt: Attempt, key: str) -> contextlib.AbstractContextManager[None]:
+    """Guard a counter against other threads. The sidecar raises the level for the step itself."""
+    attempt.note_level(Level.UPDATE_ATOMIC)
     return undisturbed(attempt, key)
 
 
@@ -200,19 +206,24 @@ def _check_refusal(
     request = parsed(get_step(key) + FRESH)
     if would_write(value_in((yield from ask(request, attempt.settings.deadline_s, attempt.id)))):
         # The attempt may have read the write of an earlier function, which only the sidecar knows.
-        yield from attempt.send([Request(confirm=True).SerializeToString()])
+        question = Request(confirm=True)
+        if attempt.isolation is None:
+            # No write has raised the level. This is the only name that cannot weaken the default.
+            question.isolation = Level.SERIALIZABLE.number
+        yield from attempt.send([question.SerializeToString()])
 
 
 def increment(attempt: Attempt, key: str, by: int, lifetime: Lifetime) -> Flow[int]:
     """Add to a counter. Returns the sum."""
     attempt.check_running()
     step = add_step(checked_key(key), checked_amount(by), lifetime)
-    with _change_of(attempt, key):
+    with _addition_to(attempt, key):
         if attempt.writes.waiting and key in attempt.writes.written:
             # In one request with the write, a value that is no number would end the attempt.
             yield from attempt.send([], with_buffer=True)
         # Additions give the same value in any order. Only a serializable call may rely on its sum.
-        attempt.note_nested((key,), Use.ADD, relies_on_sum=attempt.isolation is Level.SERIALIZABLE)
+        is_serializable = Level.SERIALIZABLE in (attempt.isolation, attempt.known_level)
+        attempt.note_nested((key,), Use.ADD, relies_on_sum=is_serializable)
         result = yield from _write(attempt, [step], 1, len(key) * 4 + WRITE_BYTES)
         attempt.writes.written[key] = False
     return int(result.total)
@@ -228,7 +239,7 @@ def add(
     addition.at_most = "" if at_most is None else decimal_of(at_most, "at_most")
     if at_least is not None and at_most is not None and at_least > at_most:
         raise InvalidRequest(f"at_least is above at_most, so no value of {quoted(key)} fits")
-    with _change_of(attempt, key):
+    with _addition_to(attempt, key):
         if attempt.writes.waiting and key in attempt.writes.written:
             # In one request with the write, a value that is no number would end the attempt.
             yield from attempt.send([], with_buffer=True)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from aft._protocol.arguments import DELETION, Lifetime
-from aft._protocol.encoding import put_step
+from aft._protocol.encoding import guard_step, put_step
 from aft._protocol.sidecar import Bounds
 from aft.errors import InvalidRequest, TransactionAborted, quoted
 
@@ -15,7 +15,16 @@ from aft.errors import InvalidRequest, TransactionAborted, quoted
 class WriteBuffer:
     """Threads and tasks may share it, so new writes are only appended."""
 
-    __slots__ = ("changing", "count", "doubtful", "waiting", "waiting_bytes", "written", "written_bytes")
+    __slots__ = (
+        "changing",
+        "count",
+        "doubtful",
+        "needs_guards",
+        "waiting",
+        "waiting_bytes",
+        "written",
+        "written_bytes",
+    )
 
     def __init__(self) -> None:
         #: Writes that the sidecar does not have, each with its time.
@@ -30,6 +39,8 @@ class WriteBuffer:
         self.doubtful: dict[object, BaseException | None] = {}
         #: The key of the read-modify-write in progress, its thread, and whether the key is a prefix.
         self.changing: tuple[str, int, bool] | None = None
+        #: Whether the writes must raise the attempt to update-atomic, since its requests name no level.
+        self.needs_guards = False
 
     def add(self, key: str, value: bytes, lifetime: Lifetime, now_s: float, size: int) -> None:
         """Let a write wait."""
@@ -78,7 +89,13 @@ class WriteBuffer:
                 if left_ms <= 0 and "keep_ttl" not in lifetime:
                     value, lifetime = b"", DELETION
             last[key] = key, value, lifetime
-        return put_step(last.values())
+        return self.steps_for(list(last.values())) if self.needs_guards else put_step(last.values())
+
+    def steps_for(self, writes: Sequence[tuple[str, bytes, Lifetime]]) -> list[bytes]:
+        """Make the step with these writes, and the step that raises the level if they need one."""
+        steps = put_step(writes)
+        # Behind the put, the check reads the attempt's own write, and no newer version of the key.
+        return [*steps, guard_step(writes[0][0])] if self.needs_guards and writes else steps
 
     def note_overlap(self, keys: Collection[str], id: str) -> None:  # noqa: A002
         """Keep the attempt from committing if a write has come between another call's read and write."""

@@ -21,7 +21,7 @@ class DagTry:
     id: str
     session: Session
     """The session that the first function must read."""
-    level: Level
+    level: Level | None
     """The level that the caller of `run_dag` has named. The first function begins with it."""
     attempt: str = ""
     """The attempt id. Empty if no step has run in this process."""

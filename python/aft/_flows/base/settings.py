@@ -54,8 +54,8 @@ class Settings:
     outcome_s: float
     #: How long a call without a deadline of its own waits for a sidecar that restarts.
     restart_deadline_s: float
-    #: The isolation of transactions that name none.
-    isolation: Level = Level.READ_ATOMIC
+    #: The level of calls that name none. With ``None``, the sidecar's default applies.
+    isolation: Level | None = None
     clock: Callable[[], float] = time.monotonic
     #: Gives the seconds since the Unix epoch.
     wall_clock: Callable[[], float] = time.time
@@ -73,17 +73,25 @@ class Settings:
     #: Copies of the settings, such as those for another codec, share the session.
     session: Session = field(default_factory=Session)
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Pickle a level in any case, because a client of 0.9.0 needs one."""
+        level = self.isolation
+        return vars(self) | {"isolation": level or Level.READ_ATOMIC, "names_level": level is not None}
+
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Give defaults to the options that the pickle of an earlier release lacks."""
         vars(self).update(vars(settings_for(state["deadline_s"], state["commit_deadline_s"])), **state)
+        # Until 0.9.0, read-atomic also stood for a client that had named no level.
+        if not vars(self).pop("names_level", self.isolation != Level.READ_ATOMIC):
+            self.isolation = None
 
     @property
     def first_outcome_s(self) -> float:
         """How long to wait for the first answer to a commit."""
         return self.outcome_s if self.outcome_s < self.commit_deadline_s else self.commit_deadline_s
 
-    def level(self, isolation: str | None) -> Level:
-        """Check the isolation that a call names, or give the default."""
+    def level(self, isolation: str | None) -> Level | None:
+        """Check the isolation that a call names, or give the one that the client names."""
         return self.isolation if isolation is None else Level.parse(isolation)
 
     def is_fresh(self, fresh: bool | None) -> bool:
@@ -102,7 +110,7 @@ def session_for(settings: Settings, after: Sequence[bytes]) -> Sequence[bytes]:
 def settings_for(
     deadline: float,
     commit_deadline: float | None,
-    isolation: str = "read-atomic",
+    isolation: str | None = None,
     codec: Codec[Any] | None = None,
     nested: Nested = "join",
     on_retry: Callable[[Retry], object] | None = None,
@@ -120,17 +128,18 @@ def settings_for(
     deadline = min(deadline, DEADLINE_MAX_S)
     if on_retry is not None and (not callable(on_retry) or inspect.iscoroutinefunction(on_retry)):
         raise WrongType(f"on_retry must be a plain function, not {quoted(on_retry)}")
+    level = None if isolation is None else Level.parse(isolation)
     return Settings(
         deadline,
         commit_deadline,
         max(deadline, OUTCOME_S),
         checked_deadline(restart_deadline),
-        Level.parse(isolation),
+        level,
         codec=checked_codec(codec),
         nested=checked_nested(nested),
         on_retry=on_retry,
         fresh=checked_fresh(fresh),
-        asks_store=fresh or Level.parse(isolation) is Level.SERIALIZABLE,
+        asks_store=fresh or level is Level.SERIALIZABLE,
     )
 
 

@@ -14,7 +14,7 @@ from aft._flows.base.settings import Settings
 from aft._flows.base.steps import UNNAMED
 from aft._flows.running.blocks import join
 from aft._protocol.flow import Flow
-from aft._protocol.sidecar import Sidecar
+from aft._protocol.sidecar import Sidecar, is_guarded
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
@@ -33,12 +33,17 @@ _ENDED_BY_A_STEP = ("client", "ended_elsewhere", "settled_aborted")
 
 
 def check_failure(
-    settings: Settings, sidecar: Sidecar, dag: DagTry, level: Level, has_id: bool, error: BaseException
+    settings: Settings,
+    sidecar: Sidecar,
+    dag: DagTry,
+    level: Level | None,
+    has_id: bool,
+    error: BaseException,
 ) -> Flow[None]:
     """Raise in place of an error that does not stand. ``has_id``: the caller has chosen the id."""
     tokens = () if dag.is_over else tuple(dag.tokens.copy().values())
-    level = max([level, *(Level.parse(token.isolation) for token in tokens)])
-    has_reads = bool(tokens) and level > Level.READ_ATOMIC
+    is_raised = any(token.isolation != "read-atomic" for token in tokens)
+    has_reads = bool(tokens) and (is_raised or is_guarded(level, sidecar))
     if not (has_reads or has_id):
         return
     try:
@@ -62,7 +67,7 @@ def abort_all_tries(
     if dag.is_over:
         return
     # The abort of a first step ends each try of its id, also one whose tokens are not known here.
-    attempt = Attempt(settings, sidecar, Level.READ_ATOMIC)
+    attempt = Attempt(settings, sidecar, None)
     chain_step.of(attempt).function = UNNAMED
     attempt.once = Options(dag.id, remember=options.remember).once()
     try:
@@ -82,7 +87,7 @@ def abort_all_tries(
 
 
 def _confirm(
-    settings: Settings, sidecar: Sidecar, dag: DagTry, level: Level, has_id: bool
+    settings: Settings, sidecar: Sidecar, dag: DagTry, level: Level | None, has_id: bool
 ) -> Flow[AftError | None]:
     """Confirm the reads of the known branches. Gives the sidecar's objection."""
     tokens, id = tuple(dag.tokens.copy().values()), dag.id if has_id else ""  # noqa: A001
@@ -100,7 +105,7 @@ def _confirm_joined(
     settings: Settings,
     sidecar: Sidecar,
     tokens: tuple[Token, ...],
-    level: Level,
+    level: Level | None,
     id: str,  # noqa: A002
 ) -> Flow[AftError | None]:
     try:

@@ -36,7 +36,6 @@ from aft.errors import (
 )
 from aft.ids import SUCCESSORS_MAX, id_of_attempt, new_id, scoped, successor
 from aft.policy import (
-    Level,
     Retry,
 )
 from aft.results import Result, Uncommitted
@@ -66,7 +65,7 @@ def run_dag(
     #: An earlier try may have committed.
     is_unknown = False
     # The client's default must not overrule the level of functions that commit by themselves.
-    named = Level.READ_ATOMIC if options.isolation is None else level
+    named = None if options.isolation is None else level
     last_error: BaseException | None = None
     while True:
         began = settings.clock()

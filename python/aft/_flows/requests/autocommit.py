@@ -34,6 +34,7 @@ from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
     AlreadyCommitted,
+    Conflict,
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
@@ -106,13 +107,15 @@ def read_again(settings: Settings, message: Encoded, error: AftError) -> Flow[Re
 
 
 def write_again(settings: Settings, sidecar: Sidecar, message: Encoded, error: Exception) -> Flow[None]:
-    """Write under an id what has met a restart, or needs an id. Raises any other error."""
-    if not (isinstance(error, NeedsId) or (isinstance(error, RetryableError) and error.is_restart)):
+    """Write under an id what has met a restart or a conflict, or needs an id. Raises other errors."""
+    # A write with `keep_ttl` reads its key, so it can conflict.
+    if not (
+        isinstance(error, (NeedsId, Conflict))
+        or (isinstance(error, RetryableError) and error.is_restart)
+    ):
         raise error
     options = Options(deadline=settings.restart_deadline_s)
-    yield from _at_once(
-        settings, sidecar, bytes(message), Level.READ_ATOMIC, options, TransactionAborted
-    )
+    yield from _at_once(settings, sidecar, bytes(message), None, options, TransactionAborted)
 
 
 def put_if_absent(
@@ -137,9 +140,8 @@ def increment(
 ) -> Flow[int]:
     """Add to a counter in one request. Returns the sum."""
     step, options.name = add_step(key, checked_amount(by), lifetime), f"increment {key}"
-    level = settings.isolation or Level.UPDATE_ATOMIC
     done = yield from _telemetry.traced(
-        "aft.run", _at_once(settings, sidecar, step, level, options, RetryableError)
+        "aft.run", _at_once(settings, sidecar, step, settings.isolation, options, RetryableError)
     )
     reply = done.reply
     if (taken := reply.results) and (sum_text := taken[0].total):
@@ -168,7 +170,7 @@ def _at_once(
     settings: Settings,
     sidecar: Sidecar,
     steps: bytes,
-    level: Level,
+    level: Level | None,
     options: Options,
     retried: type[AftError],
 ) -> Flow[_Committed]:

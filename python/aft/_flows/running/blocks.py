@@ -20,6 +20,7 @@ from aft.errors import (
 )
 from aft.policy import (
     Level,
+    strongest_named,
 )
 from aft.tokens import Tokens, as_tuple, tokens_of_one_transaction
 
@@ -29,14 +30,14 @@ _DEFAULTS = Options()
 def begin(
     settings: Settings,
     sidecar: Sidecar,
-    level: Level,
+    level: Level | None,
     options: Options,
     step: Step | None,
     ending: AttemptOptions,
 ) -> Flow[Attempt]:
     """Begin a transaction now, so that the block does not run if its id has taken effect."""
     tries = dag_tries.with_id(options.id)
-    level = max([level, *(dag.level for dag in tries)])
+    level = strongest_named(level, *(dag.level for dag in tries))
     attempt = Attempt(settings, sidecar, level, ending, options.session())
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
     chain_step.run_step(attempt, step)
@@ -62,7 +63,7 @@ def begin(
 def enter(
     settings: Settings,
     sidecar: Sidecar,
-    level: Level,
+    level: Level | None,
     options: Options | None,
     tokens: Tokens,
     step: Step | None,
@@ -89,13 +90,13 @@ def adopt_dag(attempt: Attempt) -> None:
     dag = dag_tries.of_attempt(attempt.first, attempt.id) if dag_tries.of_dags else None
     if dag is not None:
         chain_step.of(attempt).dag = dag
-        attempt.raise_level(dag.level)
+        attempt.name_level(dag.level)
 
 
 def join(
     settings: Settings,
     sidecar: Sidecar,
-    level: Level,
+    level: Level | None,
     tokens: Tokens,
     step: Step = JOIN,
     keeps_open: bool = False,
