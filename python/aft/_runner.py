@@ -299,11 +299,11 @@ class Runner(Generic[V]):
         If there is an ``id``, the transaction stores the function's value, and a replay returns that
         value. ``serializer`` says how. ``"auto"`` stores the types of JSON, bytes, tuples, sets and
         dicts. With any other value, or one above 1 MiB, the function commits, a warning is logged once,
-        and a replay has ``has_value`` unset. ``"json"`` does the same if only a type would change, as
-        for an ``IntEnum``. Otherwise ``"json"``, ``"pickle"`` and ``"bytes"`` raise ``InvalidRequest``
-        before the commit if they cannot store the value. ``None`` stores nothing. ``returns`` is the
-        type of the value, such as a dataclass or ``list[Order]``. With it and pydantic, ``"auto"``
-        stores values of that type, too.
+        and the ``value`` of a replay raises ``AlreadyCommitted``. ``"json"`` does the same if only a
+        type would change, as for an ``IntEnum``. Otherwise ``"json"``, ``"pickle"`` and ``"bytes"``
+        raise ``InvalidRequest`` before the commit if they cannot store the value. ``None`` stores
+        nothing. ``returns`` is the type of the value, such as a dataclass or ``list[Order]``. With it
+        and pydantic, ``"auto"`` stores values of that type, too.
 
         ``name`` stands for the function, and ``fingerprint`` for its arguments. If the id has taken
         effect with another name or fingerprint, ``IdReused`` is raised.

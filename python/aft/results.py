@@ -6,7 +6,7 @@ import base64
 import enum
 import json
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
 from aft import _telemetry
@@ -50,7 +50,7 @@ class Outcome(enum.Enum):
     ABORTED = "aborted"
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False, eq=False)
 class Result(Generic[T]):
     """The result of a transaction that has taken effect, or that its function has ended by `abort`."""
 
@@ -58,8 +58,8 @@ class Result(Generic[T]):
     """The transaction id under which the function took effect."""
 
     value: T | None
-    """The function's return value. For a replay, the value that the first run returned, or ``None`` if
-    that value was not stored."""
+    """The function's return value. For a replay, the value that the first run returned. Reading it
+    raises ``AlreadyCommitted`` if the replay does not have that value: see ``has_value``."""
 
     replayed: bool
     """The id had taken effect before. Either another run has committed, or the function has committed
@@ -75,10 +75,45 @@ class Result(Generic[T]):
     joined: bool = False
     """The call has joined a running transaction. Its writes take effect only if that one commits."""
 
-    has_value: bool = field(default=True, compare=False)
+    has_value: bool = True
     """``False`` for a replay whose value was not stored, has expired, or belongs to a function that has
-    committed and not returned yet. Also with ``serializer=None``.
-    Then ``value`` is ``None``, even if the function returned a value."""
+    committed and not returned yet. Also with ``serializer=None``."""
+
+    def __repr__(self) -> str:
+        shown = {name: part for name, part in vars(self).items() if self.has_value or name != "value"}
+        return f"{type(self).__name__}({', '.join(f'{name}={part!r}' for name, part in shown.items())})"
+
+    def __eq__(self, other: object) -> bool:
+        return self._compared() == other._compared() if isinstance(other, Result) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self._compared())
+
+    def _compared(self) -> tuple[object, ...]:
+        return self.id, vars(self)["value"], self.replayed, self.attempts, self.token, self.joined
+
+
+def _value_of(result: Result[Any]) -> Any:
+    if result.has_value:
+        return result.__dict__["value"]
+    why = "the transaction has taken effect before, but its value was not stored or has expired"
+    error = AlreadyCommitted(why, result.id, result.token)
+    error.reason = "no_value"
+    error.hint = "do not run it again: check has_value first, and read what you need from the store"
+    raise error
+
+
+def _set_value(result: Result[Any], value: object) -> None:
+    result.__dict__["value"] = value
+
+
+# In the class's body, a property would become the default of its field.
+setattr(Result, "value", property(_value_of, _set_value))  # noqa: B010
+
+
+def changed(result: Result[T], **fields: Any) -> Result[T]:
+    """Copy a result with other fields. ``dataclasses.replace`` would read a value that is missing."""
+    return Result(**(vars(result) | fields))
 
 
 @dataclass(frozen=True, init=False)
@@ -211,9 +246,9 @@ def _serialized(value: Any, serializer: str, returns: typed.Returns | None = Non
             "can be stored for replays: write it to a key, or choose serializer=None"
         )
     if serializer == "json" and not _has_types_of_json(value):
-        changed = InvalidRequest(f"JSON would change a type in the function's {type(value).__name__!r}")
-        changed.reason = OTHER_TYPE
-        raise changed
+        refused = InvalidRequest(f"JSON would change a type in the function's {type(value).__name__!r}")
+        refused.reason = OTHER_TYPE
+        raise refused
     return v1.StoredResult(format=chosen.number, value=body)
 
 

@@ -30,7 +30,10 @@ AnswerFault: TypeAlias = Callable[[str, bytes], list[tuple[str, bytes]]]
 
 # Without room in a transaction, the client buffers no write. So a fault for a put hits that put.
 LIMITS = v1.LimitsResponse(
-    value_bytes_max=64 << 20, message_bytes_max=128 << 20, keys_max=65_536, features=["default_isolation"]
+    value_bytes_max=64 << 20,
+    message_bytes_max=128 << 20,
+    keys_max=65_536,
+    features=["default_isolation"],
 )
 
 

@@ -64,7 +64,9 @@ def test_other_values_commit_with_one_warning(call, value, caplog, monkeypatch):
     for fake in (FakeAft(), FakeAft()):
         first, replay = call(fake.client(), value), call(fake.client(), None)
         assert (first.value, first.has_value, fake.values) == (value, True, {"k": b"1"})
-        assert (replay.replayed, replay.has_value, replay.value) == (True, False, None)
+        assert (replay.replayed, replay.has_value) == (True, False)
+        with pytest.raises(aft.AlreadyCommitted, match="was not stored"):
+            _ = replay.value
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
 
 

@@ -92,7 +92,7 @@ def test_a_value_that_cannot_be_stored_is_refused_before_the_commit(
     assert fake.values == {}
     assert fake.running == []
     assert fake.client().run(work, id="event", serializer=None).value is value
-    assert fake.client().run(work, id="event", serializer=None).value is None
+    assert not fake.client().run(work, id="event", serializer=None).has_value
     assert fake.client().run(work, serializer=serializer).value is value, (
         "without an id, nothing is stored"
     )
@@ -255,6 +255,6 @@ def test_a_step_after_the_commit_gets_the_result_in_its_error(world, serializer,
         with pytest.raises(aft.AlreadyCommitted) as raised, step:
             pass
         result = pickle.loads(pickle.dumps(raised.value)).result
-        assert (result.id, result.value, result.replayed) == ("order", value, True)
-        assert result.has_value == (value is not None)
+        assert (result.id, result.replayed) == ("order", True)
+        assert result.value == value if value is not None else not result.has_value
     assert aft.AlreadyCommitted("told by a program").result is None

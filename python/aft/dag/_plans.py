@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Executor
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Concatenate, TypeVar
 
@@ -31,7 +30,7 @@ from aft.dag._tries import reads_after
 from aft.decorator import default_client
 from aft.errors import InvalidRequest, RetryableError, WrongType
 from aft.policy import Isolation, RetryPolicy
-from aft.results import Result, Serializer, Uncommitted
+from aft.results import Result, Serializer, Uncommitted, changed
 from aft.tokens import Token, Tokens, as_tuple
 from aft.transaction import Transaction
 
@@ -190,7 +189,7 @@ def run(
         fingerprint=fingerprint,
         **calls.given(scope=scope, name=name, remember=remember, returns=returns),
     )
-    return replace(result, attempts=result.attempts + reruns.replays) if reruns.replays else result
+    return changed(result, attempts=result.attempts + reruns.replays) if reruns.replays else result
 
 
 def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platform:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -38,7 +37,7 @@ from aft.ids import SUCCESSORS_MAX, id_of_attempt, new_id, scoped, successor
 from aft.policy import (
     Retry,
 )
-from aft.results import Result, Uncommitted
+from aft.results import Result, Uncommitted, changed
 from aft.tokens import as_tuple, session_of_commit
 
 _NOT_COMMITTED = (
@@ -94,7 +93,7 @@ def run_dag(
             last_error = error
             if (done := _find_already_committed(error, id)) is not None:
                 replay = yield from replay_of(settings, options, once, done, None, until)
-                return dataclasses.replace(replay, attempts=failures)
+                return changed(replay, attempts=failures)
             count_tries(error, failures)
             if not is_retryable(error, begun=False):
                 if is_unknown and isinstance(error, Exception):
@@ -110,7 +109,7 @@ def run_dag(
             wait_s = 0.0 if reruns_serially else pause_s(settings, policy, counted, until, took_s, error)
             if wait_s is None:
                 replay = yield from _give_up_dag(settings, options, once, error, is_unknown)
-                return dataclasses.replace(replay, attempts=failures)
+                return changed(replay, attempts=failures)
             retry = Retry(id, failures, error, wait_s)
         else:
             reply = yield from outcomes.find_replay(settings, once, until, needs_result=False)

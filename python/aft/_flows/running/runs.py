@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
@@ -325,7 +324,7 @@ class Run:
         once = self._once or v1.Once(id=done.id)
         replay = yield from replay_of(self._settings, self._options, once, done, reply, self._until)
         session = Token.merge((Token(commits=commits_of(self._after)), replay.token or Token()))
-        return dataclasses.replace(replay, attempts=tries, token=session)
+        return results.changed(replay, attempts=tries, token=session)
 
     def _abort_last(self) -> Flow[None]:
         """Free what the sidecar holds for the last attempt, since no new attempt fences it."""
@@ -360,7 +359,7 @@ def replay_of(
     for commit in commits_of(token):
         settings.session.add(commit)
     if options.id is None:
-        return Result(id, None, True, 0, token)
+        return Result(id, None, True, 0, token, has_value=False)
     has_value, value = (
         (False, None)
         if reply is None
