@@ -40,7 +40,7 @@ def start(
     For a password that changes, ``url`` is a plain function that gives the address. It is called for
     each start of the sidecar, and the sidecar starts again when the store refuses its login.
 
-    Decorated functions use this store, unless they have a client or the machine has a default sidecar.
+    Decorated functions use this store, unless they have a client, or `aft.use` has chosen one.
 
     ``program`` is the program ``aft``. The default is the environment variable ``AFT_BIN``, or else the
     installed program. ``flags`` are further flags of ``aft sidecar``; a process list shows them. The

@@ -7,6 +7,7 @@ import os
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from aft import _started
+from aft._child import TEST_VARIABLE
 from aft.errors import InvalidRequest, WrongType
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ C = TypeVar("C")
 _chosen: tuple[object, ...] = ()
 _of_environment: dict[type, Any] = {}
 _stand_ins: tuple[object, ...] = ()
-"""The clients of the fixture of pytest, if they stand for no default sidecar."""
+"""The clients of the fixture of pytest."""
 
 
 class Choice:
@@ -41,8 +42,8 @@ def use(*clients: Client[Any] | AsyncClient[Any]) -> Choice:
     """Set the default clients of this process: decorated functions without ``client=`` use them.
 
     Give a `Client` for plain functions, an `AsyncClient` for coroutine functions, or both. Without
-    clients, the default is the sidecar that ``Client()`` finds at the next call. Without such a
-    sidecar, it is the store of `aft.start`. In a ``with`` statement, the choice ends with the block.
+    clients, the default is the store of `aft.start`, or else the sidecar that ``Client()`` finds at the
+    next call. In a ``with`` statement, the choice ends with the block.
     """
     global _chosen
     kinds = [_is_asyncio(client) for client in clients]
@@ -62,7 +63,8 @@ def client_of(kind: type[C]) -> C:
     """Give the default client of a kind."""
     chosen = _chosen
     # The fixture redirects the client of `aft.start`, which has the program's codec and isolation.
-    if _started.has_starts() and (chosen == _stand_ins if chosen else not has_default_sidecar()):
+    if _started.has_starts() and (not chosen or chosen == _stand_ins):
+        _check_no_sidecar_is_named()
         started: C = _started.client_of(kind)
         return started
     for client in chosen:
@@ -87,11 +89,16 @@ def opened_client(kind: type[C]) -> C | None:
         return None
 
 
-def has_default_sidecar() -> bool:
-    """Whether the environment names a sidecar, or one has run in the default directory."""
-    from aft._transport.directory import DIR_VARIABLE, was_default_served
+def _check_no_sidecar_is_named() -> None:
+    """Refuse to choose between the store that the program has started and that of the environment."""
+    from aft._transport.directory import DIR_VARIABLE
 
-    return bool(os.environ.get(DIR_VARIABLE)) or was_default_served()
+    # Under the fixture of pytest, both lead to the sidecar of the test.
+    if os.environ.get(DIR_VARIABLE) and not os.environ.get(TEST_VARIABLE):
+        raise InvalidRequest(
+            f"the function has not run, because aft.start has opened a store, and {DIR_VARIABLE} names "
+            "a sidecar: choose one with aft.use(client), or give the decorator a client"
+        )
 
 
 def is_of_kind(client: object, kind: type) -> bool:

@@ -55,11 +55,6 @@ def _default_dir() -> str:
     return DEFAULT_DIR
 
 
-def was_default_served() -> bool:
-    """Whether a sidecar serves the default directory, or has done so and may return."""
-    return os.path.exists(f"{_default_dir()}/{_LOCK_FILE}")
-
-
 def find_program(name: str) -> str | None:
     """Find a program in the ``PATH``, or beside the interpreter."""
     import shutil

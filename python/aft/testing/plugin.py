@@ -100,7 +100,7 @@ def aft_sidecar(
         else:
             sidecar = stack.enter_context(MemorySidecar(store=aft_store))
             directory = str(sidecar.ipc_dir)
-        places, has_default = _default_places(), defaults.has_default_sidecar()
+        places = _default_places()
         # For processes that the test starts.
         monkeypatch.setenv(DIR_VARIABLE, directory)
         _places.update(_default_places())
@@ -113,7 +113,7 @@ def aft_sidecar(
         if isinstance(sidecar, FakeAft):
             _redirect_time(patch, sidecar, stand_in)
         clients = sidecar.client(), sidecar.async_client()
-        patch.setattr(defaults, "_stand_ins", () if has_default else clients)
+        patch.setattr(defaults, "_stand_ins", clients)
         with defaults.use(*clients):
             yield sidecar
 

@@ -118,9 +118,27 @@ client = aft.start("data", on_retry=lambda retry: None)
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_named_sidecar_stays_the_default(stocked: Path, start: Callable[..., Daemon]) -> None:
+def test_the_started_store_comes_before_a_sidecar_that_happens_to_run(
+    stocked: Path, start: Callable[..., Daemon]
+) -> None:
     daemon = start(data=stocked / "other")
-    code = "import aft, shop; print(aft.transactional(lambda txn: txn.increment('stock'))())"
+    code = f"import aft._transport.directory as d; d.DEFAULT_DIR = {str(daemon.ipc)!r}"
+    python(stocked, "-c", f"{code}; import shop; shop.order()")
+    assert stock_in(stocked) == b"99"
+
+
+def test_a_decorated_function_does_not_guess_between_a_store_and_a_named_sidecar(
+    stocked: Path, start: Callable[..., Daemon]
+) -> None:
+    daemon = start(data=stocked / "other")
+    code = """
+import aft, pytest, shop
+count = aft.transactional(lambda txn: txn.increment("stock"))
+with pytest.raises(aft.InvalidRequest, match="aft.use"):
+    count()
+aft.use(aft.Client())
+print(count())
+"""
     assert python(stocked, "-c", code, AFT_IPC_DIR=str(daemon.ipc)) == "1"
     assert stock_in(stocked) == b"100"
 
