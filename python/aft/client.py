@@ -358,7 +358,7 @@ class Client(Runner[V]):
             Options(id, scope, deadline=deadline, remember=remember),
         )
         lifetime = lifetime_of(ttl, None, keep_ttl)
-        counters.check_increment(self._settings.codec)
+        counters.check_addition(self._settings.codec)
         add = autocommit.increment(self._settings, transport, checked_key(key), by, lifetime, options)
         if transport.limits is not None:
             # This sidecar lets the increments of a key take turns.

@@ -15,7 +15,7 @@ from aft import _telemetry
 from aft._flows.attempts import chain_step, committing, endings, fast_path, hand_over, nested, operations
 from aft._flows.attempts.attempt import Attempt
 from aft._flows.attempts.attempt_options import OF_BLOCK, OF_LOCAL_BLOCK, of_step
-from aft._flows.base.counters import check_addition, check_increment
+from aft._flows.base.counters import check_addition
 from aft._flows.base.options import Options
 from aft._flows.base.settings import Settings, checked_fresh
 from aft._flows.base.steps import Step
@@ -250,11 +250,11 @@ class Transaction(Generic[V]):
         """Add to a number that is stored as decimal text, such as ``b"42"``. Returns the sum.
 
         A missing key counts as 0. The transaction becomes at least update-atomic, so no other update is
-        lost. ``ttl`` and ``keep_ttl`` are those of `put`. The codec has no effect.
+        lost. ``ttl`` and ``keep_ttl`` are those of `put`. The codec `MSGPACK` is refused.
 
         The sum is a read of the key. If you do not need the sum, `add` avoids the conflicts.
         """
-        check_increment(self._codec)
+        check_addition(self._codec)
         return self._in_turn(
             operations.increment(self._attempt, key, by, lifetime_of(ttl, None, keep_ttl))
         )

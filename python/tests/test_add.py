@@ -115,13 +115,17 @@ def test_a_bad_addition_is_refused_and_loses_nothing(options):
     assert fake.values == {"good": b"1"}
 
 
-def test_a_codec_that_misreads_counters_does_not_count_silently(caplog):
+def test_a_codec_that_misreads_counters_does_not_count():
     client = FakeAft().client(codec=aft.MSGPACK)
-    with pytest.raises(aft.InvalidRequest, match="with_codec"):
-        client.run(lambda txn: txn.add("sold", 5))
+    for count in (
+        lambda: client.run(lambda txn: txn.add("sold", 5)),
+        lambda: client.run(lambda txn: txn.increment("sold")),
+        lambda: client.increment("sold"),
+    ):
+        with pytest.raises(aft.InvalidRequest, match="with_codec"):
+            count()
     client.run(lambda txn: txn.with_codec(aft.JSON).add("sold", 5))
-    assert client.increment("sold") == 6
-    assert "MSGPACK" in caplog.text
+    assert client.with_codec(aft.JSON).increment("sold") == 6
 
 
 @pytest.mark.parametrize(
