@@ -102,7 +102,7 @@ def test_the_fake_picks_the_winners_of_the_sidecar(get_clients, kind):
 
 @ON_ONE_WAY
 def test_a_try_at_the_moment_erases_no_deposit_before_its_fork(world):
-    client, other = world.client, world.client_with()
+    client, other = world.client_with(isolation="read-atomic"), world.client_with()
     other.put_many({"wallet": b"100", "price": b"0"})
     tries = []
 

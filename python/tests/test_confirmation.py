@@ -38,7 +38,7 @@ def test_an_error_that_rests_on_an_outdated_read_is_retried(world, isolation):
 def test_an_error_stands_at_read_atomic(world):
     sell, runs = selling(world.client_with())
     with pytest.raises(SoldOut):
-        world.client.run(sell, id="event")
+        world.client.run(sell, id="event", isolation="read-atomic")
     assert runs == [0]
 
 

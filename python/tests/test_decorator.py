@@ -109,7 +109,7 @@ def test_a_client_that_was_used_is_pickled_with_its_options(ipc_dir: Path, respo
         pickled = pickle.dumps(client)
     with pickle.loads(pickled) as copy:
         assert copy.get("a") == [1]
-        options = "deadline=77, isolation='read-atomic', codec=aft.JSON"
+        options = "deadline=77, codec=aft.JSON"
         assert repr(copy) == f"Client({str(ipc_dir)!r}, {options})"
     assert len(pickled) < 1000
 

@@ -39,6 +39,6 @@ def test_fields_are_those_of_the_library():
         encoding.field(encoding.ATTEMPT, b"x"): Request(attempt="x"),
         encoding.field(encoding.AFTER, b"x"): Request(after=[b"x"]),
         encoding.field(encoding.TRACEPARENT, b"x"): Request(traceparent="x"),
-        **{field: Request(isolation=level) for level, field in enumerate(encoding.ISOLATIONS)},
+        **{field: Request(isolation=level) for level, field in encoding.ISOLATIONS.items()},
     }
     assert list(map(Request.FromString, fields)) == list(fields.values())

@@ -142,7 +142,10 @@ def test_runs_retry_conflicts(world: World) -> None:
     tries.clear()
     assert aft.transactional(client=client, isolation="serializable")(add)() == 11
     tries.clear()
-    assert aft.transactional(client=client)(add)() == 12, "the update of the other client is lost"
+    assert aft.transactional(client=client)(add)() == 11
+    tries.clear()
+    unguarded = aft.transactional(client=client, isolation="read-atomic")(add)
+    assert unguarded() == 12, "the update of the other client is lost"
 
 
 def test_increments(world: World) -> None:

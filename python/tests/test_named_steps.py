@@ -288,7 +288,8 @@ def test_an_abort_in_an_earlier_attempt_raises_if_the_retry_has_committed(world)
 @ON_ONE_WAY
 @pytest.mark.parametrize("error", [Declined, KeyboardInterrupt])
 def test_a_failure_in_an_earlier_attempt_leaves_the_retry_alone(world, error):
-    client = world.client
+    # At a higher level, the news of the retry would take the place of the error.
+    client = world.client_with(isolation="read-atomic")
     with pytest.raises(error), client.step(first(client), name="charge", abort_on_error=True):
         abort_chain(client)
         retry = first(client, charge)

@@ -317,11 +317,11 @@ def test_a_closed_client_of_the_fake_is_closed() -> None:
         client.get("k")
 
 
-def test_nothing_prevents_a_lost_update() -> None:
+def test_nothing_prevents_a_lost_update_at_read_atomic() -> None:
     """A read of a missing key does not keep other transactions from writing the key."""
     fake = FakeAft()
     client = fake.client()
-    with client.transaction() as txn:
+    with client.transaction(isolation="read-atomic") as txn:
         assert txn.get("user") is None
         client.put_many({"user": b"other", "mail": b"other"})
         assert txn.get("mail") is None
