@@ -6,7 +6,7 @@ python examples/retry.py    # keeps its data in the directory shop-data
 import aft
 
 
-@aft.transactional(deadline=20, isolation="update-atomic")
+@aft.transactional(deadline=20)
 def place_order(txn: aft.Transaction, order: str, item: str) -> int:
     """Take one item from the stock and store the order, both or neither."""
     left = int(txn.get(f"stock/{item}") or b"10") - 1

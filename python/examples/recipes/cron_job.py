@@ -27,7 +27,7 @@ def charge_next_day(today: date, txn: aft.Transaction) -> date | None:
 def catch_up(client: aft.Client, today: date) -> list[date]:
     """Returns the days that this run has charged. Two runs at once share the days."""
     days = []
-    while day := client.run(functools.partial(charge_next_day, today), isolation="update-atomic").value:
+    while day := client.run(functools.partial(charge_next_day, today)).value:
         days.append(day)
     return days
 

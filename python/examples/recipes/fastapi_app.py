@@ -39,7 +39,6 @@ def create_app(client: aft.aio.AsyncClient | None = None) -> FastAPI:
             take_one,
             id=f"order/{idempotency_key}",
             fingerprint=item,
-            isolation="update-atomic",
             deadline=10,
         )
         return result.value

@@ -26,9 +26,7 @@ def create_app(client: aft.Client | None = None) -> Flask:
             return {"left": stock - 1}
 
         # `run` returns after the commit. A repeated request gets the stored value of the first one.
-        result = sidecar.run(
-            take_one, id=f"order/{key}", fingerprint=item, isolation="update-atomic", deadline=10
-        )
+        result = sidecar.run(take_one, id=f"order/{key}", fingerprint=item, deadline=10)
         return result.value or {}, 201
 
     @app.errorhandler(aft.AftError)

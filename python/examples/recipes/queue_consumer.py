@@ -51,7 +51,6 @@ def process(record: dict[str, Any]) -> bool:
             id=record["messageId"],
             scope="deposit",
             remember=RETENTION_S,
-            isolation="update-atomic",
             deadline=5,
         )
     except Exception:  # Also OutcomeUnknown: the next delivery finds out.

@@ -30,7 +30,7 @@ def book(client: aft.Client, trip: str) -> None:
     def plan() -> object:
         return [dag.call(take, part, 1) for part in PARTS]
 
-    dag.run(plan, client=client, id=f"trip/{trip}", isolation="update-atomic")
+    dag.run(plan, client=client, id=f"trip/{trip}")
 
 
 def book_and_pay(client: aft.Client, trip: str, charge: Callable[[str], None]) -> str:
@@ -49,7 +49,7 @@ def book_and_pay(client: aft.Client, trip: str, charge: Callable[[str], None]) -
             txn.put(f"trip/{trip}", after.encode())
             return after
 
-        return str(client.run(change, isolation="update-atomic").value)
+        return str(client.run(change).value)
 
     state = advance(None, "held", 1)
     if state != "held":

@@ -15,7 +15,7 @@ import aft
 
 Event = dict[str, Any]
 
-client = aft.start(os.environ["STORE_URL"], codec=aft.JSON, isolation="update-atomic")
+client = aft.start(os.environ["STORE_URL"], codec=aft.JSON)
 
 
 class NotOnSaleError(Exception):
