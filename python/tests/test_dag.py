@@ -142,7 +142,7 @@ def test_a_lost_attempt_is_a_retry_of_the_whole(fake: FakeAft) -> None:
     with fake.client(2).transaction(after=result.value) as reader:
         assert reader.get("b") == b"1"
     again = fake.client(1).run_dag(dag, id="order-17")
-    assert (again.replayed, again.value) == (True, None)
+    assert (again.replayed, again.has_value) == (True, False)
     assert again.token == result.value
     assert len(tries) == 2
 

@@ -51,10 +51,18 @@ class Commit:
 
 def commit_early(attempt: Attempt, also: Tokens) -> Flow[Token]:
     """Commit before the function has returned, with the branches that the tokens ``also`` name."""
-    is_pending = attempt.options.stores_result and attempt.options.serializer is not None
-    pending = v1.StoredResult(format=v1.RESULT_FORMAT_PENDING, is_optional=True)
-    yield from commit(attempt, as_tuple(also), None, pending if is_pending else None)
+    yield from commit(attempt, as_tuple(also), None, _early_result(attempt))
     return attempt.token
+
+
+def _early_result(attempt: Attempt) -> v1.StoredResult | None:
+    """Say that the commit lacks the value. A replay would take no result for the value ``None``."""
+    if attempt.options.stores_result and attempt.options.serializer is not None:
+        return v1.StoredResult(format=v1.RESULT_FORMAT_PENDING, is_optional=True)
+    # Nobody stores what the functions around a step return to `run_dag`.
+    if attempt.options.hands_on:
+        return v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED, is_optional=True)
+    return None
 
 
 def commit(
