@@ -24,10 +24,18 @@ def seconds(text):
 @pytest.mark.parametrize(
     ("expression", "row"), [(text, row) for row in ROWS for text in row["expressions"]]
 )
-def test_an_expression_has_its_times_and_its_warning(expression, row, caplog):
+def test_an_expression_has_its_times(expression, row):
     times = Schedule("shop", "report", expression, row["zone"]).times_after(seconds(row["after"]))
     assert list(itertools.islice(times, len(row["times"]))) == list(map(seconds, row["times"]))
-    assert row["doubt"] in caplog.text if "doubt" in row else not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("expression", "why"),
+    [(text, row["why"]) for row in TABLE["ambiguous"] for text in row["expressions"]],
+)
+def test_an_ambiguous_expression_is_refused(expression, why):
+    with pytest.raises(aft.InvalidRequest, match=f"is ambiguous: .*{why}"):
+        Schedule("shop", "report", expression, "UTC")
 
 
 @pytest.mark.parametrize("expression", TABLE["refused"] + ONLY_TYPESCRIPT)
