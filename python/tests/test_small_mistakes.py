@@ -41,12 +41,13 @@ def test_a_form_may_close_its_file(client):
     assert client.get("total") == b"30"
 
 
-def test_finish_inside_of_a_step_gets_a_warning(client, caplog):
+def test_finish_inside_of_a_step_is_refused(client):
     with client.step(id="order", name="reserve") as first:
         first.put("item", b"lamp")
-    with pytest.raises(aft.errors.UsedAfterCommit), client.step(first.token, name="charge"):
+    refusal = pytest.raises(aft.InvalidRequest, match="without the step 'charge'")
+    with refusal, client.step(first.token, name="charge"):
         client.finish(first.token, lambda txn: None)
-    assert "without the step 'charge'" in caplog.text
+    assert client.get("item") is None
 
 
 def test_a_named_step_that_does_not_await_its_calls_gives_no_token():

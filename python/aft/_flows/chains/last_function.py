@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from aft import _telemetry, results
+from aft import results
 from aft._flows.attempts import chain_step, hand_over
 from aft._flows.attempts.attempt import Attempt
 from aft._flows.base import outcomes, retries
@@ -17,7 +17,7 @@ from aft._flows.running.runs import Run
 from aft._protocol.flow import Flow, Reply
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
-from aft.errors import AftError, AlreadyCommitted, quoted
+from aft.errors import AftError, AlreadyCommitted, InvalidRequest, quoted
 from aft.ids import name_of_attempt
 from aft.policy import Level, Retry
 from aft.results import Result
@@ -39,7 +39,7 @@ class Finish(Run):
         super().__init__(settings, sidecar, call, options)
         self._tokens = tokens
         self._step = Step(name, is_alone=True)
-        _warn_of_open_step(tokens[0])
+        _check_no_step_is_open(tokens[0])
 
     def _stores_result(self) -> bool:
         return True
@@ -94,7 +94,7 @@ class Finish(Run):
         return Result(id, value, True, tries, session, has_value=has_value)
 
 
-def _warn_of_open_step(token: Token) -> None:
+def _check_no_step_is_open(token: Token) -> None:
     """No token has the writes of a block that has not ended."""
     for block in nesting.open_blocks():
         step = block.attempt.function
@@ -104,9 +104,10 @@ def _warn_of_open_step(token: Token) -> None:
             and block.is_open
             and name_of_attempt(block.attempt.first) == name_of_attempt(token.attempt)
         ):
-            _telemetry.logger().warning(
-                "finish commits without the step %s: call it after that block, with that step's token",
-                quoted(step and step.name),
+            raise InvalidRequest(
+                f"finish would commit without the step {quoted(step and step.name)}, so it has not "
+                "run: call it after that block, with that step's token",
+                block.attempt.id,
             )
 
 
