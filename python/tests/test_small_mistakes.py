@@ -170,3 +170,9 @@ def test_a_plan_may_print_its_branches_and_note_its_progress(client, caplog):
 
 def test_a_transaction_may_return_a_record_with_each_attribute(client):
     assert client.run(lambda txn: Answer(status="sent")).value.status == "sent"
+
+
+def test_a_branch_cannot_be_compared_with_a_value(client):
+    stock = dag.function(lambda txn: 0)
+    with pytest.raises(aft.WrongType, match="used in a comparison"):
+        dag.run(lambda: dag.call(stock) == 0, client=client)

@@ -9,7 +9,6 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
-from aft import _telemetry
 from aft._flows.attempts.key_uses import KeyUses
 from aft._functions.streams import Mark
 from aft.dag._contents import Contents
@@ -86,9 +85,7 @@ class Branch(Generic[T]):
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, (int, float, str, bytes)):
-            _telemetry.logger().warning(
-                "%r is used in a comparison, and is not its value: use its result()", self
-            )
+            raise WrongType(f"{self!r} is used in a comparison, and is not its value: use its result()")
         return self is other
 
     def __hash__(self) -> int:
