@@ -116,15 +116,12 @@ def _client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Iterator[Cli
         return
     own_sidecar, chosen_sidecar = own._driver.transport, chosen._driver.transport
     client = chosen
-    # The options of a default client concern no function on another kind of store.
+    # On another kind of store, a default client gives only its level: a function may rely on that.
     if named is not None or client_override.may_have_one_store(own_sidecar, chosen_sidecar):
         client = chosen._with_driver(chosen._driver, _joint_settings(own, chosen, named is not None))
     elif _names_stronger_level(own._settings, chosen._settings) and not chosen_sidecar.is_in_memory:
-        client_override.warn_once(
-            "%s runs without the isolation of the default client, which may have another store: "
-            "give that level to the plan, or use @client.function",
-            name_of(marked),
-        )
+        settings = replace(chosen._settings, isolation=own._settings.isolation)
+        client = chosen._with_driver(chosen._driver, settings)
     # The fake of a test replaces a store on purpose.
     is_safe = chosen_sidecar.is_in_memory or client_override.have_one_store(own_sidecar, chosen_sidecar)
     if named is not None and not is_safe:

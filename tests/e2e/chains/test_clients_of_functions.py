@@ -167,14 +167,12 @@ def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, ca
     assert "commit by themselves" in caplog.text
 
 
-def test_a_default_level_that_does_not_hold_gets_a_warning(tmp_path, caplog):
-    client_override.warn_once.cache_clear()
+def test_the_level_of_the_default_client_holds_on_another_store(tmp_path):
     with aft.start(tmp_path / "a", isolation="serializable") as safe, aft.start(tmp_path / "b") as plain:
-        nothing = dag.function(lambda txn: None)
-        for client, is_warned in (FakeAft().client(), False), (plain, True):
-            with aft.use(safe):
-                dag.run(lambda: dag.call(nothing), client=client)
-            assert ("without the isolation" in caplog.text) == is_warned
+        # Only at serializable does a plan without writes conflict.
+        look = dag.function(lambda txn: [txn.get("price"), plain.increment("price")])
+        with aft.use(safe), pytest.raises(aft.Conflict, match="price"):
+            dag.run(lambda: dag.call(look), client=plain, retries=0)
 
 
 @pytest.mark.parametrize("way", ["plan", "run", "lowered run"])
