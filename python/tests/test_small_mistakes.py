@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import io
+from concurrent.futures import Future
 
 import pytest
 
@@ -176,3 +177,12 @@ def test_a_branch_cannot_be_compared_with_a_value(client):
     stock = dag.function(lambda txn: 0)
     with pytest.raises(aft.WrongType, match="used in a comparison"):
         dag.run(lambda: dag.call(stock) == 0, client=client)
+
+
+@pytest.mark.parametrize("unfinished", [Future, lambda: (one for one in ())])
+def test_a_job_that_returns_unfinished_work_is_not_acknowledged(client, unfinished):
+    client.run(lambda txn: txn.emit("pay", b"17"))
+    worker = aft.Worker(client, "shop")
+    worker.on("pay", tries=1)(lambda message: unfinished())
+    worker.drain()
+    assert [letter.payload for letter in client.consume("pay.dead", "audit")] == [b"17"]

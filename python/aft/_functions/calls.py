@@ -113,6 +113,19 @@ def _finished(value: Any) -> Any:
     )
 
 
+def check_job_is_done(value: Any) -> None:
+    """Raise if a handler's value stands for work that has failed, or that has not been done yet."""
+    if type(value) in _FINISHED:
+        return
+    if _is_future(value) and value.done():
+        value.result()
+    elif _is_future(value) or inspect.isgenerator(value) or inspect.isasyncgen(value):
+        raise WrongType(
+            f"the handler returned {type(value).__name__!r}, whose work is not done, so the job has "
+            "failed: do the work in the handler, or wait for it there"
+        )
+
+
 def _is_pending(value: Any) -> bool:
     """Whether a value does its work only when somebody uses it."""
     if inspect.isawaitable(value) or inspect.isasyncgen(value):

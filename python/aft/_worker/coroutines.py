@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 
 from aft import _django
+from aft._functions.calls import check_job_is_done
 from aft._worker import django_threads
 from aft._worker.executor_calls import ExecutorCalls
 
@@ -161,6 +162,7 @@ class Job:
         # `return work()` lacks an `await`, and nothing else would ever run that work.
         while isinstance(result, Coroutine):
             result = await result
+        check_job_is_done(result)
         if self._left_s() != 0:
             self._success.set_result(None)
 

@@ -23,6 +23,7 @@ from aft._flows.base import retries
 from aft._flows.queue.consumers import Loop
 from aft._flows.queue.messages import Message, declare
 from aft._flows.requests.waiting import LAST_WORD_S, Line, check_is_open
+from aft._functions.calls import check_job_is_done
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
@@ -276,6 +277,7 @@ class Crew:
             _django.close_dead_connections()
             result = slot.route.handler(message)
             if result is None or not inspect.isawaitable(result):
+                check_job_is_done(result)
                 return None
             if slot.job is not None:
                 slot.job.ends_s += CANCELLATION_S
