@@ -14,7 +14,7 @@ The program counts these errors:
 
 The bank runs twice: with transactions, and with each key written on its own.
 
-Read atomicity does not prevent lost updates, so each pair has one transfer at a time.
+Each pair has one transfer at a time, so that no fault comes from a race between two transfers.
 
 python examples/bank.py    # uses the directory bank-data, or the daemon in AFT_IPC_DIR
 """

@@ -106,7 +106,9 @@ def prepared(row, stores, place, start, stack):
         return of_second, lambda client: chain(first, client)
     function = {"paper": one_by_one, "paper-batch": in_batches}.get(row)
     options = options_for(stores, "postgres" if row == "postgres" else "redis")
-    return options, (lambda client: client.run(function)) if function else transfer_under_an_id
+    if function is None:
+        return options, transfer_under_an_id
+    return options, lambda client: client.run(function, isolation="read-atomic")
 
 
 def assert_is_usual(usual, cost_of_a_turn):

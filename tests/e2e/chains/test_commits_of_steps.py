@@ -55,7 +55,8 @@ def test_branches_see_their_own_commits_and_agree_beside_a_writer(daemon, write,
             return txn.token
 
         def chain(order):
-            with client.step(id=order, name="begin") as txn:
+            # By default, the commit would refuse the rate on which the branches have agreed.
+            with client.step(id=order, name="begin", isolation="read-atomic") as txn:
                 txn.put("order", b"")
             return aft.Uncommitted(None, [branch(txn.token, name) for name in ("left", "right")])
 
@@ -122,7 +123,7 @@ def test_later_steps_of_branches_see_side_commits_and_agree_beside_a_writer(clie
         return txn.token
 
     def chain(order):
-        with client.step(id=order, name="begin") as txn:
+        with client.step(id=order, name="begin", isolation="read-atomic") as txn:
             txn.put("order", b"")
         return aft.Uncommitted(None, [branch(txn.token, name) for name in ("left", "right")])
 

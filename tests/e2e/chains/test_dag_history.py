@@ -22,6 +22,8 @@ KEYS = 8
 #: Number of transactions that are enough for a check. A busy machine takes longer for them.
 ENOUGH = 50
 SESSIONS = 6
+#: At a higher level, the checks of the commits would hide fractured reads from the judge.
+LEVEL: aft.Isolation = "read-atomic"
 CURED = (aft.RetryableError, aft.SidecarUnavailable)
 
 
@@ -69,19 +71,21 @@ class Session:
     def chain(self, seen: Transaction) -> aft.Token:
         token = None
         for _ in range(self.dice.randrange(3)):
-            first = {} if token else {"id": aft.new_id(), "after": self.seen}
+            first = {} if token else {"id": aft.new_id(), "after": self.seen, "isolation": LEVEL}
             with self.node().client.step(token, name="link", **first) as txn:
                 self.work(txn, seen, seen.writes)
             token = txn.token
         client = self.node().client
-        with client.step(token, name="last") if token else client.transaction(after=self.seen) as txn:
+        alone = client.transaction(after=self.seen, isolation=LEVEL)
+        with client.step(token, name="last") if token else alone as txn:
             self.work(txn, seen, seen.writes)
             txn.commit()
         return txn.token
 
     def diamond(self, seen: Transaction) -> aft.Token:
         nodes = self.dice.sample(self.cluster.nodes, 3)
-        with nodes[0].client.step(after=self.seen, id=aft.new_id(), name="source") as source:
+        client = nodes[0].client
+        with client.step(after=self.seen, id=aft.new_id(), name="source", isolation=LEVEL) as source:
             self.work(source, seen, seen.writes)
         branches = []
         before = dict(seen.writes)

@@ -42,7 +42,7 @@ def session(
     for tries in range(1, TRIES_MAX):
         seen, value = Transaction(number), number * 1_000_000 + tries
         try:
-            with own.step(after=after, id=aft.new_id(), name="first") as first:
+            with own.step(after=after, id=aft.new_id(), name="first", isolation="read-atomic") as first:
                 function(first, dice, seen, value)
             with dice.choice(others).step(first.token, name="last") as second:
                 function(second, dice, seen, value)

@@ -37,8 +37,9 @@ def in_batches(txn):
 
 def sixteen_at_once(client, times):
     """Run the paper's transaction in 16 threads. Each has a connection of its own meanwhile."""
+    options = {"isolation": "read-atomic", "deadline": 120}
     with ThreadPoolExecutor(16) as threads:
-        list(threads.map(lambda _: client.run(one_by_one, deadline=120), range(times)))
+        list(threads.map(lambda _: client.run(one_by_one, **options), range(times)))
 
 
 def transfer_under_an_id(client, keys=()):

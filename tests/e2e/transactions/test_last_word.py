@@ -144,7 +144,7 @@ def test_own_writes_and_stored_results_outdate_no_listing(door):
 
 
 def test_a_read_atomic_failure_stands_on_old_values(door):
-    begun = door.do(get("k"), begin={})
+    begun = door.do(get("k"), begin={}, isolation=v1.ISOLATION_READ_ATOMIC)
     door.do(put("k"))
     assert door.do(attempt=begun.attempt, **FAILS).state == v1.STATE_ABORTED
 

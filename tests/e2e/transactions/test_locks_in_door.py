@@ -91,7 +91,8 @@ def test_each_holder_reads_what_the_last_one_wrote_on_another_node(peers):
 def test_a_fence_travels_with_its_transaction_and_keeps_its_level(peers):
     one, other = peers
     token = take(one, "first")
-    early, late = (one.do(fence(token), get("k"), begin={}, hand_on={}) for _ in range(2))
+    fields = {"begin": {}, "hand_on": {}, "isolation": v1.ISOLATION_READ_ATOMIC}
+    early, late = (one.do(fence(token), get("k"), **fields) for _ in range(2))
     other.do(put("k", b"a write that only a higher level would notice"))
     assert other.do(attempt=early.attempt, from_node=early.node).isolation == v1.ISOLATION_READ_ATOMIC
     other.do(put("k", b"early"), attempt=early.attempt, commit={})

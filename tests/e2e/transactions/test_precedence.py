@@ -39,7 +39,7 @@ def test_an_increment_in_a_read_atomic_transaction_gets_precedence(client, meet_
 
     if name:
         client.resolve(name)
-    client.run(slow, id=name, **OPTIONS)
+    client.run(slow, id=name, isolation="read-atomic", **OPTIONS)
     assert int(client.get("hot")) // 1000 == 1
 
 
