@@ -74,7 +74,7 @@ impl Key {
 
     /// Whether the key holds data of the user: a value, a set or a message. A generated future is only a result.
     pub fn is_users(&self) -> bool {
-        reserved::is_users(&self.0) && !self.is_future()
+        reserved::is_users(&self.0) && !self.is_future() && !self.is_expiring_future()
     }
 
     /// Whether Cloudburst's scheduler commits a registered function under this key.

@@ -41,7 +41,7 @@ pub struct ReadsToCheck {
 impl ReadsToCheck {
     /// The reads as the default level checks them: without generated futures, and each polled key at the value that was found.
     pub fn by_default(mut self) -> Self {
-        self.keys.retain(|(key, _)| !key.is_future());
+        self.keys.retain(|(key, _)| !key.is_future() && !key.is_expiring_future());
         for (key, seen) in &mut self.keys {
             if let SeenValue::Appeared(version) = seen
                 && self.written.binary_search(key).is_err()

@@ -149,7 +149,7 @@ fn in_effect<'a>(
         let counts = move |seen: &&Observation| is_listing || !is_poll(seen);
         observations(operation).iter().filter(counts)
     });
-    (level, counted.filter(|seen| !seen.key.is_future()).collect())
+    (level, counted.filter(|seen| seen.key.is_users()).collect())
 }
 
 fn violations(versions: &Versions<'_>, transactions: &[Transaction<'_>]) -> Vec<Violation> {
