@@ -582,16 +582,13 @@ def test_the_locks_of_a_join_are_no_repetition(client: aft.Client[bytes], databa
     assert (payloads(client), warnings) == ([b"p"] * 9, [])
 
 
-def test_a_text_that_spells_bytes_is_sent_with_a_warning(
-    client: aft.Client[bytes], database: Database
-) -> None:
-    warnings = warnings_of(database)
+def test_a_text_that_spells_bytes_needs_a_cast(client: aft.Client[bytes], database: Database) -> None:
     for cast in ("bytea", "varchar"):
         value(database, f"SELECT aft.emit(%s, %s::{cast})", "t", r"\x41")
     emit(database, r"\xylophone")
-    assert warnings == []
-    emit(database, r"\x42")
-    assert (payloads(client), len(warnings)) == ([b"A", rb"\x41", rb"\xylophone", rb"\x42"], 1)
+    with pytest.raises(errors.DatatypeMismatch, match="cast it to bytea, or to varchar"):
+        emit(database, r"\x42")
+    assert payloads(client) == [b"A", rb"\x41", rb"\xylophone"]
 
 
 def test_a_message_fails_if_its_trigger_would_not_run(

@@ -210,3 +210,11 @@ def test_a_store_of_0_8_0_gets_the_check_that_accepts_duplicates(server, connect
         database.execute(take)
     aft.start(server.url).close()
     assert database.execute(take).fetchall() == [(True,), (False,), (True,)]
+
+
+def test_a_store_of_0_9_0_gets_the_emit_that_refuses_untyped_bytes(server, connect):
+    dump = gzip.decompress((ROOT / "tests/fixtures/0.9.0/postgres-2.sql.gz").read_bytes())
+    server.load("DROP SCHEMA aft CASCADE;" + dump.decode())
+    aft.start(server.url).close()
+    with pytest.raises(psycopg.errors.DatatypeMismatch, match="cast it to bytea"):
+        connect().execute(r"SELECT aft.emit('t', '\x6869')")

@@ -166,7 +166,8 @@ BEGIN
         IF payload_type = 'text'::regtype AND payload::text COLLATE "C" ^@ E'\\x'
             AND payload::text COLLATE "C" ~ $r$^\\x(?:[0-9a-fA-F]{2})*\Z$r$
         THEN
-            RAISE WARNING 'the payload is a text that spells bytes in hexadecimal digits: cast it to bytea, or to varchar if it is a text';
+            RAISE EXCEPTION 'the payload is a string that looks like bytes in hexadecimal digits, so the message was not sent: cast it to bytea, or to varchar if you mean the string'
+                USING ERRCODE = 'datatype_mismatch';
         END IF;
     ELSE
         RAISE EXCEPTION 'the payload has the type %: cast it to bytea, text or jsonb', payload_type USING ERRCODE = 'datatype_mismatch';

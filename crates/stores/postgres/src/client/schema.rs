@@ -88,6 +88,7 @@ pub(crate) enum Amendment {
     /// has checked them stay in such a store, because a call that runs during the amendment still needs them.
     ///
     /// The check of version 0.8.0 refuses a duplicate in a column. So a store with that check lacks this amendment, and gets it.
+    /// So does a store of version 0.9.0, whose `emit` only warns of bytes that a driver has passed as a string.
     CountedCalls,
 }
 
@@ -249,6 +250,7 @@ pub(crate) async fn amended(client: &Client, schema: &str) -> Result<Amended, Er
             NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'emit_commit' AND prosrc LIKE '%emit_entry%'),
             EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'once' AND prosrc LIKE '%check_repetition%')
                 AND EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'check_repetition' AND prosrc LIKE '%RAISE WARNING%')
+                AND EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'emit' AND prosrc LIKE '%looks like bytes%')
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
