@@ -309,3 +309,39 @@ def test_a_worker_stops_when_its_loop_has_ended(world, caplog, end):
     assert (status(world.client).backlog, status(world.client).dead_letters) == (2, 0)
     running.get_coro().close()
     loop.close()
+
+
+@ON_ONE_WAY
+def test_a_worker_gives_a_removed_group_its_options_back(world: World) -> None:
+    client, deliveries = world.client, []
+    worker = aft.Worker(client, "shop")
+    worker.on("admin")(lambda message: (client.remove_group("pay", "shop"), emit(client, "pay", b"1")))
+
+    @worker.on("pay", tries=2, limit=5)
+    def pay(message):
+        deliveries.append(message.deliveries)
+        # Without its `tries`, the group would keep `drain` from ending.
+        if len(deliveries) < 10:
+            raise ValueError("no money")
+
+    emit(client, "admin", b"")
+    worker.drain()
+    assert deliveries == [1, 2, 3]
+    assert (status(client).shared, status(client).limit, status(client).dead_letters) == (True, 5, 1)
+
+
+@ON_ONE_WAY
+def test_a_worker_keeps_the_options_that_another_one_has_declared(world: World) -> None:
+    client, deliveries = world.client, []
+    worker = aft.Worker(client, "shop")
+
+    @worker.on("pay", tries=2)
+    def pay(message):
+        if message.deliveries == 1:
+            client.declare_group("pay", "shop", shared=True, deliveries_max=5, dead_letter_topic="dead")
+        deliveries.append(message.deliveries)
+        raise ValueError("no money")
+
+    emit(client, "pay", b"1")
+    worker.drain()
+    assert deliveries == [1, 2, 3, 4, 5]

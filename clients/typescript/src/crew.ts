@@ -127,12 +127,14 @@ export class Crew {
   }
 
   async #consume(slot: Slot): Promise<void> {
-    const { consumer, leaseMs, timeoutMs } = slot.route;
+    const { consumer, group, leaseMs, timeoutMs } = slot.route;
     const options = { leaseMs, jobTimeoutMs: timeoutMs, signal: this.#stop.signal };
     const loop = consumer.workerLoop(options, this.isDraining);
     for await (const message of loop.run()) {
       this.#hasBegunAJob = true;
       if (!this.#begunTopics.has(message.topic)) await this.#checkFirstJob(message.topic);
+      // Only a group that has lost the worker's options delivers a message so often.
+      if (group.deliveriesMax && message.deliveries > group.deliveriesMax) await this.#restoreGroup(slot.route);
       if (await this.#tryJob(slot, loop, message).finally(() => this.#gate.leave(slot))) continue;
       await loop.report("returned");
       await this.#gate.untilOpen();
@@ -148,6 +150,16 @@ export class Crew {
       // The worker may lack the right to list groups, and its jobs do not need the answer.
       for (const other of await consumer.groupsSharing(topic).catch(() => []))
         warn(`the handler of ${topic} also gets the dead letters of ${other}: give each group its own deadLetterTopic`);
+    }
+  }
+
+  /** A consumer's request recreates a removed group, but without the options that its worker has declared. */
+  async #restoreGroup({ consumer, group }: Route): Promise<void> {
+    try {
+      await consumer.restore({ ...group, signal: this.#stop.signal });
+    } catch (error) {
+      // The job can run without the options, and its next delivery tries again.
+      warn("cannot restore the options of a worker's group, so failing jobs may exceed tries", error);
     }
   }
 

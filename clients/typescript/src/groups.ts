@@ -101,6 +101,7 @@ export async function listGroups(sidecar: Sidecar, options: GroupsOptions): Prom
   )) {
     for (const [place, told] of groups.entries()) {
       delete told.deadLetterTopic;
+      delete told.isDeclared;
       found.push({
         topic: "",
         group: "",
@@ -120,6 +121,15 @@ export async function groupsSharing(sidecar: Sidecar, own: GroupName, deadLetter
   const { groups = [] } = await sidecar.take({ groups: { topic: own.topic } }, {});
   const sharing = groups.filter((told) => told.deadLetterTopic === deadLetterTopic && told.group !== own.group);
   return sharing.map(({ group = "" }) => group);
+}
+
+/** @internal Whether a group has a declaration. One that a consumer's request has created has none. */
+export async function isDeclared(sidecar: Sidecar, own: GroupName, options: CallOptions): Promise<boolean> {
+  const step = (startAfter?: string): Step => ({ groups: { topic: own.topic, startAfter } });
+  for await (const { groups = [] } of pages(sidecar, step, options)) {
+    if (groups.some((told) => told.group === own.group && told.isDeclared)) return true;
+  }
+  return false;
 }
 
 /** @internal */

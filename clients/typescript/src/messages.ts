@@ -52,7 +52,7 @@ const QueuedMessage = { id: [1, "string"], payload: [2, "bytes"], key: [3, "stri
 // prettier-ignore
 const GroupStatus = { topic: [1, "string"], group: [2, "string"], backlog: [3, "uint"], oldestAgeMs: [4, "uint"],
   deadLetters: [5, "uint"], delayed: [6, "uint"], held: [7, "uint"], isPartial: [8, "bool"], shared: [10, "bool"],
-  deadLetterTopic: [12, "string"], limit: [15, "uint"], isPaused: [16, "bool"] } as const;
+  isDeclared: [9, "bool"], deadLetterTopic: [12, "string"], limit: [15, "uint"], isPaused: [16, "bool"] } as const;
 // prettier-ignore
 const StepResult = {
   entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"], messageId: [4, "string"],

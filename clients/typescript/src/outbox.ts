@@ -3,7 +3,7 @@
 import { OPTIONS, checkOptions } from "./arguments.ts";
 import { Deliveries } from "./deliveries.ts";
 import type { PeekOptions, PurgeOptions, QueuedMessage, RedriveOptions } from "./groups.ts";
-import { drop, explain, groupsSharing, manage, peek, redrive } from "./groups.ts";
+import { drop, explain, groupsSharing, isDeclared, manage, peek, redrive } from "./groups.ts";
 import { type CallOptions, whole } from "./options.ts";
 import { Pool } from "./pool.ts";
 import { Call, type Sidecar } from "./sidecar.ts";
@@ -152,6 +152,11 @@ export class Consumer {
   /** @internal The other groups of the topic that send their dead letters to `deadLetterTopic`. */
   groupsSharing(deadLetterTopic: string): Promise<string[]> {
     return groupsSharing(this.#sidecar, this.#name, deadLetterTopic);
+  }
+
+  /** @internal Declares the group again if it was removed. A declaration that a newer worker has made must stay. */
+  async restore(options: GroupOptions): Promise<void> {
+    if (!(await isDeclared(this.#sidecar, this.#name, { signal: options.signal }))) await this.declare(options);
   }
 
   /** @internal The sidecar's time in seconds, which is the timestamp of a write that has not committed. */

@@ -48,6 +48,21 @@ onBoth("drain follows jobs across topics, and notes why one has failed", async (
   );
 });
 
+onBoth("a worker gives a removed group its options back", async (client) => {
+  const [group, tries] = [client.consumer("pay", "shop"), [] as number[]];
+  const remove = async () => {
+    await group.remove();
+    await emit(client, "pay", "a");
+  };
+  const pay = ({ deliveries }: Delivery) => {
+    // Without its `tries`, the group would keep `drain` from ending.
+    if (tries.push(deliveries) < 10) throw new Error("no money");
+  };
+  await emit(client, "admin", "a");
+  await new Worker(client, "shop").on("admin", remove).on("pay", pay, { tries: 2 }).drain();
+  assert.deepEqual([tries, (await all(group.peek({ deadLetters: true }))).length], [[1, 2, 3], 1]);
+});
+
 onBoth("a handler of the dead letters of two groups gets a warning", async (client) => {
   const warnings: string[] = [];
   const note = ({ message }: Error) => warnings.push(message);

@@ -27,7 +27,7 @@ from aft._functions.calls import check_job_is_done
 from aft._transport.background import InnerWaits
 from aft._transport.driver import Driver
 from aft._wire import v1_pb2 as v1
-from aft._worker import coroutines, letters
+from aft._worker import coroutines, letters, removed_groups
 from aft._worker.consumers import DrainingConsumer, WorkerConsumer
 from aft._worker.job_lock import JobLock
 from aft._worker.schedules import Schedule, Scheduler
@@ -234,6 +234,9 @@ class Crew:
                 while (message := own.drive(consumer.take())) is not None:
                     self._has_begun_a_job = True
                     self._check_first_job(own, message.topic)
+                    # Only a group that has lost the worker's options delivers a message so often.
+                    if 0 < route.group.deliveries_max < message.deliveries:
+                        own.drive(removed_groups.restore(self._settings, own.transport, route.group))
                     if not self._try_job(slot, own, consumer, message):
                         own.drive(consumer.give_back())
                         self._job_lock.wait_until_open()
@@ -303,6 +306,4 @@ def _named(message: Message) -> str:
 def _log_failure(route: Route, message: Message, error: BaseException) -> None:
     tries = route.group.deliveries_max
     count = f"{message.deliveries} of {tries}" if tries else message.deliveries
-    if 0 < tries < message.deliveries:
-        count = f"{count}; if its group was removed or changed, restart the worker to set `tries` again"
     _telemetry.logger().error("%s has failed in try %s", _named(message), count, exc_info=error)

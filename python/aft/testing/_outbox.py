@@ -598,6 +598,7 @@ class Outbox:
                     oldest_age_ms=now_ms - due[0].due_ms if due else 0,
                     dead_letters=len(self._dead_letters(group)),
                     dead_letter_topic=group.dead_letter_topic,
+                    is_declared=group.is_declared,
                     delayed=len(unhandled) - len(due),
                     held=sum(message.id in group.holders for message in due) + overdue,
                     shared=group.settings.shared,
