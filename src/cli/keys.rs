@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Range, SessionToken};
+use aft_client::{Change, Client, Error, ErrorCode, Once, Options, Range, SessionToken};
 use aft_options::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
@@ -164,14 +164,14 @@ pub fn put(args: &PutArgs) -> ExitCode {
             };
             changes.push((key.to_owned(), change));
         }
-        commit(client, args.id.clone(), &changes, &args.common).await
+        commit(client, args.id.as_deref(), &changes, &args.common).await
     })
 }
 
 pub fn delete(args: &DeleteArgs) -> ExitCode {
     args.common.run(Access::Write, async |client| {
         let changes: Vec<_> = args.keys.iter().map(|key| (key.clone(), Change::Delete)).collect();
-        commit(client, args.id.clone(), &changes, &args.common).await
+        commit(client, args.id.as_deref(), &changes, &args.common).await
     })
 }
 
@@ -234,17 +234,16 @@ fn read_input(bytes_max: u64) -> Result<Vec<u8>, Error> {
 
 async fn commit(
     client: &Client,
-    id: Option<String>,
+    id: Option<&str>,
     changes: &[(String, Change)],
     common: &Common,
 ) -> Result<ExitCode, Error> {
-    let options = Options { id, ..Options::default() };
     // Scripts know a refusal at a limit of the sidecar by this code. Its reason names the limit.
     let as_released = |error: Error| match error.code {
         ErrorCode::TooLarge => Error { code: ErrorCode::Invalid, ..error },
         _ => error,
     };
-    let done = common.outlasting(|| commit_once(client, &options, changes)).await;
+    let done = common.outlasting(|| commit_once(client, id, changes)).await;
     let (token, is_repeated) = done.map_err(as_released)?;
     if common.json {
         let token = token.map(|token| token.to_string());
@@ -258,16 +257,19 @@ async fn commit(
 /// Returns the session token of the commit, and whether the id had taken effect before.
 async fn commit_once(
     client: &Client,
-    options: &Options,
+    id: Option<&str>,
     changes: &[(String, Change)],
 ) -> Result<(Option<SessionToken>, bool), Error> {
-    match client.begin_or_find(options).await? {
-        Begun::Running(transaction) => {
-            transaction.change(changes.to_vec()).await?;
-            Ok((transaction.commit().await?, false))
-        }
-        Begun::Committed(token) => Ok((token, true)),
-    }
+    let Some(id) = id else {
+        let transaction = client.begin(&Options::default()).await?;
+        transaction.change(changes.to_vec()).await?;
+        return Ok((transaction.commit().await?, false));
+    };
+    // Only for a single request can the sidecar tell a retry from other changes under the same id. The client must not
+    // retry by itself, because it would also wait for a sidecar that has never run.
+    let once = Once::new(id).within(Duration::ZERO);
+    let done = client.change_once(&once, changes.to_vec()).await?;
+    Ok((done.token, done.replayed))
 }
 
 /// A key with its value, as JSON.

@@ -72,9 +72,19 @@ def test_a_refused_put_writes_nothing(command: Command) -> None:
 
 def test_an_id_takes_effect_once(command: Command) -> None:
     (first,) = objects(command("put", "--json", "--id", "order-17", "k", "first"))
-    (second,) = objects(command("put", "--json", "--id", "order-17", "k", "second"))
+    (second,) = objects(command("put", "--json", "--id", "order-17", "k", "first"))
     assert (first["repeated"], second["repeated"], bool(first["token"])) == (False, True, True)
-    assert command("get", "k").stdout == b"first\n"
+    command("put", "k", "later")
+    command("put", "--id", "order-17", "k", "first")
+    assert command("get", "k").stdout == b"later\n"
+
+
+def test_an_id_is_refused_for_other_changes(command: Command) -> None:
+    command("put", "--id", "order-17", "k", "first")
+    for verb, *words in [("put", "k", "second"), ("put", "other", "first"), ("delete", "k")]:
+        (refused,) = objects(command(verb, "--json", "--id", "order-17", *words, status=1))
+        assert refused["error"]["code"] == "ID_REUSED"
+    assert command("scan", "--values").stdout == b"k\tfirst\n"
 
 
 def test_a_value_expires(command: Command) -> None:
