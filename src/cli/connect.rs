@@ -27,7 +27,7 @@ pub(super) struct Common {
     /// Address of the sidecar: the directory of its sockets, a URL, or HOST:PORT of its HTTP port. Over the network, AFT_TOKEN has the token [default: /requests, or else the directory of aft dev]
     #[arg(long, env = "AFT_IPC_DIR", value_name = "ADDRESS")]
     ipc_dir: Option<OsString>,
-    /// Work on this store without a daemon, as aft.start does: postgres://…, redis://…, or a directory. The variable counts only without --ipc-dir and AFT_IPC_DIR
+    /// Work on this store without a daemon, as aft.start does: postgres://…, redis://…, or a directory. If both AFT_STORE and AFT_IPC_DIR are set, choose one of them with its flag
     #[arg(long, env = "AFT_STORE", value_name = "URL", hide_env_values = true)]
     store: Option<String>,
     /// With --store: create the store if it does not exist
@@ -79,7 +79,13 @@ impl Common {
             return Err(invalid("give --store or --ipc-dir, and not both".to_owned()));
         }
         if !is_flag("--store") && self.ipc_dir.as_ref().is_some_and(|given| !given.is_empty()) {
-            return Ok(None);
+            if is_flag("--ipc-dir") {
+                return Ok(None);
+            }
+            // The two variables may mean different data, and a write to the wrong store would look like a success.
+            let why = "both AFT_IPC_DIR and AFT_STORE are set, so nothing was read or written; unset one of them, or \
+                       choose with --ipc-dir or --store";
+            return Err(invalid(why.to_owned()));
         }
         let started = Started::new(store, self.create, access, Vec::new()).map_err(|error| {
             let code =

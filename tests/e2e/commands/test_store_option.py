@@ -15,7 +15,7 @@ import aft
 import pytest
 
 from children import STORES, Stores, is_alive, line_of, server_of
-from daemon import BINARY, run, until
+from daemon import BINARY, Daemon, run, until
 
 
 @pytest.fixture(autouse=True)
@@ -148,6 +148,17 @@ def test_a_daemon_takes_the_same_address(kind: str, stores: Stores, place: Path)
         assert output_of("get", "--store", url, "key").strip() == "1"
         assert output_of("health", "--store", url) == "ready\n"
         assert "live keys" in output_of("inspect", "--store", url)
+
+
+def test_a_command_does_not_guess_between_a_daemon_and_a_store(daemon: Daemon, place: Path) -> None:
+    store = place / "other"
+    both = {"AFT_IPC_DIR": str(daemon.ipc), "AFT_STORE": str(store)}
+    refused = run("put", "key", "1", **both)
+    assert refused.returncode == 1
+    assert "both AFT_IPC_DIR and AFT_STORE" in refused.stderr
+    assert output_of("scan", "--ipc-dir", str(daemon.ipc), **both) == ""
+    assert not store.exists()
+    assert output_of("health", **both) == "ready\n"
 
 
 def test_a_flag_wins_over_the_variable_and_no_password_shows(place: Path) -> None:
