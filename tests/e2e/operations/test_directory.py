@@ -67,16 +67,18 @@ def test_a_directory_belongs_to_the_sidecar_or_to_root(
 
 
 @pytest.mark.parametrize("mode", [0o777, 0o1777, 0o2777])
-def test_a_directory_that_all_may_write_to_is_warned_of(
+def test_a_directory_that_all_may_write_to_is_refused(
     launch: Callable[..., Daemon], place: Path, mode: int
 ) -> None:
-    (place / "ipc").mkdir()
-    (place / "ipc").chmod(mode)
-    daemon = launch("--storage", "memory").wait_until_ready()
-    assert serves(daemon)
-    daemon.wait_for_log("every user of this machine can")
-    assert daemon.logged().count("every user of this machine can") == 1
-    daemon.wait_for_log(f"{mode:04o}")
+    ipc = place / "ipc"
+    ipc.mkdir()
+    ipc.chmod(mode)
+    told = refused(ipc)
+    assert f"{mode:04o}" in told
+    assert f"chmod o-w {ipc}" in told
+    assert list(ipc.iterdir()) == []
+    ipc.chmod(mode & ~0o002)
+    assert serves(launch("--storage", "memory").wait_until_ready())
 
 
 def test_a_directory_of_its_own_is_not_warned_of(daemon: Daemon) -> None:

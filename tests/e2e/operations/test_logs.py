@@ -21,6 +21,8 @@ from ports import free_offset
 from wire import Raw
 
 ESCAPE = "\x1b["
+#: The sidecar warns of an option that belongs to another store.
+DOUBTFUL = ("--storage", "memory", "--redis-prefix", "unused")
 
 
 def times(log: str, text: str) -> list[float]:
@@ -78,16 +80,13 @@ def test_settings_are_logged_by_name(place: Path, start: Callable[..., Daemon]) 
 def on_terminal(place: Path, **environment: str) -> str:
     """What a sidecar shows on a terminal: a warning, and the line that it is ready."""
     ipc = place / "ipc"
-    ipc.mkdir(exist_ok=True)
-    # The sidecar warns of a directory that all may write to.
-    ipc.chmod(0o777)
     window, terminal = os.openpty()
     env = {**os.environ, **environment}
-    given = [BINARY, "sidecar", "--storage", "memory", "--ipc-dir", str(ipc), "--admin", "127.0.0.1:0"]
+    given = [BINARY, "sidecar", *DOUBTFUL, "--ipc-dir", str(ipc), "--admin", "127.0.0.1:0"]
     with subprocess.Popen(given, stdout=terminal, stderr=terminal, env=env) as process:
         os.close(terminal)
         shown = b""
-        while b"every user" not in shown or b"ready" not in shown:
+        while b"has no effect" not in shown or b"ready" not in shown:
             shown += os.read(window, 4096)
         process.terminate()
     os.close(window)
@@ -101,6 +100,6 @@ def test_only_a_terminal_shows_colours(
     assert ESCAPE in on_terminal(place)
     assert ESCAPE in on_terminal(place, NO_COLOR="")
     assert ESCAPE not in on_terminal(place, NO_COLOR="1")
-    daemon = launch("--storage", "memory").wait_until_ready()
-    daemon.wait_for_log("every user")
+    daemon = launch(*DOUBTFUL).wait_until_ready()
+    daemon.wait_for_log("has no effect")
     assert ESCAPE not in daemon.logged()

@@ -1,8 +1,8 @@
 //! The directory that holds the sockets. It is created, checked, and locked against a second sidecar.
 //!
-//! The directory must belong to the sidecar's user or to root. The lock is a file in the directory, which is opened
-//! without following links. Other users may be able to remove the directory or the lock. [`SocketDirectory::reacquire`]
-//! creates them again.
+//! The directory must belong to the sidecar's user or to root, and only its owner and its group may write to it. The lock
+//! is a file in the directory, which is opened without following links. Other users may be able to remove the directory
+//! or the lock. [`SocketDirectory::reacquire`] creates them again.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -20,8 +20,6 @@ const LOCK_FILE: &str = ".aft.lock";
 const MODE: u32 = 0o770;
 /// The permission bit that lets all users write.
 const WRITTEN_BY_OTHERS: u32 = 0o002;
-/// The permission bit with which only the owner of a file may remove the file.
-const STICKY: u32 = 0o1000;
 /// The longest path of a Unix socket, in bytes, without the closing NUL.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// The longest name, in bytes, that clients can use for their reply sockets in the directory.
@@ -71,6 +69,18 @@ pub enum DirectoryError {
         /// The user id of this process.
         user: u32,
     },
+    /// Every user may write to the directory, and so could take the name of a socket.
+    #[error(
+        "{0} has the mode {mode:04o}, so every user of this machine could put a socket in the place of the sidecar's or \
+         a client's; choose a new directory such as {0}/aft as --ipc-dir, or if only aft uses this one, run: chmod o-w {0}",
+        path.display()
+    )]
+    OpenToAll {
+        /// The directory.
+        path: PathBuf,
+        /// Its permission bits.
+        mode: u32,
+    },
     /// A file at the path of the lock is not a lock file of the sidecar's user.
     #[error("{} is {what}, but must be a lock file of the sidecar's user; remove it with: rm -r {}", path.display(), path.display())]
     NotALock {
@@ -111,7 +121,7 @@ impl SocketDirectory {
         Ok(directory)
     }
 
-    /// Checks the path and the owner of a directory, and changes nothing. The directory need not exist.
+    /// Checks the path, the owner and the mode of a directory, and changes nothing. The directory need not exist.
     pub fn check(path: &Path) -> Result<(), DirectoryError> {
         let io = |source| DirectoryError::Io { path: path.to_owned(), source };
         let absolute = std::path::absolute(path).map_err(io)?;
@@ -120,7 +130,7 @@ impl SocketDirectory {
             return Err(DirectoryError::TooLong(path.to_owned()));
         }
         match fs::metadata(&absolute) {
-            Ok(found) => check_owner(path, &found),
+            Ok(found) => check_owner(path, &found).and_then(|()| check_mode(path, &found)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) => Err(io(error)),
         }
@@ -138,7 +148,7 @@ impl SocketDirectory {
             // The umask may have removed permissions when the directory was created.
             open.set_permissions(Permissions::from_mode(MODE)).map_err(io)?;
         } else {
-            warn_of_others(path, found.mode());
+            check_mode(path, &found)?;
         }
         let canonical = path.canonicalize().map_err(io)?;
         let absolute = std::path::absolute(path).map_err(io)?;
@@ -223,20 +233,13 @@ fn check_owner(path: &Path, found: &Metadata) -> Result<(), DirectoryError> {
     Err(DirectoryError::Foreign { path: path.to_owned(), owner, user })
 }
 
-fn warn_of_others(path: &Path, mode: u32) {
+/// The sticky bit is not enough, because another user could still take a name before its socket exists.
+fn check_mode(path: &Path, found: &Metadata) -> Result<(), DirectoryError> {
+    let mode = found.mode() & 0o7777;
     if mode & WRITTEN_BY_OTHERS == 0 {
-        return;
+        return Ok(());
     }
-    let can = if mode & STICKY == 0 {
-        "create files in it, and remove or replace the sidecar's sockets"
-    } else {
-        "create files in it, and so take the name of a client's socket"
-    };
-    let (path, mode) = (path.display(), mode & 0o7777);
-    tracing::warn!(
-        event = "sockets.open_to_all",
-        "{path} has mode {mode:04o}: every user of this machine can {can}"
-    );
+    Err(DirectoryError::OpenToAll { path: path.to_owned(), mode })
 }
 
 /// Whether a process listens at a socket. A process that does not accept the connection in time counts as listening.
