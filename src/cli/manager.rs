@@ -94,6 +94,9 @@ pub fn run(args: ManagerArgs, parsed: &Parsed) -> ExitCode {
         Ok(started) => started,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
+    if let Err(error) = parsed.check_file_is_private() {
+        return super::fail(&error, super::EXIT_USAGE);
+    }
     parsed.doubts.log();
     let serving = &config.serving;
     let (ip, port_offset) = (serving.ip, serving.port_offset);

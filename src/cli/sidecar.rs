@@ -88,6 +88,9 @@ pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
         output::print(parsed.to_toml());
         return ExitCode::SUCCESS;
     }
+    if let Err(error) = parsed.check_file_is_private() {
+        return super::fail(&error, super::EXIT_USAGE);
+    }
     if let Some(checks) = args.check_config {
         for remark in &parsed.doubts.remarks {
             output::print_line(format_args!("unused  {remark}"));

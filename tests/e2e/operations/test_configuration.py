@@ -122,6 +122,21 @@ def test_secrets_are_not_printed(place: Path) -> None:
         assert "hush" not in given.stdout + given.stderr
 
 
+def test_a_file_with_a_password_must_be_private(place: Path) -> None:
+    file = place / "aft.toml"
+    file.write_text('storage = "redis"\nredis-url = "redis://user:hush@127.0.0.1:1"\n')
+    file.chmod(0o644)
+    sidecar = ("sidecar", "--ipc-dir", str(place / "ipc"), "--admin", "127.0.0.1:0")
+    for command in (sidecar, (*sidecar, "--check-config"), ("manager",)):
+        refused = run(*command, "--config", str(file))
+        assert refused.returncode == 64
+        assert f"chmod o-rw {file}" in refused.stderr
+        assert "hush" not in refused.stderr
+    file.chmod(0o640)
+    checked = run(*sidecar, "--check-config", "--config", str(file))
+    assert checked.returncode == 0, checked.stderr
+
+
 def test_options_of_other_stores_do_no_harm() -> None:
     wrong = {"AFT_REDIS_TIMEOUT": "soon", "AFT_S3_BUCKET": "a/b", "AFT_ANNA_LANDS_WITHIN": "-1"}
     assert "redis-timeout" not in printed(**wrong)

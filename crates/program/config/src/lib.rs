@@ -15,6 +15,7 @@ mod limits;
 mod logs;
 mod network;
 mod node;
+mod passwords;
 pub mod reference;
 mod serving;
 mod sources;

@@ -14,8 +14,9 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, ValueEnum};
 
+use super::passwords::has_password;
 use super::{ConfigError, Doubts, doubts, forms, refused, store_address};
-use aft_grpc_http::text_file;
+use aft_grpc_http::{check_private, text_file};
 use aft_store_open::{StorageKind, StoreAddress};
 
 /// Largest file that is read. A file with all options has about 20 KB.
@@ -62,6 +63,8 @@ pub struct Parsed {
     pub values: Vec<Value>,
     /// Options that probably do not do what their user means.
     pub doubts: Doubts,
+    /// The file of `--config`, if it contains a password.
+    secret_file: Option<PathBuf>,
 }
 
 /// The effective value of one option, as text.
@@ -138,6 +141,8 @@ impl CommandLine {
             .map(|path| read_file(path, subcommand))
             .transpose()?
             .unwrap_or_default();
+        // A password counts even if a variable or a flag overrides it, because the file still shows it.
+        let secret_file = file.clone().filter(|_| contains_password(&in_file));
         in_file.extend(self.trimmed.clone());
         let address = store_address::chosen(given, &in_file)?;
         let overruled = put_address(address.as_ref(), &mut in_file);
@@ -146,16 +151,19 @@ impl CommandLine {
         let command = self.command.clone().mut_subcommand(name, |subcommand| {
             subcommand.mut_args(|arg| with_defaults(unset(arg, overruled), &in_file, store))
         });
-        self.parse_with(&command, &in_file, &foreign).map_err(|error| match (error, &file) {
-            (ParseError::Config(ConfigError::Value { name, why }), Some(path))
-                if in_file.get(&name).is_some_and(|found| !found.is_of_variable())
-                    && !is_explicit(given, &name) =>
-            {
-                let line = in_file.get(&name).map_or(0, |found| found.line);
-                let why = format!("line {line} ({name}): {why}");
-                ParseError::Config(ConfigError::Parse { path: path.clone(), why })
+        let parsed = self.parse_with(&command, &in_file, &foreign);
+        parsed.map(|parsed| Parsed { secret_file, ..parsed }).map_err(|error| {
+            match (error, &file) {
+                (ParseError::Config(ConfigError::Value { name, why }), Some(path))
+                    if in_file.get(&name).is_some_and(|found| !found.is_of_variable())
+                        && !is_explicit(given, &name) =>
+                {
+                    let line = in_file.get(&name).map_or(0, |found| found.line);
+                    let why = format!("line {line} ({name}): {why}");
+                    ParseError::Config(ConfigError::Parse { path: path.clone(), why })
+                }
+                (error, _) => error,
             }
-            (error, _) => error,
         })
     }
 
@@ -176,7 +184,7 @@ impl CommandLine {
             }
             doubts = Doubts::of(given, &values, foreign);
         }
-        Ok(Parsed { matches, values, doubts })
+        Ok(Parsed { matches, values, doubts, secret_file: None })
     }
 }
 
@@ -190,6 +198,13 @@ impl Parsed {
     pub fn is_flag(&self, name: &str) -> bool {
         let source = self.matches.subcommand().and_then(|(_, given)| source_of(given, name));
         source == Some(ValueSource::CommandLine)
+    }
+
+    /// Refuses a `--config` file that contains a password, and that all users may read or write. Only daemons check this,
+    /// so that commands such as `aft export` always reach the data.
+    pub fn check_file_is_private(&self) -> Result<(), ConfigError> {
+        let Some(path) = &self.secret_file else { return Ok(()) };
+        check_private(path).map_err(|why| refused("config", why))
     }
 
     /// The effective configuration as a file that gives the same configuration. Secrets are left out.
@@ -437,6 +452,11 @@ impl InFile {
     pub(super) fn is_of_variable(&self) -> bool {
         self.line == 0
     }
+}
+
+fn contains_password(in_file: &BTreeMap<String, InFile>) -> bool {
+    let addresses = SECRET.iter().filter_map(|name| in_file.get(*name));
+    addresses.flat_map(|found| &found.texts).any(|address| has_password(address))
 }
 
 fn read_file(path: &Path, command: &Command) -> Result<BTreeMap<String, InFile>, ConfigError> {
