@@ -264,7 +264,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
         metavar="IP:PORT",
         type=_address,
         help="scheduler: serve a page of the calls and metrics for Prometheus over HTTP; other machines "
-        "get only the metrics (default: off)",
+        "and other users get only the metrics (default: off)",
     )
     parser.add_argument(
         "--outside-function",

@@ -1,12 +1,14 @@
 """The scheduler's HTTP server, for the option ``--admin``. It changes nothing.
 
-Errors and ids are the text of users, so other machines get only the metrics. And a web page can make a
-browser on this machine send a request: `_refusal` has the checks of the sidecar's admin endpoint.
+Errors and ids are the text of users, so other machines and other users get only the metrics. And a web
+page can make a browser on this machine send a request: `_refusal` has the checks of the sidecar's admin
+endpoint.
 """
 
 import ipaddress
 import json
 import logging
+import os
 import socket
 import socketserver
 import threading
@@ -16,6 +18,7 @@ from http.server import BaseHTTPRequestHandler
 from typing import Any, NamedTuple, Optional, Tuple
 
 from . import metrics, page
+from .local_users import sending_user
 from .table import CallTable
 
 #: Further connections are closed at once, and a silent one after this time.
@@ -86,7 +89,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _respond(self, url: urllib.parse.SplitResult) -> _Response:
         table = self.server.table
-        why = _refusal(self.headers, self.client_address[0], wants_metrics=url.path == "/metrics")
+        why = _refusal(self.headers, self.connection, wants_metrics=url.path == "/metrics")
         if why:
             return _Response(why + "\n", status=HTTPStatus.FORBIDDEN)
         if url.path == "/metrics":
@@ -101,13 +104,16 @@ class _Handler(BaseHTTPRequestHandler):
         return _Response(shown, _HTML)
 
 
-def _refusal(headers: Any, peer: str, wants_metrics: bool) -> Optional[str]:
+def _refusal(headers: Any, connection: socket.socket, wants_metrics: bool) -> Optional[str]:
     if _is_cross_site(headers):
         return "a web page of another origin has made this request"
     if wants_metrics:
         return None
-    if not _is_loopback(peer):
+    peer = connection.getpeername()
+    if not _is_loopback(peer[0]):
         return "other machines get only /metrics; use the command calls, or a tunnel to this machine"
+    if sending_user(peer, connection.getsockname()) not in (0, os.geteuid()):
+        return "other users get only /metrics; connect as root, or as the user that runs the scheduler"
     if _may_be_web_site(headers.get("Host", "")):
         return 'the header Host could be that of a web site: use "localhost" or an IP address in the URL'
     return None
