@@ -48,8 +48,8 @@ _ANSWER_KEY = "_aft.cloudburst/answer"
 _RESERVED = "_aft"
 #: The largest result that the sidecar stores with a commit. A larger one gets a key.
 _RESULT_BYTES_MAX = 1 << 20
-#: Twice the sidecar's default retry window.
-_RESULT_TTL_MS = 4 * 3600 * 1000
+#: The sidecar's default for `--id-lifetime`, so that a repeated call still finds its result.
+_RESULT_TTL_MS = 24 * 3600 * 1000
 #: Writes wait in the executor up to these limits.
 _WAITING_BYTES_MAX, _WAITING_KEYS_MAX = 1 << 20, 64
 #: A sidecar before 0.6.0 would ignore tokens. It refuses a request that also names this attempt.
