@@ -66,8 +66,29 @@ def test_a_polled_key_is_checked_at_the_value_that_was_found(world: World) -> No
     with world.client.transaction() as txn:
         assert txn.get("price") is None
         world.client.put("price", b"30")
-        txn.put("bill", txn.get("price"))
+        txn.put("bill", txn["price"])
     assert world.client.get("bill") == b"30"
+
+
+@ON_ONE_WAY
+def test_a_polled_key_is_a_conflict_if_it_changes_again(world: World) -> None:
+    with pytest.raises(aft.Conflict, match="price"), world.client.transaction() as txn:
+        assert txn.get("price") is None
+        world.client.put("price", b"30")
+        txn.put("bill", txn["price"])
+        world.client.put("price", b"40")
+
+
+@ON_ONE_WAY
+@pytest.mark.parametrize("use", ["write", "scan"])
+def test_a_polled_key_is_a_conflict_if_its_absence_counts(world: World, use: str) -> None:
+    with pytest.raises(aft.Conflict, match="price"), world.client.transaction() as txn:
+        assert txn.get("price") is None
+        if use == "scan":
+            assert not list(txn.items("pri"))
+        world.client.put("price", b"30")
+        txn.get("price")
+        txn.put("price" if use == "write" else "bill", b"40")
 
 
 @ON_ONE_WAY
@@ -139,6 +160,13 @@ def take(txn: aft.Transaction) -> None:
 def test_a_plan_repairs_parallel_updates_by_a_serial_rerun(world: World) -> None:
     dag.run(lambda: [dag.call(take), dag.call(take)], client=world.client)
     assert world.client.get("stock") == b"-2"
+
+
+@ON_ONE_WAY
+def test_an_addition_does_not_keep_a_plan_from_its_serial_rerun(world: World) -> None:
+    count = dag.function(lambda txn: txn.add("orders"))
+    dag.run(lambda: [dag.call(count), dag.call(take), dag.call(take)], client=world.client, retries=0)
+    assert (world.client.get("orders"), world.client.get("stock")) == (b"1", b"-2")
 
 
 @pytest.mark.parametrize("isolation", [None, "read-atomic", "serializable"])

@@ -349,9 +349,9 @@ class View:
         return Level.SERIALIZABLE if self.has_written else self.isolation
 
     @property
-    def join_level(self) -> Level:
-        """The level at which overlaps are judged. By default, a plan may repair them by a serial run."""
-        return self.isolation if self.follows_writes else self.level
+    def join_level(self) -> Level | None:
+        """The level at which overlaps are judged. ``None`` is the default, even after an ``add``."""
+        return None if self.follows_writes else self.level
 
     def checked_reads(self) -> ReadSet:
         """Give the reads that must still hold. By default, a polled key counts as it was found."""

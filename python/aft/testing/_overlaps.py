@@ -44,7 +44,7 @@ class _Overlap:
         return refusal.caused_by(max(self.later, self.earlier, key=lambda run: run.kind).function)
 
 
-def check(runs: Sequence[Run], level: Level) -> list[v1.Warning]:
+def check(runs: Sequence[Run], level: Level | None) -> list[v1.Warning]:
     """Refuse runs that must not commit together, or give their warnings. The runs are in their order."""
     graph = _Graph(runs, level)
     graph.check_names()
@@ -74,7 +74,7 @@ def _by_kind(kind: Kind) -> _Verdict:
 class _Graph:
     """Which runs come before which. A set of runs is an integer, with one bit for each run."""
 
-    def __init__(self, runs: Sequence[Run], level: Level) -> None:
+    def __init__(self, runs: Sequence[Run], level: Level | None) -> None:
         self._runs = runs
         self._level = level
         self._bit = {run: 1 << at for at, run in enumerate(runs)}
@@ -158,12 +158,13 @@ class _Graph:
         # One function has checked the stock, and the next one takes from it.
         if getters & since_fork:
             return _by_kind(kind)
-        if kind is Kind.PLANNED and self._level < Level.SERIALIZABLE:
+        if kind is Kind.PLANNED and self._level is not Level.SERIALIZABLE:
             return _Verdict.WARN
         return _by_kind(kind)
 
     def _verdict_on_puts(self, kind: Kind, left: Run, right: Run, readers: int) -> _Verdict | None:
-        is_guarded = self._level > Level.READ_ATOMIC
+        # At the default level, a plan is repaired as at read-atomic.
+        is_guarded = self._level in (Level.UPDATE_ATOMIC, Level.SERIALIZABLE)
         if readers & (self._up_to[left] | self._up_to[right]):
             return _Verdict.REFUSE if is_guarded else _by_kind(kind)
         # Above read-atomic, a plan is refused whichever of its calls has read the key.

@@ -217,7 +217,7 @@ def _behind_branches(view: View, runs: list[Run]) -> list[Run]:
 
 def check_outdated_updates(cluster: Cluster, view: View, *, only_of_plans: bool = False) -> None:
     """Refuse to erase a commit that one block would have read. Above read-atomic, the guards do that."""
-    if view.join_level > Level.READ_ATOMIC or not view.run.parents:
+    if view.level > Level.READ_ATOMIC or not view.run.parents:
         return
     runs = in_order([view.run, *view.joined_runs])
     for key, reader in _outdated_updates(runs):
