@@ -29,11 +29,12 @@ def test_updates_that_overlap_run_in_a_row_without_a_retry(world):
 
 
 @ON_ONE_WAY
-def test_serializable_calls_draw_different_numbers(world):
+@pytest.mark.parametrize("isolation", [None, "serializable"])
+def test_parallel_calls_draw_different_numbers(world, isolation):
     def plan():
         return [dag.call(charge) for _ in range(20)]
 
-    result = dag.run(plan, client=world.client, isolation="serializable", retries=0)
+    result = dag.run(plan, client=world.client, isolation=isolation, retries=0)
     assert result.value == list(range(30, 601, 30))
 
 

@@ -415,5 +415,7 @@ def test_a_function_gets_few_tokens_after_a_wide_gather(world):
     def plan():
         return dag.call(charge, [dag.call(charge) for _ in range(40)])
 
-    assert dag.run(plan, client=world.client, on=Counting(world.client)).value == 41 * 30
+    # At the default level, the increments would run serially.
+    result = dag.run(plan, client=world.client, on=Counting(world.client), isolation="update-atomic")
+    assert result.value == 41 * 30
     assert max(sizes) == 1

@@ -19,7 +19,7 @@ _CURE = "write the key in one function, even if all would write the same value, 
 
 class _Verdict(enum.Enum):
     WARN = enum.auto()
-    """The stored sum of a plan's increments is right, and most plans ignore the returned one."""
+    """The stored sum of a plan's increments is right, and a weak level tolerates the returned ones."""
 
     SERIAL = enum.auto()
     """The plan runs again, with one function after the other."""
@@ -158,7 +158,7 @@ class _Graph:
         # One function has checked the stock, and the next one takes from it.
         if getters & since_fork:
             return _by_kind(kind)
-        if kind is Kind.PLANNED and self._level is not Level.SERIALIZABLE:
+        if kind is Kind.PLANNED and self._level in (Level.READ_ATOMIC, Level.UPDATE_ATOMIC):
             return _Verdict.WARN
         return _by_kind(kind)
 

@@ -97,11 +97,20 @@ def test_overlapping_steps_without_names_are_refused(transact):
     assert (refused["reason"], refused["key"]) == ("parallel_writes", "visits")
 
 
-def test_parallel_increments_of_a_plan_commit_with_a_warning(transact):
-    first = {"tokens": [transact(begin={}, **SEAL)["next_token"]]}
+def increment_in_parallel_calls(transact, **level):
+    first = {"tokens": [transact(begin={}, **level, **SEAL)["next_token"]]}
     calls = [{"name": "count", "call": call} for call in (1, 2)]
     ends = [transact(increment("visits"), resume=first, function=call, **SEAL) for call in calls]
-    (warning,) = transact(resume={"tokens": [end["next_token"] for end in ends]}, commit={})["warnings"]
+    return transact(resume={"tokens": [end["next_token"] for end in ends]}, commit={})
+
+
+def test_parallel_increments_of_a_plan_need_a_serial_rerun(transact):
+    refused = increment_in_parallel_calls(transact)
+    assert (refused["reason"], refused["key"]) == ("needs_row", "visits")
+
+
+def test_parallel_increments_of_a_plan_commit_with_a_warning_at_a_weaker_level(transact):
+    (warning,) = increment_in_parallel_calls(transact, isolation="update-atomic")["warnings"]
     assert (warning["reason"], warning["key"]) == ("parallel_writes", "visits")
 
 

@@ -326,8 +326,8 @@ impl Judge<'_> {
             self.readers_beside(own, other).any(|reader| reader < own.run)
         };
         let is_blind = !has_checked(left, right) && !has_checked(right, left);
-        // The stored sum is right, and most plans ignore the returned one. A row would only make them slow.
-        let is_tolerable = kind == Kind::Planned && self.level < Isolation::Serializable;
+        // The stored sum is right, but the returned ones are not. A plan accepts that only by naming a weaker level.
+        let is_tolerable = kind == Kind::Planned && self.level < Isolation::SerializableIfWriting;
         if is_blind && is_tolerable { Sanction::Warning } else { Sanction::for_fault(kind) }
     }
 
