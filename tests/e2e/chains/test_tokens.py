@@ -264,8 +264,12 @@ def test_a_chain_over_http_takes_the_tokens_of_python(start):
     last = {"resume": {"tokens": [second]}, "steps": put("c"), "commit": {}}
     with client.lock("till") as lock:
         fence = {"fence": {"name": "till", "token": str(lock.token)}}
-        fenced = post({"resume": last["resume"], "steps": [fence], "hand_on": {}, "seal": {}})
-    assert [warning["reason"] for warning in fenced["warnings"]] == ["late_fence"]
+        late = {"resume": last["resume"], "steps": [fence], "hand_on": {}, "seal": {}}
+        fenced = post(late)
+        weak = post({**late, "isolation": "read-atomic"})
+    assert not fenced.get("warnings")
+    assert aft.Token.parse(fenced["next_token"]).isolation == "serializable"
+    assert [warning["reason"] for warning in weak["warnings"]] == ["late_fence"]
     assert post(last)["state"] == "committed"
     assert post(last)["replayed"]
     assert dict(client.items()) == dict.fromkeys("abc", b"1")

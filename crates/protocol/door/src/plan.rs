@@ -309,13 +309,15 @@ impl Plan {
 
     /// Raises the level of a named step that takes a lock. The earlier steps have read without that lock, and bind later reads to old
     /// versions. So only guards on all reads show that the chain has seen the commits of earlier holders.
-    /// A plan has chosen the level of all its calls, so they and other functions without a name only get a warning.
+    /// Calls of a plan and other functions without a name keep a level that the user has chosen, and then get a warning.
     pub(crate) fn guard_reads_before_lock(&mut self) -> Option<v1::Warning> {
         let is_later_step = self.resume.is_some() || self.past.function.is_some();
         if !is_later_step || !self.steps.iter().any(|step| matches!(step, Step::Fence(_))) {
             return None;
         }
-        if self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0) {
+        let is_named_step = self.role().is_some_and(|role| !role.name.is_empty() && role.call == 0);
+        // The default level would not check the reads of a transaction that writes nothing.
+        if is_named_step || self.level.in_force() == Isolation::SerializableIfWriting {
             self.level.asked = Isolation::Serializable;
         }
         let detail = "if earlier steps have read without the lock, this one may miss the commits of earlier holders: give it a name";
