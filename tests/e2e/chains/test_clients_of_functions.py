@@ -77,12 +77,14 @@ def test_a_function_of_another_store_gets_a_warning(tmp_path, on, caplog, is_fak
         @audit.function
         def record(txn):
             txn.put("entry", b"17")
-            audit.map("own/")["entry"] = b"18"
+            with pytest.raises(aft.InvalidRequest, match="cannot join"):
+                audit.map("own/")["entry"] = b"18"
+            audit.run(lambda own: own.put("own/note", b"19"), nested="separate")
 
         dag.run(lambda: dag.call(record), client=shop, on=on)
         assert (shop.get("entry"), audit.get("entry")) == (b"17", None)
+        assert dict(audit.items()) == {"own/note": b"19"}
     assert ("record runs on the sidecar of its plan" in caplog.text) != is_fake
-    assert "therefore commit by themselves" in caplog.text
 
 
 @pytest.mark.parametrize("inner", ["of the function", "of the plan"])
@@ -146,25 +148,24 @@ def test_a_function_sees_the_commits_of_its_own_client(url, on, caplog, is_asked
     assert not caplog.records
 
 
-def test_a_variable_can_name_another_store(url, monkeypatch, caplog):
-    client_override.warn_once.cache_clear()
+def test_a_variable_can_name_another_store(url, monkeypatch):
     with aft.start(url) as shop:
         monkeypatch.setenv("AFT_POSTGRES_SCHEMA", "audit")
         with aft.start(url) as audit:
             entries = audit.map(aft.new_id())
             note = audit.function(lambda txn: entries.update({"order": b"17"}))
-            dag.run(lambda: dag.call(note), client=shop)
-            assert entries["order"] == b"17"
-    assert "commit by themselves" in caplog.text
+            with pytest.raises(aft.InvalidRequest, match="cannot join"):
+                dag.run(lambda: dag.call(note), client=shop)
+            assert "order" not in entries
 
 
-def test_a_default_helper_outside_of_the_plans_store_gets_a_warning(tmp_path, caplog):
-    client_override.warn_once.cache_clear()
+def test_a_default_helper_outside_of_the_plans_store_is_refused(tmp_path):
     with aft.start(tmp_path) as real, aft.use(real):
         charge = aft.transactional(lambda txn: txn.put("paid", b"30"))
         place = dag.function(lambda txn: charge())
-        dag.run(lambda: dag.call(place), client=FakeAft().client())
-    assert "commit by themselves" in caplog.text
+        with pytest.raises(aft.InvalidRequest, match="cannot join"):
+            dag.run(lambda: dag.call(place), client=FakeAft().client())
+        assert real.get("paid") is None
 
 
 def test_the_level_of_the_default_client_holds_on_another_store(tmp_path):

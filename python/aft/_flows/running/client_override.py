@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from aft import _telemetry
 from aft._flows.running import nesting
+from aft.errors import InvalidRequest
 
 DriverT = TypeVar("DriverT")
 
@@ -68,12 +69,12 @@ def driver_for(given: DriverT, transport: Any) -> DriverT:
     driver: DriverT = drivers[innermost]
     if type(driver) is type(given) and have_one_store(override.own.transport, override.chosen.transport):
         return driver
-    warn_once(
-        "%s runs on another sidecar than its own client, whose maps and decorated functions therefore "
-        "commit by themselves: give the plan and the function one client, or use txn",
-        override.function_name,
+    # On its own sidecar, the call would commit by itself, and would stay if the plan failed.
+    raise InvalidRequest(
+        f"{override.function_name} runs on another sidecar than its own client, whose maps and "
+        "decorated functions cannot join its transaction, so this call did nothing: give the plan and "
+        "the function one client, use txn, or call a decorated function with nested='separate'"
     )
-    return given
 
 
 @functools.lru_cache(maxsize=1000)
