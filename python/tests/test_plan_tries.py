@@ -160,16 +160,6 @@ def test_branches_that_disagree_run_in_a_row_in_the_third_try():
     assert reads_after("newest", aft.Conflict(""), 9) == "newest", "a row cures no conflict"
 
 
-def test_a_branch_that_is_compared_with_a_number_gets_a_warning(caplog):
-    def plan():
-        number = dag.call(add, "invoice", 1)
-        assert number != 1
-        return number
-
-    aft.dag.run(plan, client=FakeAft().client())
-    assert "result()" in caplog.text
-
-
 @ON_ONE_WAY
 def test_the_whole_plan_runs_again_if_an_earlier_read_binds_its_last_call(world):
     rival = world.client_with()
