@@ -22,6 +22,7 @@ CONSTANTS = {
     "DIGITS_MAX": ("protocol/door", "DIGITS_MAX"),
     "RESULT_BYTES_MAX": ("protocol/door", "RESULT_BYTES_MAX"),
     "TOPIC_BYTES_MAX": ("protocol/door", "TOPIC_BYTES_MAX"),
+    "ID_LIFETIME": ("program/daemon", "ID_LIFETIME"),
 }
 """For each limit, the folder and the name of its constant."""
 
@@ -60,7 +61,7 @@ def limits() -> dict[str, int]:
     """Read all limits."""
     found: dict[str, int] = {}
     for name, (folder, constant) in CONSTANTS.items():
-        found[name] = number_of(only_match(folder, rf"const {constant}: usize = (.*);"), found)
+        found[name] = number_of(only_match(folder, rf"const {constant}: u\w+ = (.*);"), found)
     for option in OPTIONS:
         default = only_match("program/config", rf'default_value = "(\w+)".*\n\s*pub {option}:')
         unit = default.lstrip("0123456789")

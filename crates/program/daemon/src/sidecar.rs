@@ -502,11 +502,14 @@ fn open_history(config: &Config) -> Result<Option<HistoryWriter>, SidecarError> 
     HistoryWriter::create(path).map(Some).map_err(failed)
 }
 
+/// The default of `--id-lifetime`, in seconds.
+const ID_LIFETIME: u64 = 24 * 3_600;
+
 /// The time of `--id-lifetime`. An id keeps its result, so a default must not overrule the time that an operator has given results.
 fn id_lifetime(loaded: &Loaded) -> Duration {
     let transactions = &loaded.config.transactions;
     let of_results = loaded.is_given("result-lifetime").then_some(transactions.result_lifetime);
-    transactions.id_lifetime.or(of_results).unwrap_or(Duration::from_hours(24))
+    transactions.id_lifetime.or(of_results).unwrap_or(Duration::from_secs(ID_LIFETIME))
 }
 
 fn new_door(
