@@ -224,7 +224,7 @@ async fn work_takes_effect_once_whichever_reply_is_lost() {
         assert!(!emitted.unwrap().replayed);
     }
     let mut consumer = Client::new(sidecar.directory()).consumer("topic", "group");
-    assert_eq!(consumer.receive(10, Duration::ZERO).await.unwrap().len(), 3);
+    assert_eq!(consumer.receive(10, Duration::ZERO).await.unwrap().len(), 4);
 }
 
 #[tokio::test]

@@ -71,7 +71,10 @@ fn the_lack_of_a_copy_counts_only_if_the_writer_makes_copies() {
         let batch =
             CommitBatch { commit: Arc::new(commit), values, fast_ballot: true, guards: None };
         cluster.store.commit_now(batch).expect("a commit");
+        // Like Anna, the store then says that the publication may have hidden a value, and has no copy of one.
+        cluster.write_past("y", 1, "direct");
         cluster.store.publish_now(&key("y"), &version, &"new".into());
+        cluster.store.forget_overwritten();
         let expected = if copies_foreign {
             Ok(vec![None])
         } else {

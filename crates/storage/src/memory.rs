@@ -345,6 +345,11 @@ impl MemoryStore {
         self.put_plain(key, PlainValue::foreign(timestamp, LatticeType::Lww, value));
     }
 
+    /// Forgets the foreign values that publications have overwritten, as if their sidecars had made no copies.
+    pub fn forget_overwritten(&self) {
+        self.state.lock().overwritten.clear();
+    }
+
     /// [`Storage::plain_values`], synchronously.
     pub fn plain_values_now(&self, keys: &[Key]) -> Vec<Option<PlainValue>> {
         let state = self.state.lock();

@@ -235,15 +235,19 @@ impl Driver {
     fn serve_door(&mut self) {
         while let Some(output) = self.door.next(self.now(), &mut self.node) {
             match output {
-                Output::Event { event, .. } => self.handle(event),
+                Output::Event { event, branch, .. } => self.handle_in_branch(branch, event),
                 Output::Response { call, response } => drop(self.responses.insert(call, response)),
             }
         }
     }
 
     fn handle(&mut self, event: Event) {
+        self.handle_in_branch(None, event);
+    }
+
+    fn handle_in_branch(&mut self, branch: Option<aft_node::Branch>, event: Event) {
         self.door.before(&self.node, &event);
-        self.node.handle(self.now(), event, &mut self.effects);
+        self.node.handle_in_branch(self.now(), self.elapsed, branch, event, &mut self.effects);
         for effect in self.effects.drain(..) {
             self.door.after(&effect);
             match effect {
