@@ -30,7 +30,7 @@ def repaired_aft_support():
 
 
 def start_anna(site):
-    """One replica, because Cloudburst's own programs read from any replica, which may lag for seconds."""
+    """One replica, because Cloudburst's own programs read any replica, which may lag for seconds."""
     if os.environ.get("AFT_BENCH_ANNA_KVS"):
         return stores.real_anna(site, has_isolation=False, replicas=1)
     return stores.anna_server(site, has_isolation=False)
