@@ -252,3 +252,9 @@ def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def prefix() -> str:
     """A prefix for the names of one test, because the store may hold names of other tests."""
     return f"e2e-{uuid.uuid4().hex}-"
+
+
+@pytest.fixture
+def client_of_any_release(monkeypatch):
+    """Let the client in this process use a sidecar of the last release, as its own client does."""
+    monkeypatch.setattr("aft._protocol.sidecar.FEATURE_OF_0_10_0", "lag")

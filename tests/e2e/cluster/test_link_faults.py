@@ -31,6 +31,8 @@ MANAGER, STORE = 8, 9
 #: Longer than the gossip interval, so that few transactions read an old count and run again.
 PAUSE_S = 0.1
 
+pytestmark = pytest.mark.usefixtures("client_of_any_release")
+
 
 class Machines:
     """The daemons of the cluster, by the number of their machine. Each machine has its own key file."""

@@ -27,9 +27,10 @@ from retirement import EMPTIED, Sidecars
 
 OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
 
-pytestmark = pytest.mark.skipif(
-    not OLD, reason="AFT_PREVIOUS_BIN names no older aft: run scripts/test-upgrade"
-)
+pytestmark = [
+    pytest.mark.skipif(not OLD, reason="AFT_PREVIOUS_BIN names no older aft: run scripts/test-upgrade"),
+    pytest.mark.usefixtures("client_of_any_release"),
+]
 
 
 class Mixed:
@@ -253,11 +254,11 @@ def test_an_embedded_store_goes_to_the_new_version_and_back(launch: Callable[...
 
 
 @pytest.mark.parametrize("way", ["call", "grpc", "http"])
-def test_the_current_client_works_with_the_old_sidecar(launch: Callable[..., Daemon], way: str) -> None:
-    with Site(launch, "embedded", program=OLD).client(way) as client:
-        assert client.info().version
-        leave_traces(client, 0)
-        assert_traces(client, 0)
+def test_the_current_client_refuses_the_old_sidecar(launch, monkeypatch, way):
+    monkeypatch.undo()
+    site = Site(launch, "embedded", program=OLD)
+    with site.client(way) as client, pytest.raises(aft.Unsupported, match="or newer"):
+        client.run(lambda txn: txn.put("key", b"1"))
 
 
 def leave_traces(client: aft.Client, number: int) -> None:
@@ -327,9 +328,9 @@ def test_old_and_new_workers_share_jobs_and_a_schedule(
     options = (*options_of(stores.url(kind)), "--ephemeral")
     old = launch(*options, name="old", program=OLD).wait_until_ready()
     new = launch(*options, name="new", program=NEW).wait_until_ready()
-    trees = [extract(LAST, place / "release", "python"), ROOT]
+    last = extract(LAST, place / "release", "python")
     with contextlib.ExitStack() as stack, aft.Client(new.ipc, deadline=PATIENCE_S) as client:
-        pairs = itertools.product(trees, (old.ipc, new.ipc))
+        pairs = [(last, old.ipc), (last, new.ipc), (ROOT, new.ipc)]
         workers = [stack.enter_context(start_program(tree, "worker.py", ipc)) for tree, ipc in pairs]
         until(lambda: len(list(client.items("ticks/"))) >= 3, PATIENCE_S)
         payloads = [b"no number", *(b"%d" % number for number in range(40))]
@@ -338,7 +339,7 @@ def test_old_and_new_workers_share_jobs_and_a_schedule(
         assert [count for _, count in client.items("done/")] == [b"1"] * 40
         assert {count for _, count in client.items("ticks/")} == {b"1"}
         (letter,) = client.peek("pay", "shop", dead_letters=True)
-    assert [worker.returncode for worker in workers] == [0] * 4
+    assert [worker.returncode for worker in workers] == [0] * 3
     with aft.Client(old.ipc, deadline=PATIENCE_S) as client:
         (delivered,) = client.consume("pay.dead", "shop")
     assert delivered.idempotency_key == letter.idempotency_key != letter.id
