@@ -347,7 +347,11 @@ impl AnnaStore {
         match self.fate(key, newer).await? {
             Fate::Superseded => self.head(key).await,
             Fate::Lost => self.stand_in(key, newer).map(Some),
-            Fate::Logged(found) if self.may_lack_objects() => {
+            // No scan brings a commit from before the start again, and no running transaction is older.
+            Fate::Logged(found)
+                if self.may_lack_objects()
+                    || newer <= self.losses.newest_at_start.load(Ordering::Relaxed) =>
+            {
                 self.commit_or_head(key, *found).await
             }
             // A log scan brings this commit. As the latest version, it would hide the older ones from running transactions.

@@ -115,8 +115,8 @@ fn a_guarded_call_takes_seven_trips_also_after_the_commit_of_another_sidecar() {
         let call = guarded(number, &written, &read, before.as_ref());
         let (outcome, trips) = factors.count(store.commit(call.clone()));
         assert_eq!(outcome, committed(&call));
-        // The names of the first call are new.
-        assert!(number == 0 || trips == 7, "call {number} takes {trips} trips");
+        // The names of the first call are new, and each sidecar reads a plain key before it first overwrites it.
+        assert!(number < 2 || trips == 7, "call {number} takes {trips} trips");
         before = Some(call);
     }
 }

@@ -74,14 +74,15 @@ fn with_old_keys() -> Arc<Objects> {
 }
 
 #[test]
-fn a_commit_of_4_kb_takes_three_trips_from_the_first_one_on() {
+fn a_commit_of_4_kb_takes_three_trips_once_its_key_was_published() {
     let kv = with_old_keys();
     let (store, _) = kv.factors.count(open(&kv, "1"));
     // The log outgrows two rings.
     for number in 0..1_000 {
         let (outcome, trips) = kv.factors.count(store.commit(call(number)));
         assert!(matches!(outcome, Ok(Outcome::Committed(_))), "{outcome:?}");
-        assert_eq!(trips, 3, "commit {number}");
+        // A process reads a plain key before it first overwrites it.
+        assert_eq!(trips, if number < 10 { 4 } else { 3 }, "commit {number}");
         kv.factors.count(store.publish_commit(&call(number))).0.unwrap();
     }
     assert_eq!(store.log().chain.view().rings(), 4);
