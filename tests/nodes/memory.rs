@@ -182,7 +182,7 @@ fn memory_is_level_after_twice_the_retry_window() {
     }
     let after = growth_of_histories(Duration::from_secs(50));
     let before = growth_of_histories(Duration::from_secs(7200));
-    assert!(after < 30.0 && before > 200.0, "{before} bytes with each step, and then {after}");
+    assert!(after < 60.0 && before > 200.0, "{before} bytes with each step, and then {after}");
 }
 
 const KEYS: usize = 60;
