@@ -122,6 +122,8 @@ fn a_key_that_a_scan_has_missed_is_not_polled() {
 #[test]
 fn a_store_that_cannot_check_a_scan_refuses_it_only_beside_a_write() {
     let mut driver = Driver::with_claims();
+    driver.scans_log = true;
+    driver.scan_log();
     let begun = driver.ask(1, unnamed(scan("k/")));
     assert_eq!(code(&driver.ask(1, commit(&begun, get(["other"])))), None);
 

@@ -44,7 +44,8 @@ async fn draw_all(line: Line) {
 /// Returns the ticket, if its commit was acknowledged.
 async fn draw(line: &Line) -> Option<usize> {
     let routes = [Route::OneNode, Route::HandOver, Route::ThereAndBack, Route::Token];
-    let (route, first) = (line.rng().choice(routes)?, line.any_site());
+    let route = line.rng().choice(routes)?;
+    let first = line.any_site();
     let request = TransactRequest {
         begin: Some(Begin::default()),
         end: (route != Route::OneNode).then_some(End::HandOn(Mark {})),

@@ -203,8 +203,9 @@ impl Function {
         let function = self.function();
         if self.tokens.is_empty() {
             let once = self.line.record(|record| record.chains.chains[self.chain].once.clone());
-            // A chain that names no level gets all that update-atomic promises.
-            let is_default = self.isolation == Isolation::UpdateAtomic && self.chain % 2 == 1;
+            // A chain of named steps that names no level gets all that update-atomic promises.
+            let is_default =
+                self.is_named && self.isolation == Isolation::UpdateAtomic && self.chain % 2 == 1;
             let isolation = (!is_default).then_some(self.isolation.into());
             let begin = Some(Begin::default());
             return TransactRequest {
