@@ -14,16 +14,6 @@ use aft_node::{Event, Isolation, Lifetime, NewValue, RequestId, ScanRange, Sessi
 /// How often a client may hear of another one's commit before each start, in the run of [`Feature::Sessions`].
 const NEWS_FOR_SESSIONS: usize = 20;
 
-/// The level at which an attempt commits, if the store has isolation levels.
-pub(super) fn level_of(attempt_index: usize) -> Isolation {
-    match attempt_index % 8 {
-        0 | 1 | 4 => Isolation::ReadAtomic,
-        2 | 6 => Isolation::UpdateAtomic,
-        5 => Isolation::SerializableIfWriting,
-        _ => Isolation::Serializable,
-    }
-}
-
 fn unanswered_read(seen: Vec<(Key, Option<Value>)>, is_listing: bool) -> OperationKind {
     OperationKind::Read { seen, observations: Vec::new(), at: Duration::ZERO, is_listing }
 }
@@ -158,12 +148,24 @@ impl World<'_> {
         self.wait(actor, site, request_id, PendingRequest::Outcome { attempt_index, site });
     }
 
+    /// The level at which an attempt commits, if the store has isolation levels.
+    pub(super) fn level_of(&self, attempt_index: usize) -> Isolation {
+        // The rare faults of absences need many unguarded commits. On one node, the door's runs judge the default level.
+        let has_default = self.options.nodes > 1 && self.options.feature != Some(Feature::Absences);
+        match attempt_index % 8 {
+            5 if has_default => Isolation::SerializableIfWriting,
+            0 | 1 | 4 | 5 => Isolation::ReadAtomic,
+            2 | 6 => Isolation::UpdateAtomic,
+            _ => Isolation::Serializable,
+        }
+    }
+
     /// The isolation of an attempt. All commit requests of an attempt ask for the same level.
     pub(super) fn isolation_of(&mut self, attempt_index: usize) -> Isolation {
         if self.sites.iter().all(|site| !site.guards) {
             return Isolation::ReadAtomic;
         }
-        let isolation = level_of(attempt_index);
+        let isolation = self.level_of(attempt_index);
         self.report.counts.note(match isolation {
             Isolation::ReadAtomic => "client: commits read-atomic",
             Isolation::UpdateAtomic => "client: commits update-atomic",

@@ -5,7 +5,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::requests::level_of;
 use super::{Actor, record};
 use crate::history::{Value, deletion};
 use crate::judge::pages::{AskedPage, Page};
@@ -66,7 +65,7 @@ impl World<'_> {
 
     /// Draws whether an attempt follows a script, and the script's key.
     pub(super) fn draw_target(&mut self, attempt_index: usize) -> Option<Target> {
-        let is_guarded = level_of(attempt_index) > Isolation::ReadAtomic;
+        let is_guarded = self.level_of(attempt_index) > Isolation::ReadAtomic;
         if !self.chance(if is_guarded { 35 } else { 8 }) {
             return None;
         }
