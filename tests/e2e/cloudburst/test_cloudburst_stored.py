@@ -58,7 +58,7 @@ def test_the_stored_application_runs_and_repeats_no_call(store: str, kind: str, 
         other_store = start_store(APPLICATION / store, place, cleanup)
         machine = Deployment(installation, place / "machine", stored.CLOUDBURST_IP, other_store)
         if store.startswith("anna-2"):
-            machine.levels = []
+            machine.levels = ["--anna-isolation=false"]
         cleanup.enter_context(machine.running(*stored.KEEP_OUTCOMES))
         # Only the client gets the source, so the executor has to run what the store has.
         machine.environment["PYTHONPATH"] += f"{os.pathsep}{APPLICATION}"

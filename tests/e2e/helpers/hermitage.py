@@ -126,7 +126,7 @@ class Session:
         except aft.Conflict:
             return False
         except aft.InvalidRequest as error:
-            if not (self.is_unsupported() and "listed ranges" in str(error)):
+            if not (self.is_unsupported() and "keys of a scan" in str(error)):
                 raise
             return False
         return True

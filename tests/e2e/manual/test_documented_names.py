@@ -27,7 +27,7 @@ PROGRAMS = (".ci/*", "scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py",
 #: Options of cargo and curl that the pages name without their program.
 FOREIGN_OPTIONS = {"--features", "--path-as-is"}
 #: Ports that the pages choose for their examples, and the ports of other programs.
-OTHER_PORTS = {4318, 5013, 6050, 6400, 7150, 8100, 26379, 32768, 60999}
+OTHER_PORTS = {4318, 5013, 6050, 6400, 7004, 7150, 8100, 26379, 32768, 60999}
 #: The sources whose errors, help texts and comments send their readers to a page.
 NAMING_PAGES = {
     "rust": ("src/**/*.rs", "crates/**/*.rs", "proto/**/*.proto"),
