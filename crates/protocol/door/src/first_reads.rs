@@ -11,12 +11,12 @@ use aft_node::{ClientReply, EarlyLookUp, Errand, Event};
 pub(crate) const EARLY_KEYS_MAX: usize = 256;
 
 impl Task {
-    /// Does what [`begin`](Self::begin) does, and looks the keys of the first step up meanwhile.
+    /// Does what [`begin`](Self::begin) does, and looks these keys up meanwhile.
     pub(crate) async fn begin_with_reads(
         &self,
         plan: &Plan,
+        keys: Vec<Key>,
     ) -> Result<(String, Found, Option<EarlyLookUp>), Failure> {
-        let keys = self.early_keys(plan);
         let errand =
             (!keys.is_empty()).then(|| Errand::LookUp(keys, self.shared.node.room_for_values()));
         let looking_up = errand.map(|errand| {
@@ -33,7 +33,8 @@ impl Task {
         begun.map(|(id, found)| (id, found, early))
     }
 
-    fn early_keys(&self, plan: &Plan) -> Vec<Key> {
+    /// The keys of the first step, if they can travel with the look at the id.
+    pub(crate) fn early_keys(&self, plan: &Plan) -> Vec<Key> {
         let asks_for_both = self.shared.node.mode().looks_up_each_read() && plan.once.id.is_some();
         let first = plan.steps.first().filter(|_| asks_for_both && plan.resume.is_none());
         let keys = first.into_iter().flat_map(|step| step.read_keys());

@@ -16,10 +16,12 @@ use crate::once;
 use crate::plan::{Once, Plan, name_of};
 use crate::task::{Task, failure_in};
 
+/// The id in use, what is known of it, and the first reads.
+type Begun = (String, Found, Option<EarlyLookUp>);
+
 /// What a request finds when it begins.
 pub(crate) enum Beginning {
-    /// The id in use, what is known of it, and the first reads.
-    Usual((String, Found, Option<EarlyLookUp>)),
+    Usual(Begun),
     /// Only the record says that the work has taken effect: under this name, and in this commit.
     Remembered(TransactionId, SessionToken),
 }
@@ -70,19 +72,17 @@ pub(crate) fn record(
 
 /// Begins an attempt, unless the work has taken effect. The record is read beside the look at the id, so it adds no round trip.
 pub(crate) async fn begin(task: &Task, plan: &Plan) -> Result<Beginning, Failure> {
-    let reading = key_of(task, &plan.once)?.map(|key| {
-        let keys = vec![key.clone()];
-        (key, task.ask_third(|request_id| Event::Get { request_id, txn: None, keys }))
-    });
-    let begun = task.begin_with_reads(plan).await;
-    let Some((key, reading)) = reading else { return begun.map(Beginning::Usual) };
+    let keys = task.early_keys(plan);
+    let Some(key) = key_of(task, &plan.once)? else {
+        return task.begin_with_reads(plan, keys).await.map(Beginning::Usual);
+    };
+    let (begun, may_have_record) = begin_beside_record(task, plan, keys, &key).await;
+    // A node that lacks a young record has found the outcome.
     let has_outcome = matches!(&begun, Ok((_, Found::Committed(_), _)));
-    let found = match reading.await {
+    let found = match may_have_record {
         _ if has_outcome => Ok(None),
-        // A node that lacks a young record has found the outcome.
-        Ok(ClientReply::Values(read)) if read.iter().all(|one| one.value.is_none()) => Ok(None),
-        Ok(ClientReply::Values(_)) => Box::pin(find(task, key)).await,
-        Ok(other) => Err(failure_in(other)),
+        Ok(true) => Box::pin(find(task, key)).await,
+        Ok(false) => Ok(None),
         Err(failure) => Err(failure),
     };
     let Some(found) = found.transpose() else { return begun.map(Beginning::Usual) };
@@ -94,6 +94,30 @@ pub(crate) async fn begin(task: &Task, plan: &Plan) -> Result<Beginning, Failure
         Ok((name, token)) => Ok(Beginning::Remembered(name, token)),
         Err(failure) => Err(begun.err().unwrap_or(failure)),
     }
+}
+
+/// Begins an attempt, and finds out meanwhile whether `record` may have a value.
+async fn begin_beside_record(
+    task: &Task,
+    plan: &Plan,
+    mut keys: Vec<Key>,
+    record: &Key,
+) -> (Result<Begun, Failure>, Result<bool, Failure>) {
+    // A store may serve two look-ups one after the other, so the record joins the one of the first reads.
+    if !keys.is_empty() {
+        keys.push(record.clone());
+        let begun = task.begin_with_reads(plan, keys).await;
+        let is_missing = matches!(&begun, Ok((_, _, Some(early))) if early.has_missed(record));
+        return (begun, Ok(!is_missing));
+    }
+    let asked = vec![record.clone()];
+    let reading = task.ask_beside(|request_id| Event::Get { request_id, txn: None, keys: asked });
+    let begun = task.begin_with_reads(plan, keys).await;
+    let has_value = reading.await.and_then(|reply| match reply {
+        ClientReply::Values(read) => Ok(read.iter().any(|one| one.value.is_some())),
+        other => Err(failure_in(other)),
+    });
+    (begun, has_value)
 }
 
 /// The name under which the work of a record has taken effect, and its commit.

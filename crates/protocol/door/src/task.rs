@@ -38,12 +38,10 @@ pub(crate) struct TaskId(pub(crate) u64);
 impl TaskId {
     /// The answer to a task's second question has the number of the task, and this bit.
     const SECOND_BIT: u64 = 1 << 56;
-    /// The same for its third question.
-    const THIRD_BIT: u64 = 1 << 57;
 
     /// The task that waits for the answer with this number.
     pub(crate) fn asker(self) -> Self {
-        Self(self.0 & !(Self::SECOND_BIT | Self::THIRD_BIT))
+        Self(self.0 & !Self::SECOND_BIT)
     }
 }
 
@@ -186,14 +184,6 @@ impl Task {
         event: impl FnOnce(RequestId) -> Event,
     ) -> impl Future<Output = Answer> {
         self.ask_under(TaskId(self.id.0 | TaskId::SECOND_BIT), false, event)
-    }
-
-    /// Like [`ask_beside`](Self::ask_beside), beside two other questions.
-    pub(crate) fn ask_third(
-        &self,
-        event: impl FnOnce(RequestId) -> Event,
-    ) -> impl Future<Output = Answer> {
-        self.ask_under(TaskId(self.id.0 | TaskId::THIRD_BIT), false, event)
     }
 
     fn ask_under(

@@ -29,6 +29,13 @@ pub struct EarlyLookUp {
     latest: BTreeMap<Key, Option<LatestVersion>>,
 }
 
+impl EarlyLookUp {
+    /// Whether the store was asked for this key, and had no version of it.
+    pub fn has_missed(&self, key: &Key) -> bool {
+        matches!(self.latest.get(key), Some(None))
+    }
+}
+
 impl Replication {
     pub(crate) fn sent_at(&self, at: Now) -> Sent {
         Sent { at, era: self.era }
