@@ -181,7 +181,7 @@ def test_check_finds_a_value_that_a_shared_store_has_lost(
     with Raw(daemon.ipc) as raw:
         raw.write({"victim": b"1", "partner": b"2"})
     assert daemon.terminate(60) == 0
-    cli = ["redis-cli", "-u", shared[2]]
+    cli = ["redis-cli", "-u", shared[-1]]
     names = subprocess.check_output([*cli, "KEYS", "*victim/*"], text=True).split()
     assert subprocess.check_output([*cli, "DEL", *names], text=True) == "1\n"
     ended = run("check", *shared)
