@@ -53,7 +53,8 @@ impl Transaction {
     /// Ends the transaction without effect, and its work does not run again. In a step of a chain, no attempt of the
     /// id that has begun before can commit afterwards. If a duplicate has committed first, the error is [`ErrorCode::AlreadyCommitted`].
     ///
-    /// Unless the level is read-atomic, [`Client::run_once`] and [`Client::finish`] first check the reads, and run the work again if one is outdated.
+    /// Unless the level is read-atomic, [`run_once`](crate::Client::run_once) and [`finish`](crate::Client::finish)
+    /// first check the reads, and run the work again if one is outdated.
     pub async fn abort(&self) -> Result<(), Error> {
         let mut progress = self.0.progress.lock().await;
         if matches!(progress.phase, Phase::Committing(_) | Phase::Committed(_)) {
