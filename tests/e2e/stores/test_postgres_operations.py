@@ -181,6 +181,8 @@ def test_the_owner_amends_a_released_store_for_publications(
     guest.wait_for_log("cannot sweep the store: works again")
     counts_orders(guest)
     guest.kill()
+    # No amendment removes the function that only the sidecars of that release have called.
+    server.sql("DROP FUNCTION aft.forget_keys")
     amended = server.dump("--schema-only", "--no-privileges")
     server.sql("DROP SCHEMA aft CASCADE")
     start(*on(server.url, "--create")).kill()
