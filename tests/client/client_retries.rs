@@ -94,7 +94,7 @@ async fn requests_carry_the_level_that_the_caller_has_named_and_no_other() {
         let once = Once::default().isolation(level);
         client.increment(&once, "n", 1, Lifetime::default()).await.unwrap();
         client.run_once(&once, raise_level).await.unwrap();
-        let fail = async |it: Transaction| raise_level(it).await.and(Err::<(), _>(sold_out()));
+        let fail = async |txn: Transaction| raise_level(txn).await.and(Err::<(), _>(sold_out()));
         assert_eq!(client.run_once(&once, fail).await, Err(sold_out()));
         let named = Once::new(format!("{level:?}")).isolation(level);
         let first = client.first_step("first", &named).await.unwrap();

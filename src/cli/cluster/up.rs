@@ -242,7 +242,10 @@ fn choose_anna_isolation(cluster: &mut Cluster, wanted: bool) -> Result<()> {
     }
     if wanted && !cluster.state.anna_isolation {
         // The store gets its levels only while no sidecar runs without them.
-        cluster.sidecars().filter_map(|one| cluster.running(one)).try_for_each(Process::stop)?;
+        cluster
+            .sidecars()
+            .filter_map(|sidecar| cluster.running(sidecar))
+            .try_for_each(Process::stop)?;
     }
     cluster.state.anna_isolation = wanted;
     cluster.state.declines_anna_isolation = !wanted;

@@ -114,7 +114,7 @@ async fn begin_beside_record(
     let reading = task.ask_beside(|request_id| Event::Get { request_id, txn: None, keys: asked });
     let begun = task.begin_with_reads(plan, keys).await;
     let has_value = reading.await.and_then(|reply| match reply {
-        ClientReply::Values(read) => Ok(read.iter().any(|one| one.value.is_some())),
+        ClientReply::Values(read) => Ok(read.iter().any(|entry| entry.value.is_some())),
         other => Err(failure_in(other)),
     });
     (begun, has_value)

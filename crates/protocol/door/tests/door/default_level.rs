@@ -85,7 +85,8 @@ fn a_token_tells_whether_a_level_was_named() {
         [(unnamed(read()), conflict), (begin(Isolation::ReadAtomic, read()), None)]
     {
         let mut driver = Driver::new();
-        let (end, seal) = (Some(End::HandOn(v1::Mark {})), Some(v1::Seal::default()));
+        let end = Some(End::HandOn(v1::Mark {}));
+        let seal = Some(v1::Seal::default());
         let tokens = vec![driver.ask(1, TransactRequest { end, seal, ..first }).next_token];
         driver.ask(2, alone(put(["read"])));
         let resume = Some(v1::Resume { tokens, ..v1::Resume::default() });

@@ -110,7 +110,8 @@ impl Transactions {
     /// What the commit of an attempt would guard at this level.
     pub(crate) fn reliance(&self, txn: &AttemptId, isolation: Isolation) -> Reliance {
         let Some(attempt) = self.attempts.get(txn) else { return Reliance::default() };
-        let (reads, is_all) = (&attempt.reads, isolation > Isolation::UpdateAtomic);
+        let reads = &attempt.reads;
+        let is_all = isolation > Isolation::UpdateAtomic;
         let read = reads.pins().into_iter().map(|(key, _)| key).chain(reads.missing());
         let guarded = read.filter(|key| is_all || attempt.writes.get(key).is_some());
         let (mut entries, mut bytes) = (0, 0);

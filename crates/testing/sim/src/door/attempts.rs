@@ -52,7 +52,8 @@ pub(super) async fn attempt(delivery: &mut Delivery) -> Exchange {
                 let there = take_steps(delivery, number, last).await;
                 let Some(response) = there.success() else { return there };
                 nodes.extend(line.chance(50).then(|| response.node.clone()));
-                let (attempt, isolation) = (running.attempt.clone(), Some(response.isolation));
+                let attempt = running.attempt.clone();
+                let isolation = Some(response.isolation);
                 last = TransactRequest { attempt, isolation, ..TransactRequest::default() };
                 delivery.site = begun.site;
             }

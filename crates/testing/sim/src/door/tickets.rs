@@ -67,17 +67,20 @@ async fn write(
     ticket: usize,
 ) -> Option<State> {
     let key = line.rng().choice(KEYS)?.to_owned();
-    let (attempt, end) = (begun.attempt.clone(), Some(End::Commit(Commit::default())));
+    let attempt = begun.attempt.clone();
+    let end = Some(End::Commit(Commit::default()));
     let mut request = TransactRequest { attempt, end, ..with_steps([put(key, ticket)]) };
     let mut site = if route == Route::OneNode { first } else { line.any_site() };
     match route {
         Route::OneNode => {}
         Route::HandOver => request.from_node.clone_from(&begun.node),
         Route::ThereAndBack => {
-            let (attempt, end) = (request.attempt.clone(), request.end.take());
+            let attempt = request.attempt.clone();
+            let end = request.end.take();
             let there = TransactRequest { from_node: begun.node.clone(), ..request };
             line.ask(site, there).await.success()?;
-            (site, request) = (first, TransactRequest { attempt, end, ..with_steps([]) });
+            site = first;
+            request = TransactRequest { attempt, end, ..with_steps([]) };
         }
         Route::Token => {
             let tokens = vec![begun.next_token.clone()];

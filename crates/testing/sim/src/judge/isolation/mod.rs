@@ -136,7 +136,9 @@ fn in_effect<'a>(
         return (level, all);
     }
     let commit = landed.map(|landed| &landed.commit);
-    let Some(commit) = commit.filter(|one| one.keys.iter().any(|one| one.key.is_users())) else {
+    let Some(commit) =
+        commit.filter(|commit| commit.keys.iter().any(|written| written.key.is_users()))
+    else {
         return (Isolation::ReadAtomic, all);
     };
     let is_poll = |seen: &Observation| {
