@@ -1,4 +1,4 @@
-//! Writes the Rust code of the gRPC services and of the door's records from `proto/`. With `--check`, it only says whether the code is current.
+//! Writes the Rust code of the gRPC services, the door's records and the scheduler's messages from `proto/`. With `--check`, it only says whether the code is current.
 
 use std::error::Error;
 use std::fs;
@@ -7,10 +7,11 @@ use std::path::Path;
 use prost::Message;
 
 /// The files that are made, and their places in `crates`.
-const FILES: [(&str, &str); 4] = [
+const FILES: [(&str, &str); 5] = [
     ("_.rs", "ways-in/grpc-http/src/generated/original.rs"),
     ("aft.v1.rs", "messages/client-api/src/generated/aft.v1.rs"),
     ("aft.records.rs", "protocol/door/src/generated/records.rs"),
+    ("aft.calls.rs", "messages/calls/src/generated/aft.calls.rs"),
     ("descriptors.bin", "ways-in/grpc-http/src/generated/descriptors.bin"),
 ];
 
@@ -35,13 +36,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The records are no part of a service, so reflection does not show them.
+/// The records and the scheduler's messages are no part of a service, so reflection does not show them.
 fn generate_records(proto: &Path, out_dir: &Path) -> Result<(), Box<dyn Error>> {
-    let files = ["aft/records.proto", "aft/token.proto"].map(|name| proto.join(name));
+    let names = ["aft/records.proto", "aft/token.proto", "aft/calls.proto"];
+    let files = names.map(|name| proto.join(name));
     let descriptors = protox::compile(files, [proto])?;
     tonic_prost_build::configure()
         .out_dir(out_dir)
         .extern_path(".aft.v1", "::aft_api::v1")
+        // A run of the simulator must repeat exactly.
+        .btree_map(".aft.calls")
         .bytes(".")
         .compile_fds(descriptors)?;
     Ok(())
