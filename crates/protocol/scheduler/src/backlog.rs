@@ -1,0 +1,72 @@
+//! The calls that have not begun, and their admission.
+
+use std::collections::VecDeque;
+
+use crate::answering::Answer;
+use crate::call::{CallNumber, CallState};
+use crate::line::Keys;
+use crate::scheduler::Scheduler;
+
+/// The most calls that run or commit, for each executor. More would only widen the time in which they can conflict.
+const ACTIVE_PER_EXECUTOR: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct Backlog {
+    direct: VecDeque<CallNumber>,
+    futures: VecDeque<CallNumber>,
+    was_direct: bool,
+}
+
+impl Backlog {
+    pub(crate) fn push(&mut self, call: CallNumber, is_direct: bool) {
+        if is_direct { &mut self.direct } else { &mut self.futures }.push_back(call);
+    }
+
+    /// The two kinds take turns, so that a direct call does not wait for a large batch.
+    fn pop(&mut self) -> Option<CallNumber> {
+        self.was_direct = self.futures.is_empty() || !(self.was_direct || self.direct.is_empty());
+        if self.was_direct { &mut self.direct } else { &mut self.futures }.pop_front()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.direct.is_empty() && self.futures.is_empty()
+    }
+}
+
+impl Scheduler {
+    pub(crate) fn admit_calls(&mut self) {
+        if self.backlog.is_empty() {
+            return;
+        }
+        let active_max = ACTIVE_PER_EXECUTOR * self.cluster.executors();
+        while self.calls.active() < active_max
+            && let Some(number) = self.backlog.pop()
+        {
+            let Some(call) = self.calls.get(number) else { continue };
+            // Duplicates wait for each other as calls on a hot key do.
+            if let Some(digest) = call.id_digest() {
+                let mut keys = Keys::default();
+                keys.add(&[], &[digest]);
+                self.line.join(number, &keys);
+            }
+            self.wait_for_turn(number);
+        }
+    }
+
+    /// Fails the direct calls that have had no executor until their deadline. A future can wait for as long as it takes.
+    pub(crate) fn check_for_executors(&mut self) {
+        let deadline = self.config.deadline;
+        if self.now < self.cluster.had_executors_at() + deadline {
+            return;
+        }
+        let overdue = self.calls.direct().filter(|(_, call)| {
+            let is_ending = matches!(call.state, CallState::Committing(_) | CallState::Answering);
+            !is_ending && self.now >= call.arrived_at + deadline
+        });
+        for number in overdue.map(|(number, _)| number).collect::<Vec<_>>() {
+            let why = format!("gave up after {deadline:?}, because the scheduler has no executor");
+            self.answer(number, Answer::Error(why));
+        }
+        self.backlog.direct.retain(|number| self.calls.get(*number).is_some());
+    }
+}

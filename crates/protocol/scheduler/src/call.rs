@@ -1,0 +1,176 @@
+//! The calls that have not ended, and their states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_api::v1::Once;
+use aft_calls::{Arguments, Value, key_digest};
+use aft_core::Map;
+use aft_core::timers::TimerId;
+
+use crate::attempt::Attempt;
+use crate::dag::Dag;
+use crate::line::Keys;
+use crate::retries::Retries;
+use crate::scheduler::RequestId;
+
+/// Numbers the calls in the order of their arrival, so the older of two calls has the lower number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct CallNumber(pub(crate) u64);
+
+/// How a call is answered.
+pub(crate) enum Caller {
+    Direct {
+        /// Is acknowledged after the response.
+        request: RequestId,
+        address: String,
+    },
+    Future {
+        /// A further key that the commit gives the result. Empty for none.
+        output_key: String,
+        lifetime: Option<Duration>,
+        /// The gets that wait for the future.
+        waiters: Vec<(RequestId, TimerId)>,
+    },
+}
+
+/// A commit that the scheduler has ordered.
+pub(crate) struct OrderedCommit {
+    /// The transaction id in use.
+    pub(crate) id: String,
+    pub(crate) result: Value,
+    pub(crate) keys: Keys,
+}
+
+/// ALGORITHM.md has the diagram.
+pub(crate) enum CallState {
+    Backlog,
+    /// Waits for the end of its backoff.
+    Pausing,
+    /// Waits for older calls in the line.
+    Waiting,
+    Running(Box<Attempt>),
+    /// Waits for the reply to its commit, or settles the id.
+    Committing(Box<OrderedCommit>),
+    /// Waits for an errand, and has no commit in progress.
+    Answering,
+}
+
+impl CallState {
+    fn is_active(&self) -> bool {
+        matches!(self, Self::Running(_) | Self::Committing(_))
+    }
+}
+
+pub(crate) struct Call {
+    /// Also the key of the future.
+    pub(crate) id: String,
+    pub(crate) dag: Arc<Dag>,
+    pub(crate) arguments: BTreeMap<String, Arguments>,
+    pub(crate) caller: Caller,
+    /// Only with a `client_id`. The fingerprint comes from the prologue.
+    pub(crate) once: Option<Box<Once>>,
+    /// The size of the request.
+    pub(crate) bytes: usize,
+    pub(crate) arrived_at: Duration,
+    pub(crate) retries: Retries,
+    /// Only [`Calls::set_state`] replaces it.
+    pub(crate) state: CallState,
+}
+
+impl Call {
+    pub(crate) fn is_direct(&self) -> bool {
+        matches!(self.caller, Caller::Direct { .. })
+    }
+
+    /// The key under which duplicates wait for each other in the line.
+    pub(crate) fn id_digest(&self) -> Option<u64> {
+        self.once.as_ref().map(|once| key_digest(&once.id))
+    }
+
+    /// Whether the call needs a commit even if no function writes.
+    pub(crate) fn stores_result(&self) -> bool {
+        !self.is_direct() || self.once.is_some()
+    }
+
+    pub(crate) fn attempt(&mut self) -> Option<&mut Attempt> {
+        match &mut self.state {
+            CallState::Running(attempt) => Some(attempt),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Calls {
+    by_number: Map<CallNumber, Box<Call>>,
+    by_future: Map<String, CallNumber>,
+    direct: BTreeSet<CallNumber>,
+    last_number: u64,
+    bytes: usize,
+    /// The number of calls that run or commit.
+    active: usize,
+}
+
+impl Calls {
+    pub(crate) fn insert(&mut self, call: Call) -> CallNumber {
+        self.last_number += 1;
+        let number = CallNumber(self.last_number);
+        if call.is_direct() {
+            self.direct.insert(number);
+        } else {
+            self.by_future.insert(call.id.clone(), number);
+        }
+        self.bytes += call.bytes;
+        self.by_number.insert(number, Box::new(call));
+        number
+    }
+
+    pub(crate) fn remove(&mut self, number: CallNumber) -> Option<Box<Call>> {
+        let call = self.by_number.remove(&number)?;
+        if !self.direct.remove(&number) {
+            self.by_future.remove(&call.id);
+        }
+        self.bytes -= call.bytes;
+        self.active -= usize::from(call.state.is_active());
+        Some(call)
+    }
+
+    /// Returns the old state.
+    pub(crate) fn set_state(&mut self, number: CallNumber, state: CallState) -> Option<CallState> {
+        let call = self.by_number.get_mut(&number)?;
+        self.active += usize::from(state.is_active());
+        self.active -= usize::from(call.state.is_active());
+        Some(std::mem::replace(&mut call.state, state))
+    }
+
+    pub(crate) fn get(&self, number: CallNumber) -> Option<&Call> {
+        self.by_number.get(&number).map(Box::as_ref)
+    }
+
+    pub(crate) fn get_mut(&mut self, number: CallNumber) -> Option<&mut Call> {
+        self.by_number.get_mut(&number).map(Box::as_mut)
+    }
+
+    pub(crate) fn with_future(&self, key: &str) -> Option<CallNumber> {
+        self.by_future.get(key).copied()
+    }
+
+    /// The calls with a direct response, oldest first.
+    pub(crate) fn direct(&self) -> impl Iterator<Item = (CallNumber, &Call)> {
+        self.direct.iter().filter_map(|number| Some((*number, self.get(*number)?)))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_number.len()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn active(&self) -> usize {
+        self.active
+    }
+}

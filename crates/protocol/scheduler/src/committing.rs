@@ -1,0 +1,200 @@
+//! Orders the commit of a call, and finds out how it has ended.
+
+use std::time::Duration;
+
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{
+    Change, Failure, Once, Outcome, ResultFormat, State, StoredResult, TransactRequest,
+    TransactResponse,
+};
+use aft_calls::{Commit, Finished, Raised, Value, to_sidecar};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::answering::Answer;
+use crate::call::{Call, CallNumber, CallState, Caller, OrderedCommit};
+use crate::errands::{Errand, Purpose, change, put_step};
+use crate::names::result_key;
+use crate::orders::{OrderId, Work};
+use crate::scheduler::Scheduler;
+
+/// The largest result that the door stores with the outcome of an id. A larger one gets a key.
+const RESULT_BYTES_MAX: usize = 1 << 20;
+/// The lifetime of that key. It is the sidecar's default for `--id-lifetime`.
+const RESULT_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+
+impl Scheduler {
+    /// Ends an attempt whose last function has returned.
+    pub(crate) fn commit(&mut self, number: CallNumber, order: OrderId, finished: Finished) {
+        let Some(call) = self.calls.get_mut(number) else { return };
+        let result = finished.results.into_iter().next().unwrap_or_default();
+        // The sidecar holds the attempt if there is anything to commit.
+        if finished.held_id.is_empty() {
+            return self.answer(number, Answer::Committed(result));
+        }
+        let Some(attempt) = call.attempt() else { return };
+        if !self.line.may_commit(number, &attempt.keys) {
+            self.release(order);
+            self.join_line(number);
+            return self.wait_for_turn(number);
+        }
+        let keys = std::mem::take(&mut attempt.keys);
+        self.line.begin_commit(&keys);
+        let message = to_sidecar::Message::Commit(commit_of(call, &result));
+        let losses = call.retries.losses;
+        let ordered = OrderedCommit { id: finished.held_id, result, keys };
+        self.stop(number, CallState::Committing(Box::new(ordered)));
+        self.order(order, Work::Commit(number), losses, message);
+    }
+
+    /// Takes the reply to a commit, or the news that it is lost.
+    pub(crate) fn end_commit(
+        &mut self,
+        number: CallNumber,
+        sidecar: u64,
+        response: TransactResponse,
+    ) {
+        match response.error {
+            None if response.replayed => self.replay(number, response.result.unwrap_or_default()),
+            None => self.answer_with_own_result(number),
+            // These codes say that nothing took effect.
+            Some(failure) if failure.error_code().is_retryable() => {
+                self.fail_attempt(number, sidecar, &failure)
+            }
+            // The call must neither run again nor fail while this commit may still take effect.
+            Some(failure) => self.settle(number, sidecar, failure),
+        }
+    }
+
+    fn answer_with_own_result(&mut self, number: CallNumber) {
+        if let Some(CallState::Committing(commit)) = self.calls.get(number).map(|call| &call.state)
+        {
+            self.answer(number, Answer::Committed(commit.result.clone()));
+        }
+    }
+
+    /// Asks for the outcome of a commit's id, which aborts the id unless it has committed.
+    fn settle(&mut self, number: CallNumber, sidecar: u64, failure: Failure) {
+        let Some(call) = self.calls.get_mut(number) else { return };
+        let CallState::Committing(commit) = &call.state else { return };
+        call.retries.losses += 1;
+        let request = outcome_request(commit.id.clone(), false);
+        // The error of a future would need the store, too.
+        let until = call.is_direct().then(|| self.now + self.config.deadline);
+        let purpose = Purpose::Settle { call: number, sidecar, failure };
+        self.errands.submit(Errand::new(request, purpose).until(until));
+    }
+
+    /// Takes the outcome of a commit. `failure` is what its sidecar had said instead.
+    pub(crate) fn end_settling(
+        &mut self,
+        number: CallNumber,
+        (sidecar, failure): (u64, Failure),
+        outcome: Result<TransactResponse, Failure>,
+    ) {
+        let has_id = self.calls.get(number).is_some_and(|call| call.once.is_some());
+        match outcome.map(|response| response.state()) {
+            // The commit may be that of a duplicate, and only a replay has its result.
+            Ok(State::Committed) if has_id => self.fetch_replay(number),
+            Ok(State::Committed) => self.answer_with_own_result(number),
+            Ok(State::Aborted) => self.fail_attempt(number, sidecar, &failure),
+            Ok(_) => self.answer(number, Answer::InDoubt(failure.detail)),
+            Err(why) => self.answer(number, Answer::InDoubt(why.detail)),
+        }
+    }
+
+    /// Runs the prologue of a call whose id has committed.
+    fn fetch_replay(&mut self, number: CallNumber) {
+        let Some(call) = self.calls.get_mut(number) else { return };
+        call.retries.has_committed = true;
+        self.stop(number, CallState::Pausing);
+        self.give_up_keys(number);
+        self.wait_for_turn(number);
+    }
+
+    /// Fails a call whose function has raised, unless the writes of a committed duplicate may be the cause.
+    pub(crate) fn confirm_error(&mut self, number: CallNumber, function: &str, raised: Raised) {
+        let Some(call) = self.calls.get(number) else { return };
+        tracing::debug!(event = "call.raised", call = call.id, "{:?}", raised.traceback);
+        let text = if raised.text.is_empty() { raised.class_name } else { raised.text };
+        let error = if function.is_empty() { text } else { format!("{function}: {text}") };
+        let Some(once) = call.once.as_ref().filter(|_| !call.retries.has_committed) else {
+            return self.answer(number, Answer::Error(error));
+        };
+        let request = outcome_request(once.id.clone(), true);
+        let until = self.now + self.config.deadline;
+        self.stop(number, CallState::Answering);
+        self.give_up_keys(number);
+        let errand = Errand::new(request, Purpose::Confirm { call: number, error });
+        self.errands.submit(errand.until(Some(until)));
+    }
+
+    pub(crate) fn end_confirming(
+        &mut self,
+        number: CallNumber,
+        error: String,
+        outcome: Result<TransactResponse, Failure>,
+    ) {
+        if outcome.is_ok_and(|response| response.state() == State::Committed) {
+            self.fetch_replay(number);
+        } else {
+            self.answer(number, Answer::Error(error));
+        }
+    }
+
+    /// Answers a call with what an earlier one has stored under its id.
+    pub(crate) fn replay(&mut self, number: CallNumber, stored: StoredResult) {
+        let once = self.calls.get(number).and_then(|call| call.once.as_ref());
+        match (stored.format(), once) {
+            (ResultFormat::NotStored, Some(once)) => {
+                let purpose = Purpose::FetchResult(number);
+                let errand = Errand::get(vec![result_key(&once.id)], purpose).with_reserved_keys();
+                self.stop(number, CallState::Answering);
+                self.give_up_keys(number);
+                self.errands.submit(errand);
+            }
+            (ResultFormat::Bytes, _) => self.end_replay(number, Some(stored.value)),
+            _ => self.end_replay(number, None),
+        }
+    }
+
+    pub(crate) fn end_replay(&mut self, number: CallNumber, stored: Option<Bytes>) {
+        let answer = match stored.map(Value::decode) {
+            Some(Ok(result)) => Answer::Replayed(result),
+            _ => Answer::ResultLost("its result has expired".to_owned()),
+        };
+        self.answer(number, answer);
+    }
+}
+
+/// What a commit stores beside the writes of the functions.
+fn commit_of(call: &Call, result: &Value) -> Commit {
+    if !call.stores_result() {
+        return Commit::default();
+    }
+    let value = Bytes::from(result.encode_to_vec());
+    let mut changes: Vec<Change> = Vec::new();
+    if let Caller::Future { output_key, lifetime, .. } = &call.caller {
+        changes.push(change(call.id.clone(), value.clone(), *lifetime));
+        if !output_key.is_empty() {
+            changes.push(change(output_key.clone(), value.clone(), None));
+        }
+    }
+    let result = call.once.as_ref().map(|once| {
+        if value.len() <= RESULT_BYTES_MAX {
+            return StoredResult { format: ResultFormat::Bytes.into(), value, is_optional: false };
+        }
+        changes.push(change(result_key(&once.id), value, Some(RESULT_LIFETIME)));
+        StoredResult { format: ResultFormat::NotStored.into(), ..StoredResult::default() }
+    });
+    let steps = if changes.is_empty() { Vec::new() } else { vec![put_step(changes)] };
+    Commit { steps, once: call.once.as_deref().cloned(), result }
+}
+
+fn outcome_request(id: String, keep_open: bool) -> TransactRequest {
+    TransactRequest {
+        once: Some(Once { id, ..Once::default() }),
+        end: Some(End::Outcome(Outcome { keep_open })),
+        ..TransactRequest::default()
+    }
+}

@@ -1,0 +1,197 @@
+//! The work that sidecars have from this scheduler. One rule finds all losses: an order that no status names for a while is lost.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aft_api::ErrorCode;
+use aft_api::v1::{Failure, Mark, TransactResponse};
+use aft_calls::{Done, PROTOCOL, Status, ToSidecar, to_sidecar};
+
+use crate::call::CallNumber;
+use crate::cluster::ExecutorId;
+use crate::errands::Errand;
+use crate::scheduler::{Link, Output, Scheduler};
+
+/// A sidecar sends four statuses in this time.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The patience doubles with each loss up to this many times, so that a slow transfer gets through.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// One function on one executor.
+#[derive(Clone, Copy)]
+pub(crate) struct Placement {
+    pub(crate) call: CallNumber,
+    pub(crate) step: usize,
+    pub(crate) executor: ExecutorId,
+}
+
+pub(crate) enum Work {
+    Run(Placement),
+    Commit(CallNumber),
+    Errand(Box<Errand>),
+}
+
+/// Names an order towards its sidecar.
+#[derive(Clone, Copy)]
+pub(crate) struct OrderId {
+    pub(crate) sidecar: u64,
+    pub(crate) number: u64,
+}
+
+struct Order {
+    sidecar: u64,
+    work: Work,
+    patience: Duration,
+    /// When the order was sent, or last named in a status.
+    heard_at: Duration,
+}
+
+pub(crate) struct Orders {
+    open: BTreeMap<u64, Order>,
+    last_number: u64,
+}
+
+impl Orders {
+    /// A sidecar may still work for an earlier process at this address, so the numbers begin at a random one.
+    pub(crate) fn new(last_number: u64) -> Self {
+        Self { open: BTreeMap::new(), last_number }
+    }
+
+    pub(crate) fn new_id(&mut self, sidecar: u64) -> OrderId {
+        self.last_number += 1;
+        OrderId { sidecar, number: self.last_number }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+}
+
+impl Scheduler {
+    /// Sends an order, and follows it. `losses` says how often the same work was lost before.
+    pub(crate) fn order(
+        &mut self,
+        id: OrderId,
+        work: Work,
+        losses: u32,
+        message: to_sidecar::Message,
+    ) {
+        if let Work::Run(placement) = &work
+            && let Some(executor) = self.cluster.executor(placement.executor)
+        {
+            executor.runs += 1;
+        }
+        let patience = PATIENCE * (1 << losses.min(DOUBLINGS_MAX));
+        let order = Order { sidecar: id.sidecar, work, patience, heard_at: self.now };
+        self.orders.open.insert(id.number, order);
+        self.send(id, message);
+    }
+
+    /// Ignores an order from now on, and lets its sidecar drop it.
+    pub(crate) fn withdraw(&mut self, number: u64) {
+        if let Some(order) = self.close(number) {
+            self.release(OrderId { sidecar: order.sidecar, number });
+        }
+    }
+
+    pub(crate) fn release(&mut self, id: OrderId) {
+        self.send(id, to_sidecar::Message::Release(Mark {}));
+    }
+
+    fn send(&mut self, id: OrderId, message: to_sidecar::Message) {
+        if let Some((on, scheduler)) = self.cluster.route_to(id.sidecar) {
+            let message = ToSidecar { scheduler, order: id.number, message: Some(message) };
+            self.outputs.push_back(Output::Send { on, message });
+        }
+    }
+
+    fn close(&mut self, number: u64) -> Option<Order> {
+        let order = self.orders.open.remove(&number)?;
+        if let Work::Run(placement) = &order.work
+            && let Some(executor) = self.cluster.executor(placement.executor)
+        {
+            // An executor that has connected again counts from 0.
+            executor.runs = executor.runs.saturating_sub(1);
+        }
+        Some(order)
+    }
+
+    /// The work of an open order of this sidecar.
+    fn work_of(&self, id: OrderId) -> Option<&Work> {
+        let order = self.orders.open.get(&id.number);
+        order.filter(|order| order.sidecar == id.sidecar).map(|order| &order.work)
+    }
+
+    pub(crate) fn take_status(&mut self, sidecar: u64, link: Link, status: Status) {
+        if status.protocol != PROTOCOL {
+            return tracing::warn!(
+                event = "scheduler.sidecar_refused",
+                node = status.node,
+                "a sidecar speaks version {} of the protocol, and this scheduler {PROTOCOL}; install the same release of both",
+                status.protocol
+            );
+        }
+        if status.has_other_schedulers {
+            self.session.share();
+        }
+        for number in &status.orders {
+            if let Some(order) = self.orders.open.get_mut(number)
+                && order.sidecar == sidecar
+            {
+                order.heard_at = self.now;
+            }
+        }
+        self.cluster.update(self.now, sidecar, link, status);
+    }
+
+    pub(crate) fn take_done(&mut self, sidecar: u64, number: u64, done: Done) {
+        let id = OrderId { sidecar, number };
+        match self.work_of(id) {
+            Some(Work::Run(placement)) => {
+                let placement = *placement;
+                self.close(number);
+                self.end_run(id, placement, done);
+            }
+            Some(Work::Commit(_) | Work::Errand(_)) => {}
+            // The release may have overtaken its run.
+            None => self.release(id),
+        }
+    }
+
+    pub(crate) fn take_response(&mut self, sidecar: u64, number: u64, response: TransactResponse) {
+        let id = OrderId { sidecar, number };
+        if !matches!(self.work_of(id), Some(Work::Commit(_) | Work::Errand(_))) {
+            return;
+        }
+        // Before anybody gets an answer, so that each later call sees the commit.
+        self.session.add(self.now, &response.token);
+        match self.close(number).map(|order| order.work) {
+            Some(Work::Commit(call)) => self.end_commit(call, sidecar, response),
+            Some(Work::Errand(errand)) => self.continue_errand(*errand, sidecar, response),
+            Some(Work::Run(_)) | None => {}
+        }
+    }
+
+    pub(crate) fn check_orders(&mut self) {
+        let lost = self
+            .orders
+            .open
+            .iter()
+            .filter(|(_, order)| self.now >= order.heard_at + order.patience);
+        for number in lost.map(|(number, _)| *number).collect::<Vec<_>>() {
+            // The loss of one run may have ended its call, and so withdrawn another one.
+            let Some(Order { sidecar, work, .. }) = self.close(number) else { continue };
+            self.release(OrderId { sidecar, number });
+            match work {
+                Work::Run(placement) => self.lose_run(placement),
+                Work::Commit(call) => self.end_commit(call, sidecar, silence().into()),
+                Work::Errand(errand) => self.continue_errand(*errand, sidecar, silence().into()),
+            }
+        }
+    }
+}
+
+/// Stands for the response to a lost order, which may have been carried out.
+pub(crate) fn silence() -> Failure {
+    Failure::new(ErrorCode::OutcomeUnknown, "silence", "a sidecar did not answer")
+}

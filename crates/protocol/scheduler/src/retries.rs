@@ -1,0 +1,193 @@
+//! What follows a failure that has had no effect: another attempt, another run of one function, or an error.
+
+use std::time::Duration;
+
+use aft_api::v1::Failure;
+use aft_api::{ErrorCode, FAULTS_OF_PROGRAM};
+use fastrand::Rng;
+
+use crate::answering::Answer;
+use crate::call::{CallNumber, CallState};
+use crate::orders::{Placement, silence};
+use crate::scheduler::{Scheduler, Timer};
+
+/// A call that crashes this many executors would crash them all.
+const CRASHES_MAX: u32 = 3;
+/// However slow a call is, it fails only after this many conflicts, or this many other failures.
+const CONFLICTS_MIN: u32 = 10;
+const FAILURES_MIN: u32 = 3;
+/// The longest backoff doubles with each failure, from the first value to the second.
+const FIRST_BACKOFF: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// After a conflict the rival is done, so a backoff only keeps a call from spinning.
+const CONFLICT_BACKOFF_MAX: Duration = Duration::from_millis(200);
+
+/// The setbacks of one kind that a call has had.
+#[derive(Default)]
+struct Setbacks {
+    count: u32,
+    first_at: Duration,
+}
+
+impl Setbacks {
+    /// Counts one more. Returns whether the call has run out of time.
+    fn add(&mut self, now: Duration, deadline: Duration, count_min: u32) -> bool {
+        if self.count == 0 {
+            self.first_at = now;
+        }
+        self.count += 1;
+        self.count >= count_min && now >= self.first_at + deadline
+    }
+}
+
+/// What the earlier attempts of a call mean for the next one.
+#[derive(Default)]
+pub(crate) struct Retries {
+    pub(crate) attempts: u32,
+    pub(crate) longest_attempt: Duration,
+    /// The number of runs that were lost.
+    pub(crate) losses: u32,
+    /// The sidecar of the last failure.
+    pub(crate) avoided: Option<u64>,
+    /// Parallel branches have updated one key.
+    pub(crate) is_sequential: bool,
+    /// The id of the call has committed, and the attempts only fetch its result.
+    pub(crate) has_committed: bool,
+    crashes: u32,
+    // Apart from each other, because a call may wait in the line for longer than its deadline.
+    conflicts: Setbacks,
+    failures: Setbacks,
+}
+
+impl Retries {
+    /// Whether the line has not helped, so that somebody else writes the call's keys. No session token names such commits.
+    pub(crate) fn has_unknown_rival(&self) -> bool {
+        self.conflicts.count > 1
+    }
+}
+
+/// Whether the same work may succeed later.
+pub(crate) fn is_temporary(failure: &Failure) -> bool {
+    let code = failure.error_code();
+    let is_unclear = matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::AlreadyCommitted);
+    is_unclear || (code.is_retryable() && !is_overlap(failure))
+}
+
+fn is_overlap(failure: &Failure) -> bool {
+    FAULTS_OF_PROGRAM.contains(&failure.reason.as_str())
+}
+
+/// Whether another transaction is the cause. An abort names a key if no version of it fits the other reads.
+fn is_conflict(failure: &Failure) -> bool {
+    match failure.error_code() {
+        ErrorCode::Conflict => !is_overlap(failure),
+        ErrorCode::Aborted => !failure.key.is_empty(),
+        _ => false,
+    }
+}
+
+/// A random pause after a number of failures, so that work which has failed together does not come back together.
+pub(crate) fn backoff(random: &mut Rng, failures: u32) -> Duration {
+    let longest = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)));
+    longest.min(BACKOFF_MAX).mul_f64(random.f64())
+}
+
+impl Scheduler {
+    /// Ends an attempt that the door has refused. No commit of the call may be in doubt.
+    pub(crate) fn fail_attempt(&mut self, number: CallNumber, sidecar: u64, failure: &Failure) {
+        let Some(call) = self.calls.get_mut(number) else { return };
+        if is_overlap(failure) && !call.retries.is_sequential {
+            call.retries.is_sequential = true;
+            self.stop(number, CallState::Pausing);
+            self.wait_for_turn(number);
+        } else if is_conflict(failure) {
+            self.count_conflict(number, &failure.detail);
+        } else if is_temporary(failure) {
+            call.retries.avoided = Some(sidecar);
+            self.back_off(number, failure.detail.clone());
+        } else if failure.error_code() == ErrorCode::IdReused {
+            let why = "a call with other arguments has taken effect under this client_id";
+            self.answer(number, Answer::Error(why.to_owned()));
+        } else {
+            self.answer(number, Answer::Error(failure.detail.clone()));
+        }
+    }
+
+    fn count_conflict(&mut self, number: CallNumber, why: &str) {
+        let Some(call) = self.calls.get_mut(number) else { return };
+        let conflicts = &mut call.retries.conflicts;
+        if conflicts.add(self.now, self.config.deadline, CONFLICTS_MIN) {
+            return self.give_up(number, why);
+        }
+        let is_spinning = conflicts.count >= CONFLICTS_MIN;
+        self.join_line(number);
+        if is_spinning {
+            let pause = CONFLICT_BACKOFF_MAX.mul_f64(self.random.f64());
+            self.timers.set(self.now + pause, Timer::Retry(number));
+        } else {
+            self.wait_for_turn(number);
+        }
+    }
+
+    /// Ends an attempt, and puts its call into the line with the attempt's keys.
+    pub(crate) fn join_line(&mut self, number: CallNumber) {
+        // Before the attempt stops, since that starts younger calls which wait for its commit.
+        match self.calls.get(number).map(|call| &call.state) {
+            Some(CallState::Running(attempt)) => self.line.join(number, &attempt.keys),
+            Some(CallState::Committing(commit)) => self.line.join(number, &commit.keys),
+            _ => {}
+        }
+        self.stop(number, CallState::Pausing);
+    }
+
+    /// Retries a call after a failure that no other call has caused.
+    pub(crate) fn back_off(&mut self, number: CallNumber, why: String) {
+        let Some(failures) = self.count_failure(number, &why) else { return };
+        self.stop(number, CallState::Pausing);
+        self.give_up_keys(number);
+        let pause = backoff(&mut self.random, failures);
+        self.timers.set(self.now + pause, Timer::Retry(number));
+    }
+
+    /// Returns the number of the call's failures, or `None` if this one has ended the call.
+    fn count_failure(&mut self, number: CallNumber, why: &str) -> Option<u32> {
+        let call = self.calls.get_mut(number)?;
+        if call.retries.failures.add(self.now, self.config.deadline, FAILURES_MIN) {
+            self.give_up(number, why);
+            return None;
+        }
+        tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why:.400?}");
+        Some(call.retries.failures.count)
+    }
+
+    /// Sends a function again whose sidecar has been silent about it. Its tokens serve any number of runs.
+    pub(crate) fn lose_run(&mut self, placement: Placement) {
+        let Some(call) = self.calls.get_mut(placement.call) else { return };
+        call.retries.losses += 1;
+        call.retries.avoided = Some(placement.executor.sidecar);
+        if self.count_failure(placement.call, &silence().detail).is_some() {
+            self.make_ready(placement.call, placement.step);
+        }
+    }
+
+    pub(crate) fn count_crash(&mut self, placement: Placement, function: &str) {
+        let Some(call) = self.calls.get_mut(placement.call) else { return };
+        call.retries.crashes += 1;
+        let why = format!("an executor has died in the function {function:.100?}");
+        if call.retries.crashes >= CRASHES_MAX {
+            return self.give_up(placement.call, &why);
+        }
+        tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why}");
+        self.make_ready(placement.call, placement.step);
+    }
+
+    fn give_up(&mut self, number: CallNumber, why: &str) {
+        let Some(Retries { crashes, conflicts, failures, .. }) =
+            self.calls.get(number).map(|call| &call.retries)
+        else {
+            return;
+        };
+        let attempts = crashes + conflicts.count + failures.count;
+        self.answer(number, Answer::Error(format!("gave up after {attempts} attempts: {why}")));
+    }
+}

@@ -1,0 +1,272 @@
+//! The scheduler as its driver sees it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use aft_api::v1::{Entry, Merge};
+use aft_calls::{
+    CloudburstError, Dag, DagCall, DirectResponse, Function, FunctionCall, GenericResponse, Names,
+    ToScheduler, ToSidecar, to_scheduler,
+};
+use aft_core::timers::Timers;
+use bytes::Bytes;
+use fastrand::Rng;
+
+use crate::backlog::Backlog;
+use crate::call::{CallNumber, Calls};
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::errands::{Errand, Errands};
+use crate::line::Line;
+use crate::orders::Orders;
+use crate::registry::Registry;
+use crate::running::ReadyFunctions;
+use crate::session::Session;
+
+/// How often the scheduler looks for lost work and silent sidecars.
+const CHECK_EACH: Duration = Duration::from_millis(250);
+/// The most requests that wait for the store or for a future, and the most bytes that they write.
+const WAITING_MAX: usize = 10_000;
+const WAITING_BYTES_MAX: usize = 256 << 20;
+
+/// Identifies a request of a client until its reply. The driver chooses the number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct RequestId(pub u64);
+
+/// Identifies a connection that a sidecar has opened. The driver chooses the number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Link(pub u64);
+
+/// What a client asks for. Each request gets exactly one [`Reply`].
+#[derive(Debug, Clone)]
+pub enum Request {
+    /// Stores a function. The reply is [`Reply::Generic`], as for the next four.
+    Register(Function),
+    /// Registers a DAG of stored functions.
+    RegisterDag(Dag),
+    /// Forgets the DAG with this name. Its calls finish.
+    DeleteDag(String),
+    /// Calls a single function.
+    CallFunction(FunctionCall),
+    /// Calls a DAG.
+    CallDag(DagCall),
+    /// Lists the functions whose names begin with this text. The reply is [`Reply::Names`].
+    List(String),
+    /// Reads a key, which may be that of a future. The reply is [`Reply::Entry`].
+    Get(String),
+    /// Writes a key. The reply is [`Reply::Written`], as for a merge.
+    Put {
+        /// The key.
+        key: String,
+        /// Its new value.
+        value: Bytes,
+    },
+    /// Adds members to a set.
+    Merge(Merge),
+}
+
+/// The reply to a [`Request`].
+#[derive(Debug, Clone, PartialEq)]
+pub enum Reply {
+    /// Cloudburst's usual reply.
+    Generic(GenericResponse),
+    /// The names of functions.
+    Names(Names),
+    /// `None` if the key has no value.
+    Entry(Option<Entry>),
+    /// The error says why the store has refused the write.
+    Written(Result<(), String>),
+}
+
+/// An order of the scheduler to its driver.
+// Each value is used at once, so a box would only add an allocation.
+#[allow(clippy::large_enum_variant)]
+#[derive(Debug)]
+pub enum Output {
+    /// Reply to a request.
+    Reply {
+        /// The request.
+        to: RequestId,
+        /// Its reply.
+        reply: Reply,
+    },
+    /// Send the result of a direct call. The reply to that call follows.
+    Respond {
+        /// The `response_address` of the call.
+        address: String,
+        /// The result, or Cloudburst's error tuple.
+        response: DirectResponse,
+    },
+    /// Send a message to a sidecar. It may be lost.
+    Send {
+        /// The connection of that sidecar's last message.
+        on: Link,
+        /// The message.
+        message: ToSidecar,
+    },
+}
+
+pub(crate) enum Timer {
+    /// The backoff of a call is over.
+    Retry(CallNumber),
+    /// This attempt of a call has kept its keys for long enough.
+    Reservation(CallNumber, u32),
+    /// A get has waited for a call's future for long enough.
+    Waiter(CallNumber, RequestId),
+    /// The backoff of an errand is over.
+    Errand(Box<Errand>),
+}
+
+/// See the [crate's page](crate).
+pub struct Scheduler {
+    pub(crate) config: Config,
+    pub(crate) now: Duration,
+    pub(crate) random: Rng,
+    pub(crate) registry: Registry,
+    pub(crate) calls: Calls,
+    pub(crate) backlog: Backlog,
+    pub(crate) line: Line,
+    pub(crate) ready: ReadyFunctions,
+    pub(crate) cluster: Cluster,
+    pub(crate) orders: Orders,
+    pub(crate) errands: Errands,
+    pub(crate) session: Session,
+    /// The number of gets that wait for a future.
+    pub(crate) waiters: usize,
+    pub(crate) timers: Timers<Timer>,
+    pub(crate) outputs: VecDeque<Output>,
+    check_at: Duration,
+}
+
+impl Scheduler {
+    /// Creates a scheduler. `seed` must differ between any two processes, because the keys of futures are made from it.
+    pub fn new(config: Config, now: Duration, seed: u64) -> Self {
+        let mut random = Rng::with_seed(seed);
+        Self {
+            now,
+            registry: Registry::default(),
+            calls: Calls::default(),
+            backlog: Backlog::default(),
+            line: Line::default(),
+            ready: ReadyFunctions::new(&config),
+            cluster: Cluster::new(now),
+            orders: Orders::new(random.u64(..1 << 62)),
+            errands: Errands::default(),
+            session: Session::new(now),
+            waiters: 0,
+            timers: Timers::default(),
+            outputs: VecDeque::new(),
+            check_at: now,
+            random,
+            config,
+        }
+    }
+
+    /// Whether there is room for a further call. The driver leaves calls in their sockets otherwise.
+    pub fn takes_calls(&self) -> bool {
+        self.calls.len() < self.config.calls_max
+            && self.calls.bytes() < self.config.call_bytes_max
+            && self.takes_requests()
+    }
+
+    /// Whether there is room for a further request of another kind.
+    pub fn takes_requests(&self) -> bool {
+        self.errands.len() + self.waiters < WAITING_MAX && self.errands.bytes() < WAITING_BYTES_MAX
+    }
+
+    /// Whether the scheduler keeps nothing of any call or request.
+    pub fn is_idle(&self) -> bool {
+        self.calls.len() + self.errands.len() + self.waiters == 0
+            && self.orders.is_empty()
+            && self.line.is_empty()
+    }
+
+    /// Takes a request of a client.
+    pub fn request(&mut self, now: Duration, id: RequestId, request: Request) {
+        self.now = now;
+        match request {
+            Request::Register(function) => self.register(id, function),
+            Request::RegisterDag(dag) => self.register_dag(id, dag),
+            Request::DeleteDag(name) => self.delete_dag(id, &name),
+            Request::CallFunction(call) => self.call_function(id, call),
+            Request::CallDag(call) => self.call_dag(id, call),
+            Request::List(prefix) => self.list_functions(id, prefix),
+            Request::Get(key) => self.get_object(id, key),
+            Request::Put { key, value } => self.put_object(id, key, value),
+            Request::Merge(merge) => self.merge_object(id, merge),
+        }
+        self.advance();
+    }
+
+    /// Takes a message of a sidecar.
+    pub fn message(&mut self, now: Duration, on: Link, message: ToScheduler) {
+        self.now = now;
+        let ToScheduler { sidecar, order, message } = message;
+        self.cluster.heard(now, sidecar, on);
+        match message {
+            Some(to_scheduler::Message::Status(status)) => self.take_status(sidecar, on, status),
+            Some(to_scheduler::Message::Done(done)) => self.take_done(sidecar, order, done),
+            Some(to_scheduler::Message::Response(response)) => {
+                self.take_response(sidecar, order, response)
+            }
+            None => {}
+        }
+        self.advance();
+    }
+
+    /// Does what is due.
+    pub fn tick(&mut self, now: Duration) {
+        self.now = now;
+        while let Some(timer) = self.timers.pop_due(now) {
+            match timer {
+                Timer::Retry(call) => self.wait_for_turn(call),
+                Timer::Reservation(call, attempt) => self.end_reservation(call, attempt),
+                Timer::Waiter(call, request) => self.end_wait(call, request),
+                Timer::Errand(errand) => self.errands.push(*errand),
+            }
+        }
+        if now >= self.check_at {
+            self.check_at = now + CHECK_EACH;
+            self.cluster.check(now);
+            self.registry.forget_old_code(now);
+            self.check_orders();
+            self.check_errands();
+            self.check_for_executors();
+        }
+        self.advance();
+    }
+
+    /// When [`Self::tick`] should be called next.
+    pub fn next_deadline(&self) -> Duration {
+        self.timers.next_at().map_or(self.check_at, |at| at.min(self.check_at))
+    }
+
+    /// The next order to the driver.
+    pub fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Hands out the work for which the last input has made room.
+    fn advance(&mut self) {
+        self.admit_calls();
+        self.dispatch_functions();
+        self.dispatch_errands();
+    }
+
+    pub(crate) fn reply(&mut self, to: RequestId, reply: Reply) {
+        self.outputs.push_back(Output::Reply { to, reply });
+    }
+
+    /// Says that a request has succeeded. Only a call has an id.
+    pub(crate) fn acknowledge(&mut self, to: RequestId, call_id: String) {
+        let response = GenericResponse { success: true, response_id: call_id, error: 0 };
+        self.reply(to, Reply::Generic(response));
+    }
+
+    /// Says that a request has had no effect. Cloudburst's client shows little but the number, so the log has the words.
+    pub(crate) fn refuse(&mut self, to: RequestId, error: CloudburstError, why: String) {
+        tracing::info!(event = "scheduler.request_refused", "a request is refused: {why:.400}");
+        let response = GenericResponse { success: false, response_id: why, error: error.into() };
+        self.reply(to, Reply::Generic(response));
+    }
+}
