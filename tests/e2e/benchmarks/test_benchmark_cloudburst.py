@@ -6,6 +6,7 @@ The stand-ins have no cache and cannot run without the adapter, so no test runs 
 from __future__ import annotations
 
 import importlib
+import itertools
 import os
 import re
 import shutil
@@ -25,7 +26,7 @@ MARKED = re.compile(r"(?s)<!-- cloudburst figures -->\n(.*)<!-- /cloudburst figu
 @pytest.fixture
 def bench(monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "scripts/bench")
-    names = ("cluster", "report", "rows")
+    names = ("cluster", "command", "prepared", "report", "rows", "scheduler_cluster")
     modules = {name: importlib.import_module(f"benchmark.cloudburst.{name}") for name in names}
     return SimpleNamespace(clients=importlib.import_module("in_cloudburst.clients"), **modules)
 
@@ -63,6 +64,57 @@ def test_each_wrong_setting_is_named_with_its_cause(tmp_path):
     assert f"--anna-kvs: {tmp_path}/kvs is not a program" in said
     assert f"{tmp_path} has no folder aft_cloudburst" in said
     assert f"{tmp_path}/aft is not a program" in said
+
+
+def test_a_transport_is_refused_without_a_setup_that_has_it():
+    assert "--transport needs --only with scheduler-anna" in refusal("--transport=zeromq")
+    assert "--transport needs" not in refusal("--transport=zeromq", "--only=scheduler-redis")
+
+
+def test_a_whole_run_has_only_the_setups_of_the_manual(bench):
+    variants = bench.command._variants("aft", bench.command._parser().parse_args([]))
+    assert [variant.setup for variant in variants] == ["alone", "aft", "isolation", "redis", "postgres"]
+
+
+class RecordedMachines:
+    """Notes the command and the variables of each process, and starts none."""
+
+    def __init__(self, place):
+        self.place = place
+        self.commands = {}
+        self.variables = {}
+        self._numbers = itertools.count(1)
+
+    def add(self):
+        return SimpleNamespace(ip=f"10.0.0.{next(self._numbers)}")
+
+    def folder(self, name):
+        (self.place / name).mkdir(exist_ok=True)
+        return self.place / name
+
+    def start(self, _machine, name, command, variables, **_pipes):
+        self.commands[name] = command
+        self.variables[name] = variables
+
+    def output(self, _name):
+        return "ready to accept"
+
+
+@pytest.mark.parametrize(
+    ("is_spread", "places"), [(False, ["--place=first=10.0.0.3", "--place=second=10.0.0.4"]), (True, [])]
+)
+def test_only_the_clients_of_aft_scheduler_have_cloudburst(bench, tmp_path, is_spread, places):
+    machines = RecordedMachines(tmp_path)
+    prepared = bench.prepared.Prepared("checkout", "python", "kvs", "route", "cache")
+    variant = bench.cluster.Variant("scheduler-redis", "true", "adapter", transport="zeromq")
+    bench.scheduler_cluster.SchedulerCluster(machines, prepared, variant, 0, is_spread)
+
+    paths = {name: one["PYTHONPATH"] for name, one in machines.variables.items() if one}
+    assert paths == {"executor0": "adapter", "executor1": "adapter", "clients": "checkout"}
+    assert "--adapter" not in machines.commands["clients"]
+    assert "--transport=zeromq" in machines.commands["executor0"]
+    assert "--default-isolation=update-atomic" in machines.commands["sidecar1"]
+    assert [word for word in machines.commands["scheduler"] if "--place" in word] == places
 
 
 class Cloudburst:

@@ -19,7 +19,10 @@ from benchmark.cloudburst.prepared import Prepared
 from benchmark.cloudburst.stores import POSTGRES, REDIS
 
 CLIENTS = 8
+NODES = 2
 ALONE, AFT, ISOLATION = "alone", "aft", "isolation"
+SCHEDULER_ANNA, SCHEDULER_REDIS = "scheduler-anna", "scheduler-redis"
+#: The setups of a whole run, with their titles in the manual.
 SETUPS = {
     ALONE: "Cloudburst alone",
     AFT: "aft",
@@ -27,12 +30,13 @@ SETUPS = {
     REDIS: "on Redis",
     POSTGRES: "on PostgreSQL",
 }
+#: The setups with `aft scheduler`, each with the setup whose store it has. Only `--only` runs them.
+WITH_SCHEDULER = {SCHEDULER_ANNA: ISOLATION, SCHEDULER_REDIS: REDIS}
 #: The setups that lose no update.
-EXACT = ISOLATION, REDIS, POSTGRES
+EXACT = ISOLATION, REDIS, POSTGRES, *WITH_SCHEDULER
 
 _BENCH = Path(__file__).resolve().parents[2]
 _WAIT_MAX_S = 90
-_NODES = 2
 #: Cloudburst's clients ask each of four routing threads.
 _ROUTING_THREADS = 4
 _ANNA_PORTS = 6200, *range(6450, 6450 + _ROUTING_THREADS)
@@ -48,6 +52,13 @@ class Variant:
     adapter: str
     #: The name from `--compare`.
     label: str = ""
+    #: How the executors of `aft scheduler` reach their sidecars.
+    transport: str = "call"
+
+    @property
+    def store(self) -> str:
+        """The setup of a whole run that has the same store."""
+        return WITH_SCHEDULER.get(self.setup, self.setup)
 
     def __str__(self) -> str:
         return f"{self.setup} ({self.label})" if self.label else self.setup
@@ -62,24 +73,21 @@ class Cluster:
         #: The results of all increments of the counter.
         self.counts: list[int] = []
         self._prepared = prepared
-        self._has_aft = variant.setup != ALONE
-        self._variables = prepared.environment(*([variant.adapter] if self._has_aft else []))
+        self._has_adapter = variant.setup not in (ALONE, *WITH_SCHEDULER)
+        self._variables = prepared.environment(*([variant.adapter] if self._has_adapter else []))
+        self._cluster_key = machines.place / "cluster.pem"
         self._head = machines.add()
-        self._has_front = variant.setup in (REDIS, POSTGRES)
+        self._has_front = variant.store in (REDIS, POSTGRES)
         if self._has_front:
             self._anna = self._head.ip
             self._store_options = self._start_other_store(delay_s)
         else:
             self._anna = self._start_anna(delay_s)
-            levels = "--anna-isolation" if variant.setup == ISOLATION else "--anna-isolation=false"
+            levels = "--anna-isolation" if variant.store == ISOLATION else "--anna-isolation=false"
             # This Anna has one replica, as it has for Cloudburst alone.
             risk = "--anna-durability=any"
             self._store_options = ["--storage=anna", f"--anna-routing={self._anna}", levels, risk]
-        self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
-        nodes = [machines.add() for _ in range(_NODES)]
-        nodes = self._start_sidecars(nodes) if self._has_aft else self._start_caches(nodes)
-        self._nodes = nodes
-        self._start_cloudburst(nodes)
+        self._nodes = self._start_nodes()
         self._clients = self._start_clients()
 
     def deploy(self) -> None:
@@ -90,7 +98,7 @@ class Cluster:
 
     def spread(self) -> None:
         """Give each node both functions."""
-        for number in range(_NODES):
+        for number in range(NODES):
             self._add_other_function(number)
 
     def fill(self) -> None:
@@ -130,7 +138,7 @@ class Cluster:
         reported = (
             re.findall(r"status update from executor (\S+)\n", log.read_text()) if log.exists() else ()
         )
-        return len(set(reported)) == _NODES
+        return len(set(reported)) == NODES
 
     def _start_anna(self, delay_s: float) -> str:
         """Returns the address under which the others reach Anna."""
@@ -147,7 +155,8 @@ class Cluster:
 
     def _start_other_store(self, delay_s: float) -> list[str]:
         """Returns the options of the sidecars."""
-        setup, machine = self.variant.setup, self.machines.add()
+        setup = self.variant.store
+        machine = self.machines.add()
         server = stores.start(setup, self.machines, machine)
         self._wait_until(lambda: "eady to accept" in self.machines.output(setup), setup)
         public = self._behind_relay(machine, delay_s, [server.port])
@@ -166,6 +175,17 @@ class Cluster:
         (self.machines.folder(f"{name}/conf") / "anna-config.yml").write_text(json.dumps(settings))
         self.machines.start(machine, name, [program], {"SERVER_TYPE": "memory"})
 
+    def _start_nodes(self) -> list[Machine]:
+        """Start all that lies between the clients and the store."""
+        self._python(self._head, "management", str(_BENCH / "in_cloudburst/management.py"))
+        nodes = [self.machines.add() for _ in range(NODES)]
+        if self._has_adapter:
+            self._start_sidecars([*nodes, self._head] if self._has_front else nodes)
+        else:
+            nodes = self._start_caches(nodes)
+        self._start_cloudburst(nodes)
+        return nodes
+
     def _start_caches(self, nodes: list[Machine]) -> list[Machine]:
         nodes = [self.machines.with_own_requests(node) for node in nodes]
         for number, node in enumerate(nodes):
@@ -174,19 +194,17 @@ class Cluster:
             self._start_of_anna(node, f"cache{number}", self._prepared.anna_cache, settings)
         return nodes
 
-    def _start_sidecars(self, nodes: list[Machine]) -> list[Machine]:
-        key = self.machines.place / "cluster.pem"
+    def _start_sidecars(self, machines: list[Machine], *options: str) -> None:
+        key = self._cluster_key
         subprocess.run([self.variant.program, "keys", "new", key], capture_output=True, check=True)
-        machines = [*nodes, self._head] if self._has_front else nodes
         peers = ",".join(machine.ip for machine in machines)
-        shared = [*self._store_options, f"--peer={peers}", f"--cluster-key={key}"]
+        shared = [*self._store_options, f"--peer={peers}", f"--cluster-key={key}", *options]
         for number, node in enumerate(machines):
-            self._start_sidecar(node, f"sidecar{number}", shared)
-        return nodes
+            own = [f"--ip={node.ip}", f"--ipc-dir={self._sockets(node)}"]
+            self._start_daemon(node, f"sidecar{number}", ["sidecar", *own, *shared])
 
-    def _start_sidecar(self, node: Machine, name: str, options: list[str]) -> None:
-        own = [f"--ip={node.ip}", f"--ipc-dir={self._sockets(node)}"]
-        self.machines.start(node, name, [self.variant.program, "sidecar", *own, *options], {})
+    def _start_daemon(self, machine: Machine, name: str, arguments: list[str]) -> None:
+        self.machines.start(machine, name, [self.variant.program, *arguments], {})
         self._wait_until(lambda: "\nready" in "\n" + self.machines.output(name), name)
 
     def _sockets(self, node: Machine) -> Path:
@@ -199,18 +217,22 @@ class Cluster:
             settings = {"scheduler_ips": [self._head.ip], "thread_id": 0}
             self._start_role(node, "executor", f"executor{number}", settings)
 
-    def _start_role(self, machine: Machine, role: str, name: str, settings: object) -> None:
+    def _configure(self, machine: Machine, role: str, name: str, settings: object) -> Path:
         conf = self.machines.folder(name) / "cloudburst.yml"
         conf.write_text(json.dumps({"ip": machine.ip, "mgmt_ip": self._head.ip, role: settings}))
+        return conf
+
+    def _start_role(self, machine: Machine, role: str, name: str, settings: object) -> None:
+        conf = self._configure(machine, role, name, settings)
         with_aft = ["-m", "aft_cloudburst", role, str(conf), f"--ipc-dir={self._sockets(machine)}"]
         with_aft += ["--serve-anna"] if self._has_front and role == "scheduler" else []
         alone = [str(_BENCH / "in_cloudburst/alone.py"), f"cloudburst.server.{role}.server", str(conf)]
-        self._python(machine, name, *(with_aft if self._has_aft else alone))
+        self._python(machine, name, *(with_aft if self._has_adapter else alone))
 
     def _start_clients(self) -> subprocess.Popen[str]:
         machine = self.machines.add()
         command = [str(_BENCH / "in_cloudburst/clients.py"), self._head.ip, machine.ip, str(CLIENTS)]
-        command += ["--adapter"] if self._has_aft else []
+        command += ["--adapter"] if self._has_adapter else []
         return self._python(machine, "clients", *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def _python(

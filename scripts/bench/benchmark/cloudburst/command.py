@@ -15,10 +15,11 @@ from pathlib import Path
 
 from benchmark import marks
 from benchmark.cloudburst import report, stores
-from benchmark.cloudburst.cluster import ALONE, SETUPS, Cluster, Variant
+from benchmark.cloudburst.cluster import ALONE, SETUPS, WITH_SCHEDULER, Cluster, Variant
 from benchmark.cloudburst.machines import Machines
 from benchmark.cloudburst.prepared import SETTINGS, Prepared, faults_of_machine, option_of
 from benchmark.cloudburst.rows import ROWS, measure
+from benchmark.cloudburst.scheduler_cluster import TRANSPORTS, SchedulerCluster
 
 ROOT = Path(__file__).resolve().parents[4]
 _COMMAND = "scripts/benchmark cloudburst"
@@ -56,18 +57,21 @@ def _measure(
     results = {}
     for is_spread, delay_s in sorted({row.layout for row in rows.values()}):
         with contextlib.ExitStack() as stack:
-            clusters = []
+            clusters: list[Cluster] = []
             for number, variant in enumerate(variants):
                 layout = "spread" if is_spread else "far" if delay_s else "near"
                 folder = place / f"{layout}{number}-{variant.setup}"
                 machines = stack.enter_context(Machines(folder))
-                clusters.append(Cluster(machines, prepared, variant, delay_s))
+                if variant.setup in WITH_SCHEDULER:
+                    clusters.append(SchedulerCluster(machines, prepared, variant, delay_s, is_spread))
+                else:
+                    clusters.append(Cluster(machines, prepared, variant, delay_s))
             with ThreadPoolExecutor() as threads:
-                list(threads.map(Cluster.deploy, clusters))
+                list(threads.map(lambda cluster: cluster.deploy(), clusters))
                 # A process ends with the thread that has started it.
                 for cluster in clusters if is_spread else ():
                     cluster.spread()
-                list(threads.map(Cluster.fill, clusters))
+                list(threads.map(lambda cluster: cluster.fill(), clusters))
             for name in (name for name, row in rows.items() if row.layout == (is_spread, delay_s)):
                 results[name] = measure(rows[name], clusters, options.effort)
                 lines = report.lines(name, results[name], with_processes=options.processes)
@@ -76,8 +80,9 @@ def _measure(
 
 
 def _variants(program: str, options: argparse.Namespace) -> Iterator[Variant]:
+    adapter = options.adapter or str(ROOT / "python")
     for setup in dict.fromkeys(options.only or SETUPS):
-        plain = Variant(setup, program, options.adapter or str(ROOT / "python"))
+        plain = Variant(setup, program, adapter, transport=options.transport or TRANSPORTS[0])
         yield plain
         for label, paths in dict(options.compare if setup != ALONE else ()).items():
             parts = {"adapter" if os.path.isdir(path) else "program": path for path in paths}
@@ -88,9 +93,11 @@ def _faults(prepared: Prepared, variants: list[Variant], options: argparse.Names
     for name in options.rows:
         if name not in ROWS:
             yield f"there is no row {name}: choose from {', '.join(ROWS)}"
+    if options.transport and not any(variant.setup in WITH_SCHEDULER for variant in variants):
+        yield f"--transport needs --only with {' or '.join(WITH_SCHEDULER)}"
     with tempfile.TemporaryDirectory() as place:
         yield from prepared.faults(place)
-    for setup in dict.fromkeys(variant.setup for variant in variants):
+    for setup in dict.fromkeys(variant.store for variant in variants):
         yield from stores.faults(setup)
     for adapter in sorted({variant.adapter for variant in variants}):
         if not Path(adapter, "aft_cloudburst").is_dir():
@@ -135,7 +142,17 @@ def _parser() -> argparse.ArgumentParser:
         default=[],
         help="also measure another aft binary, another adapter's folder, or both; may be repeated",
     )
-    add("--only", action="append", choices=SETUPS, help="run only this setup; may be repeated")
+    add(
+        "--only",
+        action="append",
+        choices=[*SETUPS, *WITH_SCHEDULER],
+        help=f"run only this setup; may be repeated. {' and '.join(WITH_SCHEDULER)} run only if named",
+    )
+    add(
+        "--transport",
+        choices=TRANSPORTS,
+        help=f"how the executors of `aft scheduler` reach their sidecars (default: {TRANSPORTS[0]})",
+    )
     add("--effort", metavar="FACTOR", type=_factor, default=1, help="scales the number of turns")
     add("--processes", action="store_true", help="print the processor time of each process for a call")
     add("--check", action="store_true", help="only check that nothing is missing")
