@@ -1,5 +1,6 @@
 """The part of Cloudburst's client that the tests and the tutorial use."""
 
+import functools
 import importlib
 
 import zmq
@@ -7,6 +8,7 @@ from anna.client import AnnaTcpClient
 
 from cloudburst import IS_ANNA_APART
 from cloudburst.shared.proto import cloudburst_pb2 as messages
+from cloudburst.shared.reference import CloudburstReference
 from cloudburst.shared.serializer import STRING, Serializer, pickled
 from cloudburst.shared.utils import (
     CONNECT_PORT,
@@ -15,6 +17,7 @@ from cloudburst.shared.utils import (
     DAG_DELETE_PORT,
     FUNC_CALL_PORT,
     FUNC_CREATE_PORT,
+    LIST_PORT,
 )
 
 FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
@@ -22,6 +25,8 @@ serializer = Serializer()
 
 
 def _value_of(argument):
+    if isinstance(argument, CloudburstFuture):
+        return {"body": pickled(CloudburstReference(argument.obj_id, True))}
     if type(argument) is str:
         return {"body": argument.encode(), "type": STRING}
     return {"body": pickled(argument)}
@@ -62,6 +67,26 @@ class CloudburstConnection:
         request = messages.Function(name=name, body=value.SerializeToString())
         self._ask(FUNC_CREATE_PORT, request.SerializeToString())
 
+    def list(self, prefix=None):
+        for name in self._functions(prefix or ""):
+            print(name)
+
+    def get_function(self, name):
+        return functools.partial(self._call_function, name) if name in self._functions("") else None
+
+    def _functions(self, prefix):
+        return messages.StringSet.FromString(self._exchange(LIST_PORT, prefix.encode())).keys
+
+    def _call_function(self, name, *arguments):
+        call = FunctionCall(name=name, arguments={"values": [_value_of(one) for one in arguments]})
+        self.func_call_sock.send(call.SerializeToString())
+        return self._future(GenericResponse.FromString(self.func_call_sock.recv()).response_id)
+
+    def _future(self, key):
+        future = CloudburstFuture(key)
+        future.kvs_client = self.kvs_client
+        return future
+
     def register_dag(self, name, functions, connections):
         dag = messages.Dag(
             name=name,
@@ -97,9 +122,7 @@ class CloudburstConnection:
         if not response.success:
             raise RuntimeError(str(response.error))
         if not direct_response:
-            future = CloudburstFuture(response.response_id)
-            future.kvs_client = self.kvs_client
-            return future
+            return self._future(response.response_id)
         try:
             return serializer.load(self.response_sock.recv())
         except zmq.Again:
