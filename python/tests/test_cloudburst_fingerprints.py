@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import cloudpickle
 import pytest
 
-from aft_cloudburst._scheduler.fingerprints import by_bytes, by_value
+from aft_cloudburst._protocol.fingerprints import by_bytes, by_value
 
 #: Prints the pickles of values, no two of which are equal.
 CLIENT = """

@@ -5,7 +5,7 @@ import time
 from argparse import Namespace
 from typing import Any, Callable, Dict, Optional
 
-from .._protocol import future_keys, output_keys
+from .._protocol import fingerprints, future_keys, output_keys
 from .._protocol.call_context import CallContext, CallId, transaction_id
 from .._protocol.control import MERGE, PUT, PUT_DIRECTLY, PUT_OBJECT, PUT_SET, RETRY_FUNCTION, STORED_AT
 from .._protocol.errors import Refused
@@ -13,7 +13,6 @@ from .._protocol.releases import RELEASE
 from .._protocol.retry_policy import label_of
 from .._protocol.versions import version_of
 from .._upstream.continuations import Unregistered
-from . import fingerprints
 from .admission.call import Call
 from .calls import DagCall, PlacementContext, SingleCall
 from .dag_rewrite import RewrittenDag, with_branches

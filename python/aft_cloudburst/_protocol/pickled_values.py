@@ -1,6 +1,6 @@
 """Reads a pickle as a description of its objects, without importing or running anything that it names.
 
-So the result is the same on each scheduler, whichever modules it has.
+So the result is the same in each process, whichever modules it has.
 """
 
 import functools
@@ -56,7 +56,7 @@ class Described:
         self.members.extend(members)
 
 
-#: The objects of the pickle that is being read. Only the scheduler's main loop reads pickles.
+#: The objects of the pickle that is being read. Only one thread of a process describes pickles.
 _made: List["weakref.ref[Described]"] = []
 
 
