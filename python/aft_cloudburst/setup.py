@@ -14,4 +14,6 @@ if __name__ == "__main__":
         package_dir={"aft_cloudburst": "."},
         package_data={"aft_cloudburst": ["py.typed"]},
         install_requires=["protobuf>=3.6.1", "pyzmq>=17.1.2"],
+        # Cloudburst's images have both. An executor on a machine without Cloudburst needs them, too.
+        extras_require={"executor": ["cloudpickle>=0.6.1", "PyYAML>=5.1.2"]},
     )

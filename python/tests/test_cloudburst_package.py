@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import ast
+import shutil
 import subprocess
 import sys
 from importlib.util import resolve_name
 from pathlib import Path
 from typing import Any
 
+import pytest
+from google.protobuf import descriptor_pb2
+
 from aft._wire import aft_pb2, anna_pb2, v1_pb2
 from aft_cloudburst._protocol import wire
 from aft_cloudburst._protocol.call_context import CallContext
+from aft_cloudburst._runner import messages
 
 PACKAGE = Path(wire.__file__).parents[1]
+PROTO = PACKAGE.parents[1] / "proto"
 #: The other packages that each package may import.
 MAY_IMPORT = {
     "_protocol": set(),
@@ -22,6 +28,7 @@ MAY_IMPORT = {
     "_transaction": {"_protocol", "_sidecar"},
     "_executor": {"_protocol", "_sidecar", "_upstream", "_transaction"},
     "_scheduler": {"_protocol", "_upstream"},
+    "_runner": {"_protocol", "_sidecar", "_upstream"},
     "_front": {"_protocol", "_sidecar"},
     "_client": {"_protocol", "_upstream"},
 }
@@ -68,6 +75,36 @@ def test_the_messages_are_those_of_the_proto_files() -> None:
     for name, number in vars(wire).items():
         if name.isupper() and isinstance(number, int):
             assert number == named(name), name
+
+
+@pytest.mark.skipif(not (shutil.which("protoc") and PROTO.exists()), reason="protoc is not installed")
+def test_the_messages_of_the_runner_are_those_of_the_proto_files(tmp_path):
+    output = tmp_path / "descriptors"
+    command = ["protoc", f"-I{PROTO}", "--include_imports", f"-o{output}", "aft/calls.proto"]
+    subprocess.run(command, check=True)
+    files = descriptor_pb2.FileDescriptorSet.FromString(output.read_bytes()).file
+    outer = [message for file in files for message in file.message_type]
+    expected = {one.name: one for message in outer for one in (message, *message.nested_type)}
+
+    def form_of(field):
+        if field.type == field.TYPE_ENUM:
+            return field.name, field.number, field.label, field.TYPE_INT32, ""
+        return field.name, field.number, field.label, field.type, field.type_name.rpartition(".")[2]
+
+    for name, made in messages.CLASSES.items():
+        ours = descriptor_pb2.DescriptorProto()
+        made.DESCRIPTOR.CopyToProto(ours)
+        assert set(map(form_of, ours.field)) <= set(map(form_of, expected[name].field)), name
+    (encodings,) = [enum for file in files for enum in file.enum_type if enum.name == "Encoding"]
+    for value in encodings.value:
+        assert getattr(messages, value.name) == value.number
+
+
+def test_the_public_names_are_those_of_their_modules():
+    from aft_cloudburst import deploy, repair_serializer
+
+    assert deploy.__module__ == "aft_cloudburst._client.deploy"
+    assert repair_serializer.__module__ == "aft_cloudburst._upstream.compat"
 
 
 def test_a_context_travels_as_one_flat_object():

@@ -86,7 +86,7 @@ class CallStream:
         # The kernel keeps the time. Python would poll before each read and write.
         for option, seconds in (socket.SO_SNDTIMEO, _SEND_S), (socket.SO_RCVTIMEO, _RECEIVE_S):
             self._socket.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", seconds, 0))
-        _connect(self._socket, self._path)
+        connect(self._socket, self._path)
         self._socket.sendall(frame)
         return self._socket
 
@@ -96,7 +96,8 @@ class CallStream:
             stream.close()
 
 
-def _connect(stream: socket.socket, path: str) -> None:
+def connect(stream: socket.socket, path: str) -> None:
+    """Connect to a Unix socket, however long its path is."""
     if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
         stream.connect(path)
         return

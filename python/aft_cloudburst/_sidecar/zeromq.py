@@ -99,11 +99,8 @@ class _Channel:
         # The handshake ends with room for a message, or with the end of the connection.
         self._poller.poll(_SEND_MS)
         self._poller.unregister(self._requests)
-        directory = os.path.dirname(path)
-        _remove_dead_sockets(directory)
-        self._reply_path = os.path.join(directory, _REPLY_PREFIX + uuid.uuid4().hex[:_NAME_DIGITS])
-        self._replies.bind(f"ipc://{self._reply_path}")
-        os.chmod(self._reply_path, _REPLY_MODE)
+        self._reply_path = new_reply_path(os.path.dirname(path))
+        bind_replies(self._replies, self._reply_path)
 
     def send(self, kind: int, message: bytes) -> bool:
         """Send a request. Returns ``False`` if the connection has ended before."""
@@ -135,6 +132,18 @@ class _Channel:
         if self._reply_path is not None:
             with suppress_own(OSError):
                 os.unlink(self._reply_path)
+
+
+def new_reply_path(directory: str) -> str:
+    """Choose the path of a socket for replies, in the sidecar's directory."""
+    return os.path.join(directory, _REPLY_PREFIX + uuid.uuid4().hex[:_NAME_DIGITS])
+
+
+def bind_replies(replies: Any, path: str) -> None:
+    """Bind a socket so that the sidecar can send to it."""
+    _remove_dead_sockets(os.path.dirname(path))
+    replies.bind(f"ipc://{path}")
+    os.chmod(path, _REPLY_MODE)
 
 
 def _remove_dead_sockets(directory: str) -> None:

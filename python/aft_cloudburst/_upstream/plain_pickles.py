@@ -22,7 +22,7 @@ def pickling_in_c(cloudpickle: Any, dump_lattice: Callable[..., Any]) -> Callabl
         return dump_lattice
 
     def dump_plain_data(serializer: Any, value: Any, *given: Any, **named: Any) -> Any:
-        if type(value) in _PICKLED and not (given or named) and _is_plain(value):
+        if type(value) in _PICKLED and not (given or named) and is_plain(value):
             # Cloudburst stores bytes as they are, and unpickles them when they are read.
             value = pickle.dumps(value, _PROTOCOL)
         return dump_lattice(serializer, value, *given, **named)
@@ -30,7 +30,7 @@ def pickling_in_c(cloudpickle: Any, dump_lattice: Callable[..., Any]) -> Callabl
     return dump_plain_data
 
 
-def _is_plain(value: Any) -> bool:
+def is_plain(value: Any) -> bool:
     """Whether all of a value has exact built-in types. Only cloudpickle can store a user's class."""
     level = [value]
     seen: Dict[int, Any] = {}
