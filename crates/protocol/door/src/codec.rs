@@ -1,64 +1,37 @@
 //! The bytes of requests and replies.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint,
-    encoded_len_varint, skip_field,
-};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
 use crate::config::NAMES_MAX;
 use crate::failure::{invalid, too_large};
+use crate::fields::{FLAT, Nested, has_at_most};
 use aft_api::v1::{Entry, Failure, StepResult, TransactRequest, TransactResponse};
 
-/// A message up to this size, in bytes, takes at most a few hundred KiB when it is decoded.
-const HARMLESS_BYTES: usize = 4 << 10;
 /// A request has at most this many fields for each key.
 const FIELDS_PER_KEY: usize = 12;
 /// Values of at least this size, in bytes, become a part of the reply without a copy.
 pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 
-/// The fields of a message that hold further messages, by their numbers.
-struct Nested(&'static [(u32, Nested)]);
-
-const FLAT: Nested = Nested(&[]);
 const PUT: Nested = Nested(&[(1, FLAT)]);
 const CHECK: Nested = Nested(&[(2, FLAT), (3, FLAT)]);
 const STEP: Nested = Nested(&[(1, FLAT), (3, PUT), (4, CHECK), (7, FLAT), (23, FLAT)]);
 const REQUEST: Nested = Nested(&[(3, STEP), (4, FLAT), (22, FLAT), (24, FLAT)]);
 
-/// Decodes a request. An empty element takes two bytes in the message and fifty times as much in memory, so the fields are
-/// counted first.
+/// Decodes a request, after [counting its fields](crate::fields).
 ///
 /// # Errors
 /// If the bytes are no request, or have more fields than a request with `keys_max` keys.
 pub fn decode(bytes: Bytes, keys_max: usize) -> Result<TransactRequest, Failure> {
-    let mut left = keys_max.saturating_mul(FIELDS_PER_KEY).saturating_add(4 * NAMES_MAX);
-    if bytes.len() > HARMLESS_BYTES && count(&bytes, &REQUEST, &mut left).is_none() && left == 0 {
+    let fields_max = keys_max.saturating_mul(FIELDS_PER_KEY).saturating_add(4 * NAMES_MAX);
+    if !has_at_most(&bytes, &REQUEST, fields_max) {
         let why = format!("the request has more parts than {keys_max} keys need (keys-max)");
         return Err(too_large("too_many_keys", why));
     }
     TransactRequest::decode(bytes).map_err(|why| {
         invalid("undecodable", format!("the message is not a valid TransactRequest: {why}"))
     })
-}
-
-/// Takes the number of fields from `left`. `None` if none are left, or if the decoder will fail at the same place.
-fn count(mut message: &[u8], nested: &Nested, left: &mut usize) -> Option<()> {
-    while message.has_remaining() {
-        *left = left.checked_sub(1)?;
-        let (field, kind) = decode_key(&mut message).ok()?;
-        match nested.0.iter().find(|(number, _)| *number == field) {
-            Some((_, inner)) if kind == WireType::LengthDelimited => {
-                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-                let (element, rest) = message.split_at_checked(length)?;
-                count(element, inner, left)?;
-                message = rest;
-            }
-            _ => skip_field(kind, field, &mut message, DecodeContext::default()).ok()?,
-        }
-    }
-    Some(())
 }
 
 /// Encodes a reply in parts. Every second part is a large value, which is not copied.

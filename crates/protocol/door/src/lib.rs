@@ -16,7 +16,7 @@
 //! other requests, so a run of the simulator repeats exactly.
 //!
 //! - `door` faces the driver. `task`, `turns`, `log_scans` and `hints` are what a request can wait for.
-//! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
+//! - `plan` checks a request, with `caller` for the rights. `codec`, `fields` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
 //! - `additions` are applied at the commit, and so are the members of `sets`.
@@ -42,6 +42,7 @@ mod counter;
 mod dag;
 mod door;
 mod failure;
+pub mod fields;
 mod first_reads;
 mod futures;
 mod hints;
