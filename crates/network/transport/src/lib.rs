@@ -15,7 +15,8 @@
 //! - Programs that ask for the nodes of a cluster use ZeroMQ's request-reply pattern ([`ReqClient`] and
 //!   [`Sockets::answer`]).
 //!
-//! Daemons with a cluster key speak over the [`Link`] instead. The same thread serves it ([`Sockets::link`]).
+//! Daemons with a cluster key speak over the [`Link`] instead. The same thread serves it ([`Sockets::link`]), and
+//! also a sidecar's link to its schedulers ([`Sockets::scheduler_link`]).
 //!
 //! ZeroMQ does not guarantee delivery, and neither does this module. A message that cannot be delivered is dropped and
 //! counted ([`DropCounts`]).
@@ -32,6 +33,7 @@ pub mod http;
 mod inbox;
 mod joiner;
 mod limiter;
+mod local_peer;
 mod local_users;
 mod outbox;
 mod parts;
@@ -59,6 +61,7 @@ pub use descriptors::{
 pub use inbox::Inbox;
 use joiner::Joiner;
 use limiter::ConnectionLimiter;
+pub use local_peer::{has_no_listener, process_at};
 pub use local_users::LocalUsers;
 pub use outbox::{DeliveryTag, DropCounts, Outbox, OutboxLimits};
 pub use parts::MessageParts;
@@ -170,6 +173,8 @@ const JOINED_AT_ONCE_BYTES: usize = 256 << 10;
 pub const UNIX_SOCKET_INDEX: usize = usize::MAX;
 /// Stands for the link ([`Sockets::link`]) in the same list.
 pub const LINK_INDEX: usize = usize::MAX - 1;
+/// Stands for the link to schedulers ([`Sockets::scheduler_link`]) in the same list.
+pub const SCHEDULER_LINK_INDEX: usize = usize::MAX - 2;
 
 /// All sockets of one thread.
 pub struct Sockets {
@@ -181,6 +186,7 @@ pub struct Sockets {
     unix_server: Option<UnixServer>,
     rep_servers: Vec<RepServer>,
     link: Option<Link>,
+    scheduler_link: Option<Link>,
     outbox: Outbox,
     joiner: Joiner,
     // Must be dropped after the sockets that it monitors.
@@ -205,6 +211,7 @@ impl Sockets {
             inboxes: Vec::new(),
             rep_servers: Vec::new(),
             link: None,
+            scheduler_link: None,
             outbox,
             joiner: Joiner::new(wake.clone()),
             limiter: ConnectionLimiter::new(wake.clone())?,
@@ -371,7 +378,7 @@ impl Sockets {
     /// stalled peers.
     pub fn tick(&mut self, elapsed: Duration) {
         self.outbox.tick(elapsed);
-        self.link.iter_mut().for_each(|link| link.tick(elapsed));
+        self.link.iter_mut().chain(&mut self.scheduler_link).for_each(|link| link.tick(elapsed));
         while let Some(joined) = self.joiner.next() {
             self.outbox.send_until(&joined.endpoint, joined.bytes, joined.until);
         }
@@ -387,8 +394,8 @@ impl Sockets {
         let unix = self.unix_server.as_ref().and_then(UnixServer::next_tick);
         let inboxes = self.inboxes.iter().filter_map(Inbox::next_tick);
         let bound = inboxes.chain(self.rep_servers.iter().filter_map(RepServer::next_tick));
-        let link = self.link.as_ref().map(Link::next_tick);
-        self.outbox.next_tick().into_iter().chain(unix).chain(bound).chain(link).min()
+        let links = self.links().map(Link::next_tick);
+        self.outbox.next_tick().into_iter().chain(unix).chain(bound).chain(links).min()
     }
 
     /// Bytes of messages that wait for slow peers and clients.
@@ -400,7 +407,7 @@ impl Sockets {
     /// Whether a message waits for a peer or client that may still take it.
     pub fn has_unsent(&self) -> bool {
         let unix = self.unix_server.as_ref().map_or(0, UnixServer::queued_bytes);
-        let link = self.link.as_ref().is_some_and(Link::has_unsent);
+        let link = self.links().any(Link::has_unsent);
         self.outbox.has_unsent() || link || self.joiner.bytes() + unix > 0
     }
 
@@ -448,6 +455,27 @@ impl Sockets {
     /// The link to other daemons, if there is one.
     pub fn link(&mut self) -> Option<&mut Link> {
         self.link.as_mut()
+    }
+
+    /// Serves a second link, so that the messages of schedulers never mix with those of other nodes.
+    pub fn set_scheduler_link(&mut self, link: Link) -> Result<(), TransportError> {
+        self.poller.watch(&link, Source::SchedulerLink)?;
+        self.scheduler_link = Some(link);
+        Ok(())
+    }
+
+    /// Closes the link to schedulers, and drops the messages that wait in it.
+    pub fn close_scheduler_link(&mut self) {
+        self.scheduler_link = None;
+    }
+
+    /// The link to schedulers, if there is one.
+    pub fn scheduler_link(&mut self) -> Option<&mut Link> {
+        self.scheduler_link.as_mut()
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Link> {
+        self.link.iter().chain(&self.scheduler_link)
     }
 
     /// The queue of outgoing messages.

@@ -18,12 +18,7 @@ use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rustix::io::Errno;
-use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect as connect_unix, socket_with,
-};
-
-use super::{Deferred, is_ipv6};
+use super::{Deferred, has_no_listener, is_ipv6};
 
 /// The most messages that libzmq may hold per peer, in addition to the queue of the outbox.
 const SEND_HIGH_WATER_MARK: i32 = 32;
@@ -528,17 +523,6 @@ fn is_endpoint(text: &str) -> bool {
         None => text.starts_with("ipc://"),
     };
     is_known && !text.contains('\0')
-}
-
-/// Whether an address on this machine has no listener. A client binds its address before it sends a request, so a
-/// client without a listener has ended.
-fn has_no_listener(endpoint: &str) -> bool {
-    let Some(path) = endpoint.strip_prefix("ipc://") else { return false };
-    let Ok(address) = SocketAddrUnix::new(path) else { return false };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
-    let tried = socket.and_then(|socket| connect_unix(&socket, &address));
-    matches!(tried, Err(Errno::CONNREFUSED | Errno::NOENT))
 }
 
 /// Hands a message to libzmq and returns the id of its tag. If the peer is slow, the error holds the message. On other

@@ -34,6 +34,8 @@ pub(super) enum Source {
     Listener,
     /// All connections of the link.
     Link,
+    /// All connections to schedulers.
+    SchedulerLink,
     /// The PULL socket with this index.
     Inbox(u16),
     /// A connection to the plain Unix socket. Its id is at least 2^32.
@@ -48,6 +50,7 @@ impl Source {
             Self::RepServers => 2 << 16,
             Self::Listener => 3 << 16,
             Self::Link => 4 << 16,
+            Self::SchedulerLink => 5 << 16,
             Self::Connection(id) => id,
         })
     }
@@ -59,6 +62,7 @@ impl Source {
             2 => Self::RepServers,
             3 => Self::Listener,
             4 => Self::Link,
+            5 => Self::SchedulerLink,
             _ => Self::Connection(data),
         }
     }

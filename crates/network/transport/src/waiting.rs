@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::poller::Source;
 use super::{
-    Inbox, LINK_INDEX, Link, RepServer, Sockets, TransportError, UNIX_SOCKET_INDEX, UnixServer,
+    Inbox, LINK_INDEX, Link, RepServer, SCHEDULER_LINK_INDEX, Sockets, TransportError,
+    UNIX_SOCKET_INDEX, UnixServer,
 };
 
 /// How long to wait before checking again whether a slow peer takes more, when no event signals it.
@@ -55,7 +56,7 @@ impl Sockets {
         self.inboxes.iter().any(Inbox::may_have_more)
             || self.rep_servers.iter().any(RepServer::may_have_more)
             || self.unix_server.as_ref().is_some_and(UnixServer::may_have_more)
-            || self.link.as_ref().is_some_and(Link::may_have_more)
+            || self.links().any(Link::may_have_more)
             || self.joiner.is_ready()
     }
 
@@ -65,6 +66,9 @@ impl Sockets {
             match source {
                 Source::Wake => self.wake.clear(),
                 Source::Link => self.link.iter_mut().for_each(Link::set_readable),
+                Source::SchedulerLink => {
+                    self.scheduler_link.iter_mut().for_each(Link::set_readable)
+                }
                 Source::RepServers => self.rep_servers.iter().for_each(RepServer::signalled),
                 Source::Inbox(index) => {
                     self.inboxes.get(usize::from(index)).into_iter().for_each(Inbox::signalled);
@@ -82,6 +86,9 @@ impl Sockets {
         }
         if self.link.as_ref().is_some_and(Link::may_have_more) {
             readable.push(LINK_INDEX);
+        }
+        if self.scheduler_link.as_ref().is_some_and(Link::may_have_more) {
+            readable.push(SCHEDULER_LINK_INDEX);
         }
     }
 }

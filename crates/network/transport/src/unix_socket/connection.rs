@@ -83,8 +83,7 @@ pub(super) struct Connection {
 impl Connection {
     /// The number of the client's process.
     pub(super) fn process(&self) -> Option<u32> {
-        let peer = rustix::net::sockopt::socket_peercred(&self.stream).ok()?;
-        u32::try_from(peer.pid.as_raw_nonzero().get()).ok()
+        crate::local_peer::process_of(&self.stream)
     }
 
     /// Takes a non-blocking stream that epoll already watches for incoming bytes.

@@ -165,7 +165,7 @@ impl Channels {
     }
 
     /// Opens a link that only dials. `None` without a key.
-    pub(crate) fn dialer(&self) -> Result<Option<aft_link::Link>, LinkError> {
+    pub fn dialer(&self) -> Result<Option<aft_link::Link>, LinkError> {
         self.link(false)
     }
 
