@@ -16,7 +16,7 @@ from daemon import Daemon, run, until
 from test_start import directory_of
 from wire import Calling, Raw
 
-NAMES = ("start", "get", "put", "continue", "commit", "abort", "transact", "call")
+NAMES = ("start", "get", "put", "continue", "commit", "abort", "transact", "next", "call")
 root_only = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
 

@@ -75,7 +75,7 @@ def test_a_reply_address_is_not_asked_for(daemon: Daemon, raw: Calling) -> None:
     ("sent", "why"),
     [
         (struct.pack(">IIB", 5, 1, 0), "0 is not a kind of request"),
-        (struct.pack(">IIB", 5, 1, 9), "9 is not a kind of request"),
+        (struct.pack(">IIB", 5, 1, 10), "10 is not a kind of request"),
         (struct.pack(">IIB", 6, 1, 255) + b"x", "255 is not a kind of request"),
         (struct.pack(">I", 4), "announces a request of 4 bytes"),
         (struct.pack(">I", 0xFFFFFFFF), "announces a request of 4294967295 bytes"),

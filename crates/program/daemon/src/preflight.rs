@@ -61,7 +61,7 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         findings.push(finding("cluster-key", aft_cluster::channels::describe_key(path)));
     }
     if config.cluster.is_clustered()
-        && let Err(why) = crate::sidecar::key_options(config)
+        && let Err(why) = crate::cluster_key::key_options(config)
     {
         findings.push(Finding { option: "cluster-key", result: Err(why.to_string()) });
     }

@@ -9,6 +9,7 @@ use super::change_note::ChangeNote;
 use super::check_ins;
 use super::child::Child;
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
+use super::cluster_key;
 use super::drain;
 use super::endpoints::LazyEndpoints;
 use super::gateway;
@@ -20,9 +21,9 @@ use super::reload::{self, ConfigFile, Loaded};
 use super::restores::Replacement;
 use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
-use aft_cluster::channels::{self, Channels, KeyOptions, LinkError};
+use aft_cluster::channels::{self, Channels};
 use aft_cluster::members::{self, Members};
-use aft_cluster::peer::{IdentityKeeper, NodeAddress, PeerError, PeerSockets};
+use aft_cluster::peer::{IdentityKeeper, PeerError, PeerSockets};
 use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
 use aft_core::{Consistency, LastWriterWins, ReadAtomic, Timestamp};
 use aft_door::Door;
@@ -166,7 +167,8 @@ pub(super) fn serve(
     let admin_access = aft_grpc_http::AdminAccess::open(&config.admin_options())?;
     let admin_access = admin_access.trusting(gateway::local_users(config));
     let gateway = gateway::open(config)?;
-    let channels = config.cluster.is_clustered().then(|| open_channels(config)).transpose()?;
+    let channels = cluster_key::peer_channels(config)?;
+    let to_schedulers = cluster_key::scheduler_channels(config, channels.as_ref(), &runtime)?;
     let opening = signals.unless_terminated(open_store(&loaded, runtime.handle()));
     let Some(store) = store_runtime.block_on(opening) else {
         // A thread may still be opening the store. The end of the process loses no data then.
@@ -288,6 +290,10 @@ pub(super) fn serve(
         ChangeNote::in_directory(&config.serving.ipc_dir, !mode.looks_up_each_read());
     let ipc_dir = config.serving.ipc_dir.clone();
     worker.files.keep(move || crate::admin_note::restore(&ipc_dir, admin_address));
+    if let Some(channels) = to_schedulers {
+        let seed = clock::random_seed().map_err(system("random bytes"))?;
+        worker.start_agent(channels, config.node_address(), seed);
+    }
     let handle = worker.handle();
     if let Some(keeper) = keeper {
         let worker = handle.clone();
@@ -420,19 +426,6 @@ fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runti
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     Ok(Some(runtime.map_err(system("an asynchronous runtime"))?))
-}
-
-fn open_channels(config: &Config) -> Result<Channels, PeerError> {
-    let own = NodeAddress::new(config.serving.ip, config.serving.port_offset);
-    Ok(Channels::open(own, &key_options(config)?)?)
-}
-
-/// The options of the link, if they protect the traffic of a sidecar that has other nodes.
-pub(super) fn key_options(config: &Config) -> Result<KeyOptions, LinkError> {
-    let cluster = &config.cluster;
-    let key = KeyOptions { file: cluster.cluster_key.clone(), plain_peers: cluster.plain_peers };
-    key.check(config.serving.ip, cluster.remote_node())?;
-    Ok(key)
 }
 
 /// Sends the worker the list of the other nodes now, and after each change.

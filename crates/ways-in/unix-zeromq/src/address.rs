@@ -6,7 +6,9 @@
 
 use std::os::unix::fs::FileTypeExt;
 
-use super::{RequestKind, SocketDirectory, TRANSACT_SOCKET_NAME, UNIX_SOCKET_NAME};
+use super::{
+    NEXT_SOCKET_NAME, RequestKind, SocketDirectory, TRANSACT_SOCKET_NAME, UNIX_SOCKET_NAME,
+};
 
 /// Why a reply address is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +65,7 @@ pub(super) fn check(address: &str, directory: &SocketDirectory) -> Result<String
     if !is_plain_name {
         return Err(AddressError::Outside(shown(address)));
     }
-    if [UNIX_SOCKET_NAME, TRANSACT_SOCKET_NAME].contains(&name)
+    if [UNIX_SOCKET_NAME, TRANSACT_SOCKET_NAME, NEXT_SOCKET_NAME].contains(&name)
         || RequestKind::named(name.as_bytes()).is_some()
     {
         return Err(AddressError::Own(shown(address)));
@@ -100,8 +102,10 @@ mod tests {
         let here = &directory.spellings()[0];
         let good = format!("ipc://{here}/get_0");
         assert_eq!(check(&good, &directory), Ok(good.clone()));
-        let own = format!("ipc://{here}/commit");
-        assert_eq!(check(&own, &directory), Err(AddressError::Own(own.clone())));
+        for name in ["commit", "call", "transact", "next"] {
+            let own = format!("ipc://{here}/{name}");
+            assert_eq!(check(&own, &directory), Err(AddressError::Own(own.clone())));
+        }
         for outside in [
             format!("ipc://{here}/../x"),
             format!("ipc://{here}/a/b"),

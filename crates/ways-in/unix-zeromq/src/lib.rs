@@ -2,12 +2,14 @@
 //!
 //! - Six ZeroMQ PULL sockets, one per kind of request. Each request names the socket that gets its reply.
 //! - `transact`, a further such socket for the batched request.
+//! - `next`, a further such socket for the requests of executors.
 //! - `call`, a plain Unix socket for all kinds of requests. Each reply goes to the connection that carried the request.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
 mod answer;
 mod directory;
+mod executor;
 mod request;
 mod token;
 mod transact;
@@ -21,6 +23,7 @@ use bytes::Bytes;
 
 use aft_api::TRANSACT_KIND;
 use aft_api::v1::TransactRequest;
+use aft_calls::{EXECUTOR_KIND, ExecutorRequest};
 use aft_core::Map;
 use aft_node::{Branch, ClientReply, Event, Now, Refusal, RequestId};
 use aft_storage::GuardSupport;
@@ -33,6 +36,7 @@ use aft_api::TraceParent;
 
 pub use address::AddressError;
 pub use directory::{DirectoryError, SocketDirectory};
+pub use executor::{refuse_executor, reply_to_executor};
 pub use request::BadRequest;
 pub use request::parse as parse_request;
 use request::{Decoded, PendingReply, ReplyContext, ReplyRoute};
@@ -44,8 +48,11 @@ pub const UNIX_SOCKET_NAME: &str = "call";
 /// The name of the ZeroMQ socket for the batched request. It is no longer than `continue`, so each directory that has room
 /// for the original's sockets has room for it.
 pub const TRANSACT_SOCKET_NAME: &str = "transact";
-/// The number of ZeroMQ sockets for clients: those of [`RequestKind::WITH_SOCKET`], and then `transact`.
-pub const ZEROMQ_SOCKETS: usize = RequestKind::WITH_SOCKET.len() + 1;
+/// The name of the ZeroMQ socket for the requests of executors.
+pub const NEXT_SOCKET_NAME: &str = "next";
+/// The number of ZeroMQ sockets for clients: those of [`RequestKind::WITH_SOCKET`], then `transact`, and then `next`.
+pub const ZEROMQ_SOCKETS: usize = RequestKind::WITH_SOCKET.len() + 2;
+const NEXT_SOCKET_INDEX: usize = ZEROMQ_SOCKETS - 1;
 
 /// The kinds of requests, in the order in which their sockets are bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -178,6 +185,13 @@ pub enum Incoming {
         /// The request.
         request: TransactRequest,
     },
+    /// A request for the agent. [`reply_to_executor`] sends its reply, if it gets one.
+    Executor {
+        /// Where the reply goes.
+        route: TransactRoute,
+        /// The request.
+        request: ExecutorRequest,
+    },
     /// A get or put that arrived so long ago that its client has stopped waiting. The request is not served.
     Late(RequestKind),
     /// A request for the limits. The reply was sent.
@@ -238,7 +252,7 @@ impl Frontend {
         // `call` is bound first, so that a client which finds any other socket also finds `call`.
         let frontend = Self::bind_call(directory, sockets, address, limits)?;
         let names = RequestKind::WITH_SOCKET.map(RequestKind::name);
-        for name in names.into_iter().chain([TRANSACT_SOCKET_NAME]) {
+        for name in names.into_iter().chain([TRANSACT_SOCKET_NAME, NEXT_SOCKET_NAME]) {
             sockets.bind_file(&frontend.directory.path_of(name), hard_limit)?;
         }
         Ok(frontend)
@@ -290,18 +304,31 @@ impl Frontend {
     ) -> Option<Incoming> {
         let (at, message) = sockets.next_pulled(socket)?;
         let Some(&kind) = RequestKind::WITH_SOCKET.get(socket) else {
-            return Some(transact_frame::receive(
-                sockets,
-                &self.directory,
-                at,
-                &message,
-                &self.limits,
-            ));
+            return Some(self.take_frame(sockets, socket, at, &message));
         };
         if self.is_late(kind, at, elapsed) {
             return Some(Incoming::Late(kind));
         }
         Some(self.take(sockets, kind, message, None, at))
+    }
+
+    /// Takes a message of the socket `transact` or `next`.
+    fn take_frame(
+        &self,
+        sockets: &mut Sockets,
+        socket: usize,
+        at: Duration,
+        frame: &Bytes,
+    ) -> Incoming {
+        let is_next = socket == NEXT_SOCKET_INDEX;
+        match transact_frame::split(frame, &self.directory, &self.limits) {
+            Ok((route, body)) if is_next => executor::receive(sockets, route, body, &self.limits),
+            Ok((route, body)) => transact::receive(sockets, route, at, body, &self.limits),
+            Err(why) => {
+                let kind = if is_next { NEXT_SOCKET_NAME } else { TRANSACT_SOCKET_NAME };
+                Incoming::Bad { kind, why: BadRequest::Address(why) }
+            }
+        }
     }
 
     /// Whether it is too late to reply to a request that arrived at `at`.
@@ -325,6 +352,10 @@ impl Frontend {
         if kind == TRANSACT_KIND {
             let route = TransactRoute::of_connection(handle);
             return Some(transact::receive(sockets, route, at, request, &self.limits));
+        }
+        if kind == EXECUTOR_KIND {
+            let route = TransactRoute::of_connection(handle);
+            return Some(executor::receive(sockets, route, request, &self.limits));
         }
         let Some(kind) = RequestKind::of_code(kind) else {
             // No kind of reply fits, so the client would wait for ever. A closed connection tells the client.

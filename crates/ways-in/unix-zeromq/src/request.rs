@@ -58,6 +58,9 @@ pub enum BadRequest {
     /// The message would take too long to decode.
     #[error("the message has more than {max} fields; at most {max} are allowed", max = scan::FIELDS_MAX)]
     TooManyFields,
+    /// A request of an executor would take too much memory to decode. Holds the limit on keys.
+    #[error("the request has more parts than {0} keys need (keys-max)")]
+    TooManyParts(usize),
     /// A commit request names too many nodes.
     #[error("the request names more than {NODES_MAX} nodes; at most {NODES_MAX} are allowed")]
     TooManyNodes,
@@ -104,7 +107,7 @@ impl BadRequest {
             Self::TwoIds => "two_transaction_ids",
             Self::NoKeys => "no_keys",
             Self::TooManyKeys(..) => "too_many_keys",
-            Self::TooManyFields => "too_many_fields",
+            Self::TooManyFields | Self::TooManyParts(_) => "too_many_fields",
             Self::TooManyNodes => "too_many_nodes",
             Self::TooManyTokens(_) => "too_many_tokens",
             Self::ScanLimit(..) | Self::ScanStart(_) | Self::ScanPrefix(_) => "scan",

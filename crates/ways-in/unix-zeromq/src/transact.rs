@@ -10,7 +10,7 @@ use aft_api::ErrorCode;
 use aft_api::v1::{Failure, TransactResponse};
 use aft_transport::{BodyTooLarge, MessageParts, ReplyTo, RequestHandle, Sockets};
 
-/// Where the response to a batched request goes.
+/// Where the response to a batched request, or to a request of an executor, goes.
 #[derive(Debug)]
 pub struct TransactRoute {
     /// The client's connection, or its reply socket.

@@ -1,5 +1,6 @@
-//! Drives the door: hands it the requests of the local sockets and of the gateway, and carries out its orders.
+//! Drives the door: hands it the requests of the local sockets, of the gateway and of the agent, and carries out its orders.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
@@ -7,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{Command, Worker};
 use crate::work;
+use aft_agent::Ticket;
 use aft_api::ErrorCode;
 use aft_api::TraceParent;
 use aft_api::v1::step::Step;
@@ -20,6 +22,8 @@ use aft_unix_zeromq::{RequestKind, TransactRoute, client_number, reply_to_transa
 
 /// Sets the numbers of network connections apart from those of the socket `call`.
 const NETWORK_BIT: u64 = 1 << 63;
+/// The door's number for the agent. Those of all clients are at least 2^32.
+const AGENT_CONNECTION: u64 = 1;
 
 /// What the gateway hands over. One queue has both kinds, so the end of a connection never overtakes its requests.
 pub(super) enum FromNetwork {
@@ -39,6 +43,7 @@ pub(super) struct NetworkCall {
 enum Route {
     Socket(TransactRoute),
     Network(oneshot::Sender<TransactResponse>),
+    Agent(Ticket),
 }
 
 struct Open {
@@ -99,7 +104,7 @@ impl Worker {
         }
     }
 
-    /// Tells the door of the connections of the socket `call` that have ended.
+    /// Tells the door and the agent of the connections of the socket `call` that have ended.
     pub(super) fn serve_closed_connections(&mut self) {
         for connection in self.sockets.take_closed_connections() {
             self.closed(connection);
@@ -113,6 +118,7 @@ impl Worker {
             worker.door.closed(connection);
             worker.serve_door(now);
         });
+        self.lose_executors(now, connection);
     }
 
     pub(super) fn take_local(
@@ -138,7 +144,28 @@ impl Worker {
         self.take(now, at, caller, request, Route::Socket(route));
     }
 
+    pub(super) fn enter_for_agent(&mut self, now: Now, ticket: Ticket, request: TransactRequest) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        let caller = Caller { connection: AGENT_CONNECTION, ..Caller::default() };
+        self.enter(now, now.elapsed, caller, request, Route::Agent(ticket));
+    }
+
     fn take(
+        &mut self,
+        now: Now,
+        at: Duration,
+        caller: Caller,
+        request: TransactRequest,
+        route: Route,
+    ) {
+        self.guarded(|worker| {
+            worker.enter(now, at, caller, request, route);
+            worker.serve_door(now);
+        });
+    }
+
+    /// Hands a request to the door, which begins it in [`Self::serve_door`].
+    fn enter(
         &mut self,
         now: Now,
         at: Duration,
@@ -158,10 +185,7 @@ impl Worker {
             .open
             .insert(id, Open { route, connection: caller.connection, trace: trace.flatten() });
         self.work.add(work::MESSAGE);
-        self.guarded(|worker| {
-            worker.door.call(now, &worker.node, at, id, caller, request);
-            worker.serve_door(now);
-        });
+        self.door.call(now, &self.node, at, id, caller, request);
     }
 
     /// Takes new seeds from the kernel, because this process may be one of several copies of a memory snapshot.
@@ -181,15 +205,18 @@ impl Worker {
         }
     }
 
-    /// Carries out the orders of the door, until it waits.
+    /// Carries out the orders of the door and of the agent, until both wait.
     pub(super) fn serve_door(&mut self, now: Now) {
-        while let Some(output) = self.door.next(now, &mut self.node) {
+        loop {
+            // The agent comes first, so that executors and schedulers work while the door does.
+            self.serve_agent(now);
+            let Some(output) = self.door.next(now, &mut self.node) else { return };
             match output {
                 Output::Event { call, asked_at, branch, event } => {
                     self.note_event(now, call, asked_at, &event);
                     self.step(now, asked_at, branch, event);
                 }
-                Output::Response { call, response } => self.respond(call, response),
+                Output::Response { call, response } => self.respond(now, call, response),
             }
         }
     }
@@ -216,8 +243,8 @@ impl Worker {
         self.door.answered(request_id, answer);
     }
 
-    /// The value of `unready` in the limits.
-    fn obstacle(&self) -> Option<String> {
+    /// Why the sidecar is not ready. This is the value of `unready` in the limits.
+    pub(super) fn obstacle(&self) -> Option<String> {
         if self.node.is_clock_off() {
             return Some("commits are refused, because the clock differs from most others".into());
         }
@@ -225,7 +252,7 @@ impl Worker {
         self.store.store.obstacle(config.shares_store && !config.mode().checks_in())
     }
 
-    fn respond(&mut self, call: CallId, mut response: TransactResponse) {
+    fn respond(&mut self, now: Now, call: CallId, mut response: TransactResponse) {
         let Some(Open { route, .. }) = self.calls.open.remove(&call) else { return };
         if let Some(limits) = &mut response.limits {
             limits.unready = self.obstacle().unwrap_or_default();
@@ -247,6 +274,11 @@ impl Worker {
             }
             // The client may have gone.
             Route::Network(reply) => drop(reply.send(response)),
+            Route::Agent(ticket) => {
+                if let Some(driver) = &mut self.agent {
+                    driver.responded(now, ticket, response);
+                }
+            }
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The worker: one thread that owns the node, its door and all sockets.
+//! The worker: one thread that owns the node, its door, the agent and all sockets.
 //!
 //! In each round, the worker does a bounded amount of work for each source: the commands of other threads, the answers
 //! of the store, and the messages of each socket. The worker sleeps only when no work is left.
 
+mod agent;
 mod calls;
 mod commands;
 mod handle;
@@ -36,8 +37,11 @@ use aft_ops::panics;
 use aft_ops::store_health::MonitoredStore;
 use aft_ops::traces::Tracer;
 use aft_storage::hints::Reach;
-use aft_transport::{LINK_INDEX, Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
+use aft_transport::{
+    LINK_INDEX, SCHEDULER_LINK_INDEX, Sockets, TransportError, UNIX_SOCKET_INDEX, Wake,
+};
 use aft_unix_zeromq::{Frontend, Incoming, SocketFiles, ZEROMQ_SOCKETS};
+use agent::AgentDriver;
 use calls::Calls;
 pub(crate) use handle::{Command, Handle};
 
@@ -68,6 +72,8 @@ pub(super) struct Worker {
     node: Node,
     door: Door,
     calls: Calls,
+    /// `None` without a cluster key.
+    agent: Option<AgentDriver>,
     // Declared before `frontend`: these files must be removed before the directory is unlocked.
     pub(super) change_note: ChangeNote,
     pub(super) files: DirectoryFiles,
@@ -134,6 +140,7 @@ impl Worker {
             node,
             door,
             calls: Calls::new(tracer.is_some()),
+            agent: None,
             change_note: ChangeNote::default(),
             files: DirectoryFiles::default(),
             frontend,
@@ -250,6 +257,7 @@ impl Worker {
             match *socket {
                 socket @ ..ZEROMQ_SOCKETS => self.serve_socket(socket),
                 UNIX_SOCKET_INDEX => self.serve_calls(),
+                SCHEDULER_LINK_INDEX => self.serve_schedulers(),
                 socket => self.serve_peers(socket),
             }
         }
@@ -318,7 +326,10 @@ impl Worker {
     }
 
     fn serve(&mut self, now: Now, incoming: Incoming) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
+        // An idle executor repeats its request, which must not keep the log scans from resting. The agent's requests count.
+        if !matches!(incoming, Incoming::Executor { .. }) {
+            self.requests.fetch_add(1, Ordering::Relaxed);
+        }
         if self.node.config().is_ephemeral {
             self.reseed();
         }
@@ -337,6 +348,7 @@ impl Worker {
                 self.handle_asked_at(now, at, branch, event);
             }
             Incoming::Transact { at, route, request } => self.take_local(now, at, route, request),
+            Incoming::Executor { route, request } => self.take_from_executor(now, route, request),
             Incoming::Late(kind) => {
                 self.work.add(work::MESSAGE);
                 self.observer.counters.late(kind);
@@ -417,6 +429,7 @@ impl Worker {
         } else if self.door.next_deadline().is_some_and(|due| due <= now.elapsed) {
             self.guarded(|worker| worker.serve_door(now));
         }
+        self.tick_agent(now);
         if now.elapsed >= self.return_memory_at {
             self.return_memory_at = now.elapsed + RETURN_MEMORY_EACH;
             aft_allocator::return_unused();
@@ -479,7 +492,7 @@ impl Worker {
         });
     }
 
-    /// Does work with the node or the door. After a panic, their state is not to be trusted.
+    /// Does work with the node, the door or the agent. After a panic, their state is not to be trusted.
     fn guarded(&mut self, work: impl FnOnce(&mut Self)) {
         if !self.has_panicked {
             self.has_panicked = panics::catch("node", || work(self)).is_none();
@@ -546,6 +559,7 @@ impl Worker {
         let deadlines = [
             self.node.next_deadline(),
             self.door.next_deadline(),
+            self.agent.as_ref().and_then(AgentDriver::next_deadline),
             self.sockets.next_tick(),
             self.drain_until,
         ];
@@ -561,6 +575,7 @@ impl Worker {
             && self.node.is_idle()
             && self.frontend.waiting() == 0
             && self.calls.waiting() == 0
+            && self.agent.as_ref().is_none_or(AgentDriver::is_idle)
             && !self.sockets.has_unsent()
     }
 
@@ -589,55 +604,4 @@ impl Worker {
 }
 
 #[cfg(test)]
-mod tests {
-    use prost::Message;
-
-    use super::*;
-    use aft_core::{Choice, Consistency, Key, KnownVersions, ReadSet};
-    use aft_node::NodeConfig;
-    use aft_storage::memory::MemoryStore;
-    use aft_transport::{OutboxLimits, UnixClient};
-    use aft_unix_zeromq::{RequestKind, RequestLimits, SocketDirectory, UNIX_SOCKET_NAME};
-    use aft_wire::anna::{KeyRequest, KeyTuple};
-
-    /// Panics when the node chooses a version, like a fault of the node.
-    struct Panics;
-
-    impl Consistency for Panics {
-        fn choose(&self, _: &Key, _: KnownVersions<'_>, _: &ReadSet) -> Choice {
-            panic!("choose")
-        }
-    }
-
-    #[test]
-    fn a_panic_in_the_node_ends_the_worker_in_order() {
-        let place = tempfile::tempdir().unwrap();
-        let directory = SocketDirectory::lock(place.path()).unwrap();
-        let mut sockets = Sockets::new(OutboxLimits::default()).unwrap();
-        let limits = RequestLimits {
-            guards: aft_storage::GuardSupport::KeysAndRanges,
-            message_bytes_max: 1 << 20,
-            value_bytes_max: 1 << 20,
-            keys_max: 10,
-            client_txn_max: 10,
-            request_timeout: Duration::from_secs(10),
-            retry_window: Duration::from_secs(60),
-        };
-        let frontend = Frontend::bind(directory, &mut sockets, "127.0.0.1".into(), limits).unwrap();
-        let node = Node::new(NodeConfig::default(), Box::new(Panics), 1);
-        let store = MonitoredStore::new(Arc::new(MemoryStore::default()));
-        let door = Door::new(aft_door::Config::default(), &node, 2);
-        let worker =
-            Worker::new((node, door), frontend, None, sockets, store, Clock::start(), (None, None));
-        let path = place.path().join(UNIX_SOCKET_NAME);
-        let client = std::thread::spawn(move || {
-            let mut client = UnixClient::open(&path, Duration::from_secs(10)).unwrap();
-            let tuples = vec![KeyTuple { key: "k".into(), ..KeyTuple::default() }];
-            let request = KeyRequest { tuples, ..KeyRequest::default() };
-            client.call(RequestKind::Get.code(), &request.encode_to_vec())
-        });
-        assert!(matches!(worker.run(None), Err(WorkerError::Panicked)));
-        assert_eq!(client.join().unwrap(), None, "the request gets no reply");
-        assert!(!place.path().join(UNIX_SOCKET_NAME).exists());
-    }
-}
+mod tests;
