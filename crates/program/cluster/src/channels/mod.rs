@@ -172,6 +172,22 @@ impl Channels {
     fn link(&self, listens: bool) -> Result<Option<aft_link::Link>, LinkError> {
         let Some(key) = self.key.clone() else { return Ok(None) };
         let address = self.own.socket(LINK_PORT).ok_or(LinkError::PortOffset)?;
+        self.open_link(key, address, listens).map(Some)
+    }
+
+    /// Opens a link that listens on a port of its own, to which no offset is added. Fails without a key.
+    pub fn listen_on(&self, port: u16) -> Result<aft_link::Link, LinkError> {
+        let missing = || LinkError::Key("this daemon cannot run without a key".to_owned());
+        let key = self.key.clone().ok_or_else(missing)?;
+        self.open_link(key, SocketAddr::new(self.own.ip(), port), true)
+    }
+
+    fn open_link(
+        &self,
+        key: WatchedKey,
+        address: SocketAddr,
+        listens: bool,
+    ) -> Result<aft_link::Link, LinkError> {
         let options = aft_link::Options {
             ip: address.ip(),
             port: listens.then_some(address.port()),
@@ -180,7 +196,7 @@ impl Channels {
             accepted_max: link_connections_max(),
             refusals: self.refusals.clone(),
         };
-        aft_link::Link::open(options).map(Some).map_err(|why| LinkError::Listen(address, why))
+        aft_link::Link::open(options).map_err(|why| LinkError::Listen(address, why))
     }
 
     /// Sends a message to a daemon. `port` is the plain port for its kind.
