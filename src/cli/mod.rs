@@ -33,6 +33,7 @@ mod output;
 mod page;
 mod queue;
 mod retention;
+mod scheduler;
 mod sidecar;
 #[cfg(feature = "sim")]
 mod sim;
@@ -169,7 +170,9 @@ pub fn run() -> ExitCode {
     if let Some(options) = child::given_options() {
         return child::run(options);
     }
-    let mut line = CommandLine::new(command(), std::env::args_os());
+    // The list of commands and the completions would show a hidden subcommand of `command`, so only the parser gets this one.
+    let program = command().subcommand(scheduler::command());
+    let mut line = CommandLine::new(program, std::env::args_os());
     if std::env::args_os().nth(1).is_some_and(|name| name == "dev") {
         // A trial must not reach the application's store.
         line = line.without_variables(&["AFT_STORE"]);
@@ -179,6 +182,9 @@ pub fn run() -> ExitCode {
         Err(ParseError::Usage(error)) => return output::print_usage(&error),
         Err(ParseError::Config(error)) => return fail(&error, EXIT_USAGE),
     };
+    if let Some(given) = parsed.matches.subcommand_matches(scheduler::NAME) {
+        return scheduler::run(given);
+    }
     let cli = match Cli::from_arg_matches(&parsed.matches) {
         Ok(cli) => cli,
         Err(answer) => return output::print_usage(&answer),

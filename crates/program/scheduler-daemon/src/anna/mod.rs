@@ -1,0 +1,30 @@
+//! Anna's protocol, as far as Cloudburst's client uses it. The scheduler poses as the routing tier and as one storage thread.
+//!
+//! Anna's client waits for a response without a time limit. So each request gets one if its address can be read, even if
+//! the rest of it cannot.
+
+mod gathering;
+mod routing;
+#[cfg(test)]
+mod tests;
+mod tuples;
+
+use bytes::Bytes;
+use prost::Message;
+
+pub(crate) use gathering::Gathering;
+pub(crate) use routing::route;
+
+/// A response, with the endpoint of the client's PULL socket.
+pub(crate) struct Response {
+    pub(crate) endpoint: String,
+    pub(crate) body: Vec<u8>,
+}
+
+/// Decodes the fields in front of the first damaged one. `Head` has no repeated field, so nothing needs to be counted.
+fn salvage<Head: Message + Default>(message: Bytes) -> Head {
+    let mut head = Head::default();
+    // The caller already knows what is wrong with the message.
+    let _ = head.merge(message);
+    head
+}

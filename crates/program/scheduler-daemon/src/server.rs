@@ -1,0 +1,282 @@
+//! The scheduler's loop: one thread that owns the scheduler and all sockets.
+
+use std::collections::hash_map::Entry;
+use std::time::Duration;
+
+use aft_calls::{LINK_KIND, ToScheduler};
+use aft_link::ConnectionId;
+use aft_ops::clock::Clock;
+use aft_scheduler::{Link, Output, Reply, Request, RequestId, Scheduler};
+use aft_transport::{ClientMessage, Envelope, ServiceSockets};
+use bytes::Bytes;
+use foldhash::HashMap;
+use prost::Message;
+
+use crate::anna::{self, Gathering, Response};
+use crate::cloudburst::{self, Operation};
+use crate::decoding::BadMessage;
+use crate::overload::OverloadLog;
+use crate::ports::{self, PORTS, STORAGE_PORT, Service};
+use crate::process::Options;
+
+/// The most messages of one port in a round.
+const CLIENT_MESSAGES_PER_ROUND: usize = 64;
+/// The most messages of sidecars in a round. A call causes several of them, so this is the larger share.
+const SIDECAR_MESSAGES_PER_ROUND: usize = 512;
+/// How often the link is read at most before a tick. A steady stream of messages must not hold up the timers.
+const READS_BEFORE_TICK_MAX: usize = 32;
+
+/// Who waits for a reply of the scheduler.
+enum Requester {
+    /// A client on one of Cloudburst's ports.
+    Caller(Envelope),
+    /// One tuple of the gathering with this number.
+    Tuple { gathering: u64, index: usize },
+}
+
+pub(crate) struct Server {
+    scheduler: Scheduler,
+    sockets: ServiceSockets,
+    clock: Clock,
+    routing_address: String,
+    storage_endpoint: String,
+    /// The limits of the scheduler bound both maps, because each request gets one reply.
+    requesters: HashMap<RequestId, Requester>,
+    gatherings: HashMap<u64, Gathering>,
+    /// The last number of a request or of a gathering.
+    last_number: u64,
+    /// The index of the port with which a round begins.
+    first_port: usize,
+    overload: OverloadLog,
+}
+
+impl Server {
+    pub(crate) fn new(options: Options, sockets: ServiceSockets, seed: u64) -> Self {
+        let clock = Clock::start();
+        Self {
+            scheduler: Scheduler::new(options.config, clock.elapsed(), seed),
+            sockets,
+            clock,
+            routing_address: options.routing_address,
+            storage_endpoint: ports::endpoint(options.ip, STORAGE_PORT),
+            requesters: HashMap::default(),
+            gatherings: HashMap::default(),
+            last_number: 0,
+            first_port: 0,
+            overload: OverloadLog::default(),
+        }
+    }
+
+    /// Serves until the process ends.
+    pub(crate) fn run(mut self) {
+        loop {
+            self.sockets.wait(self.time_to_sleep());
+            self.sockets.tick(self.clock.elapsed());
+            // Sidecars come first, because their messages end calls and so make room for new ones.
+            self.serve_sidecars();
+            self.serve_clients();
+            self.tick_if_due();
+            self.log_overload();
+        }
+    }
+
+    fn time_to_sleep(&self) -> Duration {
+        if (0..PORTS.len()).any(|port| self.should_read(port)) {
+            return Duration::ZERO;
+        }
+        let wake_at = self.scheduler.next_deadline().min(self.sockets.next_tick());
+        wake_at.saturating_sub(self.clock.elapsed())
+    }
+
+    fn tick_if_due(&mut self) {
+        if self.clock.elapsed() < self.scheduler.next_deadline() {
+            return;
+        }
+        // If this process has stalled, the statuses that have arrived meanwhile show that no work is lost.
+        for _ in 0..READS_BEFORE_TICK_MAX {
+            let link = self.sockets.link();
+            link.set_readable();
+            link.tick(self.clock.elapsed());
+            if self.serve_sidecars() == 0 {
+                break;
+            }
+        }
+        self.scheduler.tick(self.clock.elapsed());
+        self.carry_out_outputs();
+    }
+
+    fn log_overload(&mut self) {
+        if !self.scheduler.takes_calls() {
+            self.overload.note_full(self.clock.elapsed());
+        }
+        self.overload.note_drops(self.sockets.drops());
+    }
+
+    /// Returns the number of messages.
+    fn serve_sidecars(&mut self) -> usize {
+        for served in 0..SIDECAR_MESSAGES_PER_ROUND {
+            let Some(message) = self.sockets.link().receive() else { return served };
+            let link = Link(message.connection.0);
+            match decode_from_sidecar(message) {
+                Ok(message) => self.scheduler.message(self.clock.elapsed(), link, message),
+                Err(why) => log_ignored(&why),
+            }
+            self.carry_out_outputs();
+        }
+        SIDECAR_MESSAGES_PER_ROUND
+    }
+
+    fn serve_clients(&mut self) {
+        let first_port = self.first_port;
+        for port in (first_port..PORTS.len()).chain(0..first_port) {
+            if !self.should_read(port) {
+                continue;
+            }
+            self.serve_port(port);
+            // The port that has taken the last room goes to the back, or it would starve the others.
+            if !self.has_room(port) {
+                self.first_port = (port + 1) % PORTS.len();
+            }
+        }
+    }
+
+    fn should_read(&self, port: usize) -> bool {
+        self.sockets.may_have_more(port) && self.has_room(port)
+    }
+
+    fn has_room(&self, port: usize) -> bool {
+        match service_of(port) {
+            // These are answered at once, and leave nothing behind.
+            Service::Connect | Service::AnnaRouting => true,
+            Service::Cloudburst(operation) if operation.is_call() => self.scheduler.takes_calls(),
+            Service::Cloudburst(_) | Service::AnnaStorage => self.scheduler.takes_requests(),
+        }
+    }
+
+    fn serve_port(&mut self, port: usize) {
+        for _ in 0..CLIENT_MESSAGES_PER_ROUND {
+            let Some(message) = self.sockets.receive(port) else { return };
+            if let Err(why) = self.serve_message(service_of(port), message) {
+                why.log();
+            }
+            if !self.has_room(port) {
+                return;
+            }
+        }
+    }
+
+    /// Fails if the message gives no way to answer it.
+    fn serve_message(
+        &mut self,
+        service: Service,
+        message: ClientMessage,
+    ) -> Result<(), BadMessage> {
+        let envelope = message.envelope.ok_or(BadMessage::NoEnvelope);
+        match service {
+            Service::Connect => {
+                self.sockets.reply(envelope?, self.routing_address.clone().into_bytes());
+            }
+            Service::Cloudburst(operation) => self.serve_caller(operation, envelope?, message.body),
+            Service::AnnaRouting => {
+                let response = anna::route(message.body, &self.storage_endpoint)?;
+                self.push(response);
+            }
+            Service::AnnaStorage => self.serve_key_request(message.body)?,
+        }
+        Ok(())
+    }
+
+    fn serve_caller(&mut self, operation: Operation, envelope: Envelope, message: Bytes) {
+        match operation.request(message) {
+            Ok(request) => self.submit(Requester::Caller(envelope), request),
+            Err(why) => {
+                why.log();
+                self.sockets.reply(envelope, operation.refusal(&why));
+            }
+        }
+    }
+
+    fn serve_key_request(&mut self, message: Bytes) -> Result<(), BadMessage> {
+        let (gathering, requests) = Gathering::begin(message)?;
+        if gathering.is_complete() {
+            self.push(gathering.into_response());
+            return Ok(());
+        }
+        let number = self.next_number();
+        self.gatherings.insert(number, gathering);
+        for (index, request) in requests {
+            self.submit(Requester::Tuple { gathering: number, index }, request);
+        }
+        Ok(())
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn submit(&mut self, requester: Requester, request: Request) {
+        let id = RequestId(self.next_number());
+        self.requesters.insert(id, requester);
+        self.scheduler.request(self.clock.elapsed(), id, request);
+        self.carry_out_outputs();
+    }
+
+    fn carry_out_outputs(&mut self) {
+        while let Some(output) = self.scheduler.next_output() {
+            match output {
+                Output::Reply { to, reply } => self.reply(to, reply),
+                Output::Respond { address, response } => {
+                    self.sockets.push(&address, response.encode_to_vec());
+                }
+                Output::Send { on, message } => {
+                    let body = message.encode_to_vec();
+                    self.sockets.link().reply(ConnectionId(on.0), LINK_KIND, body);
+                }
+            }
+        }
+    }
+
+    fn reply(&mut self, to: RequestId, reply: Reply) {
+        match self.requesters.remove(&to) {
+            Some(Requester::Caller(envelope)) => {
+                self.sockets.reply(envelope, cloudburst::encode(&reply));
+            }
+            Some(Requester::Tuple { gathering, index }) => self.gather(gathering, index, reply),
+            None => {}
+        }
+    }
+
+    fn gather(&mut self, number: u64, index: usize, reply: Reply) {
+        let Entry::Occupied(mut gathering) = self.gatherings.entry(number) else { return };
+        gathering.get_mut().add(index, reply);
+        if gathering.get().is_complete() {
+            let response = gathering.remove().into_response();
+            self.push(response);
+        }
+    }
+
+    fn push(&mut self, response: Response) {
+        self.sockets.push(&response.endpoint, response.body);
+    }
+}
+
+fn service_of(port: usize) -> Service {
+    PORTS[port].1
+}
+
+/// A sender has shown the cluster key, so its fields are not counted.
+fn decode_from_sidecar(message: aft_link::Message) -> Result<ToScheduler, String> {
+    if message.kind != LINK_KIND {
+        return Err(format!("its kind is {}, which is not for a scheduler", message.kind));
+    }
+    ToScheduler::decode(message.body).map_err(|why| why.to_string())
+}
+
+fn log_ignored(why: &str) {
+    tracing::warn!(
+        event = "scheduler.sidecar_message_invalid",
+        kind = "sidecar",
+        "ignored a bad message from a sidecar: {why:.400}"
+    );
+}
