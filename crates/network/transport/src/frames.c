@@ -18,7 +18,8 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 
-// The most frames of a message, and the most bytes in all frames but the first. Requests have one frame, or an envelope.
+// The most frames of a message, and the most bytes after its first frame that is not empty. Requests have one frame, or an
+// envelope. A REQ socket sends an empty frame in front of its request, which may be large.
 enum { FRAMES_MAX = 256, LATER_BYTES_MAX = 1 << 20 };
 // ZMTP: the bytes of a greeting up to its version, and the whole greeting in the versions 2 and 3.
 enum { VERSION_END = 11, GREETING_2 = 12, GREETING_3 = 64 };
@@ -35,6 +36,7 @@ struct stream {
     uint64_t skipped;
     // The message so far.
     uint64_t frames, later_bytes;
+    bool has_bytes;
 };
 
 // By descriptor.
@@ -88,17 +90,22 @@ static bool follow_frame(struct stream *stream) {
     }
     stream->skipped = size;
     stream->filled = 0;
-    if (stream->frames > 0) {
-        if (stream->frames == FRAMES_MAX || size > LATER_BYTES_MAX - stream->later_bytes) {
+    if (stream->frames == FRAMES_MAX) {
+        return false;
+    }
+    if (stream->has_bytes) {
+        if (size > LATER_BYTES_MAX - stream->later_bytes) {
             return false;
         }
         stream->later_bytes += size;
     }
     if (flags & MORE) {
         stream->frames++;
+        stream->has_bytes |= size > 0;
     } else if (!(flags & COMMAND)) {
         // A command, such as a heartbeat, does not end the message around it.
         stream->frames = stream->later_bytes = 0;
+        stream->has_bytes = false;
     }
     return true;
 }

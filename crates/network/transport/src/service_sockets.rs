@@ -233,6 +233,17 @@ mod tests {
     }
 
     #[test]
+    fn a_request_may_be_as_large_as_its_port_allows() {
+        let place = tempfile::tempdir().unwrap();
+        let mut sockets = without_ports();
+        sockets.bind(&endpoint_in(&place), SocketPattern::RequestReply, 4 << 20).unwrap();
+        let requester = client(zmq::REQ);
+        requester.connect(&endpoint_in(&place)).unwrap();
+        requester.send(vec![7_u8; 4 << 20], 0).unwrap();
+        assert_eq!(next_message(&mut sockets).body.len(), 4 << 20);
+    }
+
+    #[test]
     fn a_message_without_an_envelope_does_not_disturb_the_next_one() {
         let place = tempfile::tempdir().unwrap();
         let mut sockets = without_ports();
