@@ -12,7 +12,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use prost::Message;
 
-use crate::anna::{self, Gathering, Response};
+use crate::anna::{self, Gathering, Response, Restarts};
 use crate::cloudburst::{self, Operation};
 use crate::decoding::BadMessage;
 use crate::overload::OverloadLog;
@@ -43,6 +43,7 @@ pub(crate) struct Server {
     /// The limits of the scheduler bound both maps, because each request gets one reply.
     requesters: HashMap<RequestId, Requester>,
     gatherings: HashMap<u64, Gathering>,
+    restarts: Restarts,
     /// The last number of a request or of a gathering.
     last_number: u64,
     /// The index of the port with which a round begins.
@@ -61,6 +62,7 @@ impl Server {
             storage_endpoint: ports::endpoint(options.ip, STORAGE_PORT),
             requesters: HashMap::default(),
             gatherings: HashMap::default(),
+            restarts: Restarts::default(),
             last_number: 0,
             first_port: 0,
             overload: OverloadLog::default(),
@@ -203,6 +205,8 @@ impl Server {
             return Ok(());
         }
         let number = self.next_number();
+        let (endpoint, request_id) = gathering.sender();
+        self.restarts.begin(endpoint, request_id, number);
         self.gatherings.insert(number, gathering);
         for (index, request) in requests {
             self.submit(Requester::Tuple { gathering: number, index }, request);
@@ -252,7 +256,9 @@ impl Server {
         gathering.get_mut().add(index, reply);
         if gathering.get().is_complete() {
             let response = gathering.remove().into_response();
-            self.push(response);
+            if self.restarts.end(&response.endpoint, number) {
+                self.push(response);
+            }
         }
     }
 

@@ -124,6 +124,11 @@ impl Gathering {
         }
     }
 
+    /// The endpoint of the client, and the id that it has given the request.
+    pub(crate) fn sender(&self) -> (&str, &str) {
+        (&self.endpoint, &self.response.response_id)
+    }
+
     pub(crate) fn is_complete(&self) -> bool {
         self.missing_replies == 0
     }

@@ -4,6 +4,7 @@
 //! the rest of it cannot.
 
 mod gathering;
+mod restarts;
 mod routing;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub(crate) use gathering::Gathering;
+pub(crate) use restarts::Restarts;
 pub(crate) use routing::route;
 
 /// A response, with the endpoint of the client's PULL socket.
