@@ -22,8 +22,8 @@ use aft_unix_zeromq::{RequestKind, TransactRoute, client_number, reply_to_transa
 
 /// Sets the numbers of network connections apart from those of the socket `call`.
 const NETWORK_BIT: u64 = 1 << 63;
-/// The door's number for the agent. Those of all clients are at least 2^32.
-const AGENT_CONNECTION: u64 = 1;
+/// The door's numbers for the agent are below this one, and those of all clients are not.
+const AGENT_CONNECTIONS: u64 = 1 << 32;
 
 /// What the gateway hands over. One queue has both kinds, so the end of a connection never overtakes its requests.
 pub(super) enum FromNetwork {
@@ -146,7 +146,8 @@ impl Worker {
 
     pub(super) fn enter_for_agent(&mut self, now: Now, ticket: Ticket, request: TransactRequest) {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let caller = Caller { connection: AGENT_CONNECTION, ..Caller::default() };
+        // On one connection, the door would take an unrelated call for the retry of a conflict, and give it that turn.
+        let caller = Caller { connection: ticket.0 % AGENT_CONNECTIONS, ..Caller::default() };
         self.enter(now, now.elapsed, caller, request, Route::Agent(ticket));
     }
 
