@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aft_api::v1::Failure;
 use aft_api::{ErrorCode, FAULTS_OF_PROGRAM};
+use aft_storage::StorageError;
 use fastrand::Rng;
 
 use crate::answering::Answer;
@@ -70,7 +71,12 @@ impl Retries {
 pub(crate) fn is_temporary(failure: &Failure) -> bool {
     let code = failure.error_code();
     let is_unclear = matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::AlreadyCommitted);
-    is_unclear || (code.is_retryable() && !is_overlap(failure))
+    is_unclear || (code.is_retryable() && !is_overlap(failure) && !is_unsuitable(failure))
+}
+
+/// Whether the store will never take the commit. Only its words tell that from a refusal that passes.
+fn is_unsuitable(failure: &Failure) -> bool {
+    failure.detail.contains(&StorageError::Unsuitable(String::new()).to_string())
 }
 
 fn is_overlap(failure: &Failure) -> bool {
