@@ -5,7 +5,7 @@ use aft_calls::{CloudburstError, DirectResponse, GenericResponse, Value};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::call::{CallNumber, CallState, Caller};
+use crate::call::{Call, CallNumber, CallState, Caller};
 use crate::errands::{Errand, Purpose, change, first_entry};
 use crate::scheduler::{Output, Reply, Scheduler};
 
@@ -134,9 +134,8 @@ impl Scheduler {
     /// Forgets a call whose future is in the store, and answers the gets that wait for it.
     fn resolve_future(&mut self, number: CallNumber, value: Option<Bytes>) {
         let Some(call) = self.calls.remove(number) else { return };
-        let Caller::Future { waiters, .. } = call.caller else { return };
-        let entry =
-            value.map(|value| Entry { key: call.id, value: Some(value), ..Entry::default() });
+        let Call { id: key, caller: Caller::Future { waiters, .. }, .. } = *call else { return };
+        let entry = value.map(|value| Entry { key, value: Some(value), ..Entry::default() });
         for (request, timer) in waiters {
             self.timers.cancel(timer);
             self.waiters -= 1;
