@@ -115,7 +115,7 @@ impl Scheduler {
     /// Fails a call whose function has raised, unless the writes of a committed duplicate may be the cause.
     pub(crate) fn confirm_error(&mut self, number: CallNumber, function: &str, raised: Raised) {
         let Some(call) = self.calls.get(number) else { return };
-        tracing::debug!(event = "call.raised", call = call.id, "{:?}", raised.traceback);
+        tracing::debug!(call = call.id, "{:?}", raised.traceback);
         let text = if raised.text.is_empty() { raised.class_name } else { raised.text };
         let error = if function.is_empty() { text } else { format!("{function}: {text}") };
         let Some(once) = call.once.as_ref().filter(|_| !call.retries.has_committed) else {
