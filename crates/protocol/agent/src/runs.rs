@@ -17,6 +17,8 @@ use crate::transaction::{Transaction, abort_of};
 
 /// How long an attempt waits for the order to commit. Until then, it keeps a question for its outcome from being answered.
 const HOLD_MAX: Duration = Duration::from_secs(5);
+/// The result travels to the scheduler, and back in the future. So the attempt waits a second longer for each of this many bytes.
+const HELD_BYTES_PER_S: usize = 2 << 20;
 /// An executor sends one request at a time, and may repeat it.
 const WAITING_MAX: usize = 64;
 
@@ -42,8 +44,8 @@ enum Operation<R> {
 enum Phase {
     /// The function has not returned, or the door has not finished it.
     Working,
-    /// The attempt waits for the scheduler.
-    Held,
+    /// The attempt waits for the scheduler, for at most this time.
+    Held(Duration),
     Committing,
 }
 
@@ -142,7 +144,7 @@ impl<R> Agent<R> {
     }
 
     pub(crate) fn take_commit(&mut self, order: OrderId, commit: Commit) {
-        match self.runs.get_mut(&order).filter(|run| run.phase == Phase::Held) {
+        match self.runs.get_mut(&order).filter(|run| matches!(run.phase, Phase::Held(_))) {
             Some(run) => {
                 run.phase = Phase::Committing;
                 self.operate(order, Operation::Commit(Some(commit)));
@@ -225,12 +227,13 @@ impl<R> Agent<R> {
             token,
             held_id: if is_held { run.transaction.id.clone() } else { String::new() },
         }));
-        if done.encoded_len() > LINK_BYTES_MAX {
+        let bytes = done.encoded_len();
+        if bytes > LINK_BYTES_MAX {
             let why = format!("the result has more than {LINK_BYTES_MAX} bytes");
             let failure = Failure::new(ErrorCode::TooLarge, "result_too_large", why);
             return self.end_run(order, Ending::Stopped(failure.into()));
         }
-        run.phase = Phase::Held;
+        run.phase = Phase::Held(HOLD_MAX + Duration::from_secs((bytes / HELD_BYTES_PER_S) as u64));
         self.send(order, to_scheduler::Message::Done(done));
         if !is_held {
             self.drop_run(order, "");
@@ -274,14 +277,15 @@ impl<R> Agent<R> {
                 _ if !run.operations.is_empty() => false,
                 // An attempt also keeps the versions that the tokens of earlier functions need.
                 Phase::Working => idle >= renew_after && run.transaction.has_begun(),
-                Phase::Held | Phase::Committing => idle >= HOLD_MAX,
+                Phase::Held(longest) => idle >= longest,
+                Phase::Committing => false,
             }
         };
         let due = self.runs.iter().filter(|(_, run)| is_due(run));
         for (order, phase) in due.map(|(order, run)| (*order, run.phase)).collect::<Vec<_>>() {
             match phase {
                 Phase::Working => self.operate(order, Operation::Renew),
-                Phase::Held | Phase::Committing => self.drop_run(order, ""),
+                Phase::Held(_) | Phase::Committing => self.drop_run(order, ""),
             }
         }
     }

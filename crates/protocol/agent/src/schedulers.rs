@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aft_calls::{ExecutorStatus, PROTOCOL, SCHEDULER_PORT, Status, to_scheduler};
+use aft_core::abbreviated;
 
 use crate::agent::{Agent, Asker, OrderId};
 
@@ -72,7 +73,7 @@ impl Schedulers {
 fn parse_address(name: &str) -> Result<SocketAddr, String> {
     let with_usual_port = |ip: IpAddr| SocketAddr::new(ip, SCHEDULER_PORT);
     let address = name.parse().map(with_usual_port).or_else(|_| name.parse());
-    address.map_err(|_| format!("the scheduler {name:.100?} is neither IP nor IP:PORT"))
+    address.map_err(|_| format!("the scheduler {:?} is neither IP nor IP:PORT", abbreviated(name)))
 }
 
 impl<R> Agent<R> {

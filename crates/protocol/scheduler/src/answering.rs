@@ -5,8 +5,9 @@ use aft_calls::{CloudburstError, DirectResponse, GenericResponse, Value};
 use bytes::Bytes;
 use prost::Message;
 
+use crate::backlog::End;
 use crate::call::{Call, CallNumber, CallState, Caller};
-use crate::errands::{Errand, Purpose, change, first_entry};
+use crate::errands::{Errand, Purpose, change, entries_of};
 use crate::scheduler::{Output, Reply, Scheduler};
 
 /// The first two opcodes of an error tuple: protocol 3, which each Python 3 reads, and a string with a length of four bytes.
@@ -100,9 +101,10 @@ impl Scheduler {
         error: Bytes,
         read: Result<TransactResponse, Failure>,
     ) {
-        match first_entry(read).and_then(|entry| entry.value) {
-            Some(result) => self.resolve_future(number, Some(result)),
-            None => self.write_future(number, error),
+        match read.map(|response| entries_of(response).next().and_then(|entry| entry.value)) {
+            Ok(Some(result)) => self.resolve_future(number, Some(result)),
+            Ok(None) => self.write_future(number, error),
+            Err(failure) => self.end_future_write(number, error, Err(failure)),
         }
     }
 
@@ -134,13 +136,16 @@ impl Scheduler {
     /// Forgets a call whose future is in the store, and answers the gets that wait for it.
     fn resolve_future(&mut self, number: CallNumber, value: Option<Bytes>) {
         let Some(call) = self.calls.remove(number) else { return };
-        let Call { id: key, caller: Caller::Future { waiters, .. }, .. } = *call else { return };
+        let Call { id: key, caller: Caller::Future { waiters, dependents, .. }, .. } = *call else {
+            return;
+        };
         let entry = value.map(|value| Entry { key, value: Some(value), ..Entry::default() });
         for (request, timer) in waiters {
             self.timers.cancel(timer);
             self.waiters -= 1;
             self.reply(request, Reply::Entry(entry.clone()));
         }
+        dependents.into_iter().rev().for_each(|call| self.enter_backlog(call, End::Front));
     }
 }
 

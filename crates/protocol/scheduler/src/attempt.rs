@@ -1,6 +1,7 @@
 //! One attempt of a call: how far each function is, and what the next ones get.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aft_calls::{Handover, Run, Task, Value};
@@ -20,10 +21,25 @@ pub(crate) enum Progress {
     /// A sidecar has the order with this number.
     Sent(u64),
     Finished {
-        results: Vec<Value>,
+        results: Kept<Value>,
         /// The transaction after this step.
-        tokens: Vec<String>,
+        tokens: Kept<Arc<str>>,
     },
+}
+
+/// What a step has left, until the last step that needs it has finished. A long chain would fill the memory otherwise.
+pub(crate) struct Kept<T> {
+    items: Vec<T>,
+    uses_left: usize,
+}
+
+impl<T> Kept<T> {
+    fn use_once(&mut self) {
+        self.uses_left -= 1;
+        if self.uses_left == 0 {
+            self.items = Vec::new();
+        }
+    }
 }
 
 pub(crate) struct Attempt {
@@ -54,13 +70,18 @@ impl Attempt {
     /// transaction.
     pub(crate) fn finish(
         &mut self,
-        plan: &Plan,
+        (dag, plan): (&Dag, &Plan),
         step: usize,
         results: Vec<Value>,
         token: String,
     ) -> Vec<usize> {
-        let tokens = if token.is_empty() { self.tokens_for(plan, step) } else { vec![token] };
-        self.steps[step] = Progress::Finished { results, tokens };
+        let tokens =
+            if token.is_empty() { self.tokens_for(plan, step) } else { vec![token.into()] };
+        self.steps[step] = Progress::Finished {
+            results: Kept { items: results, uses_left: dag.steps[step].consumers },
+            tokens: Kept { items: tokens, uses_left: plan.successors[step].len() },
+        };
+        self.free_inputs(dag, plan, step);
         let mut ready = plan.successors[step].clone();
         ready.retain(|later| {
             self.steps[*later] = match self.steps[*later] {
@@ -70,6 +91,19 @@ impl Attempt {
             matches!(self.steps[*later], Progress::Ready)
         });
         ready
+    }
+
+    fn free_inputs(&mut self, dag: &Dag, plan: &Plan, step: usize) {
+        for input in &dag.steps[step].inputs {
+            if let Progress::Finished { results, .. } = &mut self.steps[*input] {
+                results.use_once();
+            }
+        }
+        for earlier in &plan.predecessors[step] {
+            if let Progress::Finished { tokens, .. } = &mut self.steps[*earlier] {
+                tokens.use_once();
+            }
+        }
     }
 
     /// The orders of the steps that sidecars work on.
@@ -97,7 +131,7 @@ impl Attempt {
         };
         Run {
             task: Some(self.task_of(call, step)),
-            tokens,
+            tokens: tokens.iter().map(|token| token.to_string()).collect(),
             id: call.once.as_ref().map(|once| once.id.clone()).unwrap_or_default(),
             branch: if is_branch { branch_name(&call.dag, step) } else { String::new() },
             handover: handover.into(),
@@ -114,7 +148,7 @@ impl Attempt {
         let step = &call.dag.steps[number];
         let given = call.arguments.get(&step.function).into_iter().flat_map(|given| &given.values);
         let passed = step.inputs.iter().flat_map(|input| match &self.steps[*input] {
-            Progress::Finished { results, .. } => results.as_slice(),
+            Progress::Finished { results, .. } => results.items.as_slice(),
             _ => &[],
         });
         Task {
@@ -126,9 +160,9 @@ impl Attempt {
         }
     }
 
-    fn tokens_for(&self, plan: &Plan, step: usize) -> Vec<String> {
+    fn tokens_for(&self, plan: &Plan, step: usize) -> Vec<Arc<str>> {
         let all = plan.predecessors[step].iter().flat_map(|earlier| match &self.steps[*earlier] {
-            Progress::Finished { tokens, .. } => tokens.as_slice(),
+            Progress::Finished { tokens, .. } => tokens.items.as_slice(),
             _ => &[],
         });
         // Branches that have not used the transaction pass the same token on.

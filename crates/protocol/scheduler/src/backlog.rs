@@ -1,4 +1,4 @@
-//! The calls that have not begun, and their admission.
+//! The calls that wait for room, before their first attempt or after a pause.
 
 use std::collections::VecDeque;
 
@@ -17,14 +17,18 @@ pub(crate) struct Backlog {
     was_direct: bool,
 }
 
-impl Backlog {
-    pub(crate) fn push(&mut self, call: CallNumber, is_direct: bool) {
-        if is_direct { &mut self.direct } else { &mut self.futures }.push_back(call);
-    }
+/// Where a call enters the backlog.
+#[derive(Clone, Copy)]
+pub(crate) enum End {
+    Front,
+    Back,
+}
 
+impl Backlog {
     /// The two kinds take turns, so that a direct call does not wait for a large batch.
-    fn pop(&mut self) -> Option<CallNumber> {
-        self.was_direct = self.futures.is_empty() || !(self.was_direct || self.direct.is_empty());
+    fn pop(&mut self, takes_futures: bool) -> Option<CallNumber> {
+        let has_future = takes_futures && !self.futures.is_empty();
+        self.was_direct = !has_future || !(self.was_direct || self.direct.is_empty());
         if self.was_direct { &mut self.direct } else { &mut self.futures }.pop_front()
     }
 
@@ -34,13 +38,26 @@ impl Backlog {
 }
 
 impl Scheduler {
+    pub(crate) fn enter_backlog(&mut self, number: CallNumber, end: End) {
+        let Some(call) = self.calls.get(number) else { return };
+        let backlog = &mut self.backlog;
+        let queue = if call.is_direct() { &mut backlog.direct } else { &mut backlog.futures };
+        match end {
+            End::Front => queue.push_front(number),
+            End::Back => queue.push_back(number),
+        }
+        self.calls.set_state(number, CallState::Backlog);
+    }
+
     pub(crate) fn admit_calls(&mut self) {
         if self.backlog.is_empty() {
             return;
         }
         let active_max = ACTIVE_PER_EXECUTOR * self.cluster.executors();
+        // An outage of the store must not start the deadlines of a whole batch.
+        let takes_futures = self.cluster.has_ready_executor();
         while self.calls.active() < active_max
-            && let Some(number) = self.backlog.pop()
+            && let Some(number) = self.backlog.pop(takes_futures)
         {
             let Some(call) = self.calls.get(number) else { continue };
             // Duplicates wait for each other as calls on a hot key do.

@@ -32,6 +32,8 @@ pub(crate) enum Caller {
         lifetime: Option<Duration>,
         /// The gets that wait for the future.
         waiters: Vec<(RequestId, TimerId)>,
+        /// The calls that wait for it as an argument.
+        dependents: Vec<CallNumber>,
     },
 }
 
@@ -46,7 +48,7 @@ pub(crate) struct OrderedCommit {
 /// ALGORITHM.md has the diagram.
 pub(crate) enum CallState {
     Backlog,
-    /// Waits for the end of its backoff.
+    /// Waits for the end of its backoff, or for the future of another call.
     Pausing,
     /// Waits for older calls in the line.
     Waiting,
@@ -87,6 +89,11 @@ impl Call {
     /// The key under which duplicates wait for each other in the line.
     pub(crate) fn id_digest(&self) -> Option<u64> {
         self.once.as_ref().map(|once| key_digest(&once.id))
+    }
+
+    pub(crate) fn output_digest(&self) -> Option<u64> {
+        let Caller::Future { output_key, .. } = &self.caller else { return None };
+        (!output_key.is_empty()).then(|| key_digest(output_key))
     }
 
     /// Whether the call needs a commit even if no function writes.

@@ -136,6 +136,10 @@ impl Cluster {
         self.reporting().map(|(_, sidecar)| sidecar.executors.len()).sum()
     }
 
+    pub(crate) fn has_ready_executor(&self) -> bool {
+        self.reporting().any(|(_, sidecar)| sidecar.is_ready && !sidecar.executors.is_empty())
+    }
+
     pub(crate) fn had_executors_at(&self) -> Duration {
         self.had_executors_at
     }

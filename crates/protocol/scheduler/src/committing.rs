@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{
     Change, Failure, Once, Outcome, ResultFormat, State, StoredResult, TransactRequest,
@@ -32,7 +33,9 @@ impl Scheduler {
         if finished.held_id.is_empty() {
             return self.answer(number, Answer::Committed(result));
         }
+        let output = call.output_digest();
         let Some(attempt) = call.attempt() else { return };
+        attempt.keys.add(&[], output.as_slice());
         if !self.line.may_commit(number, &attempt.keys) {
             self.release(order);
             self.join_line(number);
@@ -41,7 +44,7 @@ impl Scheduler {
         let keys = std::mem::take(&mut attempt.keys);
         self.line.begin_commit(&keys);
         let message = to_sidecar::Message::Commit(commit_of(call, &result));
-        let losses = call.retries.losses;
+        let losses = call.retries.losses_of(call.dag.last);
         let ordered = OrderedCommit { id: finished.held_id, result, keys };
         self.stop(number, CallState::Committing(Box::new(ordered)));
         self.order(order, Work::Commit(number), losses, message);
@@ -54,6 +57,7 @@ impl Scheduler {
         sidecar: u64,
         response: TransactResponse,
     ) {
+        self.note_replay(number, &response);
         match response.error {
             None if response.replayed => self.replay(number, response.result.unwrap_or_default()),
             None => self.answer_with_own_result(number),
@@ -63,6 +67,15 @@ impl Scheduler {
             }
             // The call must neither run again nor fail while this commit may still take effect.
             Some(failure) => self.settle(number, sidecar, failure),
+        }
+    }
+
+    /// The door can find that an id has committed, and then fail to read its result. No later error may deny that commit.
+    pub(crate) fn note_replay(&mut self, number: CallNumber, response: &TransactResponse) {
+        let code = response.error.as_ref().map(Failure::error_code);
+        let is_own_id = response.replayed && code != Some(ErrorCode::IdReused);
+        if let Some(call) = self.calls.get_mut(number).filter(|_| is_own_id) {
+            call.retries.has_committed = true;
         }
     }
 
@@ -77,7 +90,7 @@ impl Scheduler {
     fn settle(&mut self, number: CallNumber, sidecar: u64, failure: Failure) {
         let Some(call) = self.calls.get_mut(number) else { return };
         let CallState::Committing(commit) = &call.state else { return };
-        call.retries.losses += 1;
+        call.retries.count_loss(call.dag.last);
         let request = outcome_request(commit.id.clone(), false);
         // The error of a future would need the store, too.
         let until = call.is_direct().then(|| self.now + self.config.deadline);

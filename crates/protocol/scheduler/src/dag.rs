@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aft_core::abbreviated;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
@@ -35,6 +36,8 @@ pub(crate) struct Step {
     pub(crate) code: Code,
     /// The steps whose results are its last arguments, in the order of the DAG's connections.
     pub(crate) inputs: Vec<usize>,
+    /// The number of steps that have this one among their inputs.
+    pub(crate) consumers: usize,
 }
 
 /// Which step continues the transaction of which others.
@@ -69,7 +72,7 @@ impl Dag {
 
     /// The DAG of a function that is called on its own.
     pub(crate) fn single(function: &str, code: Code) -> Self {
-        let step = Step { function: function.to_owned(), code, inputs: Vec::new() };
+        let step = Step { function: function.to_owned(), code, ..Step::default() };
         let plan = || Plan::new(vec![Vec::new(), vec![PROLOGUE]]);
         Self {
             name: function.to_owned(),
@@ -97,7 +100,8 @@ fn steps_of(dag: &aft_calls::Dag) -> Result<Vec<Step>, String> {
         }
         if function.is_conditional || function.is_batching || function.needs_gpu {
             return Err(format!(
-                "this scheduler runs no conditional, batching or GPU function, such as {name:.100?}"
+                "this scheduler runs no conditional, batching or GPU function, such as {:?}",
+                abbreviated(name)
             ));
         }
         steps.push(Step { function: name.clone(), ..Step::default() });
@@ -109,11 +113,12 @@ fn connect(steps: &mut [Step], connections: &[aft_calls::Connection]) -> Result<
     let mut numbers = BTreeMap::new();
     for (number, step) in steps.iter().enumerate().skip(1) {
         if numbers.insert(step.function.clone(), number).is_some() {
-            return Err(format!("it lists the function {:.100?} twice", step.function));
+            return Err(format!("it lists the function {:?} twice", abbreviated(&step.function)));
         }
     }
     let number_of = |name: &String| {
-        let unknown = || format!("a connection names {name:.100?}, which is not in its functions");
+        let unknown =
+            || format!("a connection names {:?}, which is not in its functions", abbreviated(name));
         numbers.get(name).copied().ok_or_else(unknown)
     };
     let mut known = BTreeSet::new();
@@ -122,6 +127,7 @@ fn connect(steps: &mut [Step], connections: &[aft_calls::Connection]) -> Result<
         let sink = number_of(&connection.sink)?;
         if known.insert((source, sink)) {
             steps[sink].inputs.push(source);
+            steps[source].consumers += 1;
         }
     }
     Ok(())

@@ -44,6 +44,8 @@ pub(crate) struct Errand {
     until: Option<Duration>,
     bytes: usize,
     failures: u32,
+    /// How many of the failures were silences.
+    losses: u32,
     last_failure: Option<Failure>,
 }
 
@@ -54,7 +56,7 @@ impl Errand {
             _ => 0,
         };
         let bytes = request.encoded_len() + arguments;
-        Self { request, purpose, until: None, bytes, failures: 0, last_failure: None }
+        Self { request, purpose, until: None, bytes, failures: 0, losses: 0, last_failure: None }
     }
 
     /// Takes one step after all commits that have been acknowledged, on any node.
@@ -118,7 +120,11 @@ impl Errands {
 
     /// Lets an errand that has been submitted wait for a sidecar.
     pub(crate) fn push(&mut self, errand: Errand) {
-        self.waiting.push_back(errand);
+        // Until a commit is settled, the calls in the line wait for its keys.
+        match errand.purpose {
+            Purpose::Settle { .. } => self.waiting.push_front(errand),
+            _ => self.waiting.push_back(errand),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -143,7 +149,7 @@ impl Scheduler {
             };
             self.errands.sent += 1;
             let id = self.orders.new_id(sidecar);
-            let losses = errand.failures;
+            let losses = errand.losses;
             let work = Work::Errand(Box::new(errand));
             self.order(id, work, losses, to_sidecar::Message::Ask(request));
         }
@@ -182,6 +188,7 @@ impl Scheduler {
         }
         self.cluster.avoid_for_errands(sidecar);
         errand.failures += 1;
+        errand.losses += u32::from(failure == silence());
         errand.last_failure = Some(failure);
         let pause = backoff(&mut self.random, errand.failures);
         self.timers.set(self.now + pause, Timer::Errand(Box::new(errand)));

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use aft_api::v1::{Failure, Once, TransactResponse};
 use aft_calls::{CloudburstError, DagCall, FunctionCall};
+use aft_core::abbreviated;
 use prost::Message;
 
 use crate::answering::Answer;
+use crate::backlog::End;
 use crate::call::{Call, CallState, Caller};
 use crate::dag::{Code, Dag};
 use crate::errands::{Errand, Purpose, entries_of};
@@ -51,7 +53,8 @@ impl Scheduler {
     ) {
         let dag = read.map_err(|failure| failure.detail).and_then(|response| {
             let entry = entries_of(response).next().unwrap_or_default();
-            let unknown = || format!("the function {:.100?} is not registered", call.name);
+            let unknown =
+                || format!("the function {:?} is not registered", abbreviated(&call.name));
             let body = body_of(&entry).ok_or_else(unknown)?;
             Ok(self.registry.keep(self.now, &call.name, body, entry.timestamp_ns))
         });
@@ -85,14 +88,13 @@ impl Scheduler {
     fn accept(&mut self, request: RequestId, call: DagCall, dag: Arc<Dag>, error: Option<String>) {
         let error = error.or_else(|| unsupported_feature_of(&call));
         let call = self.new_call(request, call, dag);
-        let is_direct = call.is_direct();
-        if !is_direct {
+        if !call.is_direct() {
             self.acknowledge(request, call.id.clone());
         }
         let number = self.calls.insert(call);
         match error {
             Some(why) => self.answer(number, Answer::Error(why)),
-            None => self.backlog.push(number, is_direct),
+            None => self.enter_backlog(number, End::Back),
         }
     }
 
@@ -104,8 +106,12 @@ impl Scheduler {
         let (id, caller) = if call.response_address.is_empty() {
             let spare = (!call.output_key.is_empty()).then_some(SPARE_FUTURE_LIFETIME);
             let lifetime = self.config.future_lifetime.or(spare);
-            let caller =
-                Caller::Future { output_key: call.output_key, lifetime, waiters: Vec::new() };
+            let caller = Caller::Future {
+                output_key: call.output_key,
+                lifetime,
+                waiters: Vec::new(),
+                dependents: Vec::new(),
+            };
             (new_call_id(&mut self.random, lifetime), caller)
         } else {
             let caller = Caller::Direct { request, address: call.response_address };

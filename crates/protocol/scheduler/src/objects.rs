@@ -100,5 +100,5 @@ pub(crate) fn check_writable(key: &str) -> Result<(), String> {
 }
 
 fn log_refusal(why: &str) {
-    tracing::info!(event = "scheduler.request_refused", "a get or a put is refused: {why:.400?}");
+    tracing::info!(event = "scheduler.request_refused", "a get or a put is refused: {why:?}");
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aft_api::v1::{Entry, Failure, Merge, TransactResponse, step};
 use aft_calls::{CloudburstError, Function, Names};
+use aft_core::abbreviated;
 use aft_wire::anna::SetValue;
 use bytes::Bytes;
 use prost::Message;
@@ -69,7 +70,8 @@ impl Registry {
 
     fn check_room(&self, name: &str) -> Result<(), (CloudburstError, String)> {
         if self.dags.contains_key(name) {
-            let why = format!("the DAG {name:.100?} is registered already; delete it first");
+            let why =
+                format!("the DAG {:?} is registered already; delete it first", abbreviated(name));
             return Err((CloudburstError::DagAlreadyExists, why));
         }
         if self.dags.len() >= DAGS_MAX {
@@ -149,7 +151,7 @@ impl Scheduler {
     pub(crate) fn register_dag(&mut self, request: RequestId, registered: aft_calls::Dag) {
         let checked = self.registry.check_room(&registered.name).and_then(|()| {
             Dag::new(&registered).map_err(|why| {
-                let why = format!("the DAG {:.100?} cannot run: {why}", registered.name);
+                let why = format!("the DAG {:?} cannot run: {why}", abbreviated(&registered.name));
                 (CloudburstError::Execution, why)
             })
         });
@@ -186,7 +188,7 @@ impl Scheduler {
     }
 
     pub(crate) fn refuse_unknown_dag(&mut self, request: RequestId, name: &str) {
-        let why = format!("the DAG {name:.100?} is not registered");
+        let why = format!("the DAG {:?} is not registered", abbreviated(name));
         self.refuse(request, CloudburstError::NoSuchDag, why);
     }
 }
@@ -201,7 +203,7 @@ fn load(
     let mut entries = entries_of(read.map_err(unreadable)?);
     for step in &mut dag.steps[1..] {
         let Some(body) = entries.next().as_ref().and_then(body_of) else {
-            let why = format!("the function {:.100?} is not registered", step.function);
+            let why = format!("the function {:?} is not registered", abbreviated(&step.function));
             return Err((CloudburstError::FunctionNotFound, why));
         };
         step.code = Code::new(body);

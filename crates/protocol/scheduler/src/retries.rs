@@ -1,14 +1,17 @@
 //! What follows a failure that has had no effect: another attempt, another run of one function, or an error.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aft_api::v1::Failure;
 use aft_api::{ErrorCode, FAULTS_OF_PROGRAM};
+use aft_core::abbreviated;
 use aft_storage::StorageError;
 use fastrand::Rng;
 
 use crate::answering::Answer;
-use crate::call::{CallNumber, CallState};
+use crate::backlog::End;
+use crate::call::{CallNumber, CallState, Caller};
 use crate::orders::{Placement, silence};
 use crate::scheduler::{Scheduler, Timer};
 
@@ -46,21 +49,30 @@ impl Setbacks {
 pub(crate) struct Retries {
     pub(crate) attempts: u32,
     pub(crate) longest_attempt: Duration,
-    /// The number of runs that were lost.
-    pub(crate) losses: u32,
     /// The sidecar of the last failure.
     pub(crate) avoided: Option<u64>,
     /// Parallel branches have updated one key.
     pub(crate) is_sequential: bool,
     /// The id of the call has committed, and the attempts only fetch its result.
     pub(crate) has_committed: bool,
-    crashes: u32,
+    // By step, because the death of one machine can hit many branches. The commit counts for the last step.
+    crashes: BTreeMap<usize, u32>,
+    losses: BTreeMap<usize, u32>,
     // Apart from each other, because a call may wait in the line for longer than its deadline.
     conflicts: Setbacks,
     failures: Setbacks,
 }
 
 impl Retries {
+    /// How often the orders of a step were lost.
+    pub(crate) fn losses_of(&self, step: usize) -> u32 {
+        self.losses.get(&step).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn count_loss(&mut self, step: usize) {
+        *self.losses.entry(step).or_default() += 1;
+    }
+
     /// Whether the line has not helped, so that somebody else writes the call's keys. No session token names such commits.
     pub(crate) fn has_unknown_rival(&self) -> bool {
         self.conflicts.count > 1
@@ -110,7 +122,7 @@ impl Scheduler {
             self.count_conflict(number, &failure.detail);
         } else if is_temporary(failure) {
             call.retries.avoided = Some(sidecar);
-            self.back_off(number, failure.detail.clone());
+            self.back_off(number, &failure.detail, End::Front);
         } else if failure.error_code() == ErrorCode::IdReused {
             let why = "a call with other arguments has taken effect under this client_id";
             self.answer(number, Answer::Error(why.to_owned()));
@@ -129,7 +141,7 @@ impl Scheduler {
         self.join_line(number);
         if is_spinning {
             let pause = CONFLICT_BACKOFF_MAX.mul_f64(self.random.f64());
-            self.timers.set(self.now + pause, Timer::Retry(number));
+            self.timers.set(self.now + pause, Timer::Retry(number, End::Front));
         } else {
             self.wait_for_turn(number);
         }
@@ -147,12 +159,26 @@ impl Scheduler {
     }
 
     /// Retries a call after a failure that no other call has caused.
-    pub(crate) fn back_off(&mut self, number: CallNumber, why: String) {
-        let Some(failures) = self.count_failure(number, &why) else { return };
+    fn back_off(&mut self, number: CallNumber, why: &str, end: End) {
+        let Some(failures) = self.count_failure(number, why) else { return };
         self.stop(number, CallState::Pausing);
         self.give_up_keys(number);
         let pause = backoff(&mut self.random, failures);
-        self.timers.set(self.now + pause, Timer::Retry(number));
+        self.timers.set(self.now + pause, Timer::Retry(number, end));
+    }
+
+    /// Retries a call with an argument whose key has no value yet.
+    pub(crate) fn wait_for_key(&mut self, number: CallNumber, key: &str) {
+        let producer = self.calls.with_future(key).and_then(|other| self.calls.get_mut(other));
+        // A call that has not ended will write its future, so this wait needs no deadline.
+        if let Some(Caller::Future { dependents, .. }) = producer.map(|call| &mut call.caller) {
+            dependents.push(number);
+            self.stop(number, CallState::Pausing);
+            return self.give_up_keys(number);
+        }
+        // The call that writes the key may be further back in the same batch.
+        let why = format!("the reference {:?} has no value", abbreviated(key));
+        self.back_off(number, &why, End::Back);
     }
 
     /// Returns the number of the call's failures, or `None` if this one has ended the call.
@@ -162,14 +188,14 @@ impl Scheduler {
             self.give_up(number, why);
             return None;
         }
-        tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why:.400?}");
+        tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why:?}");
         Some(call.retries.failures.count)
     }
 
     /// Sends a function again whose sidecar has been silent about it. Its tokens serve any number of runs.
     pub(crate) fn lose_run(&mut self, placement: Placement) {
         let Some(call) = self.calls.get_mut(placement.call) else { return };
-        call.retries.losses += 1;
+        call.retries.count_loss(placement.step);
         call.retries.avoided = Some(placement.executor.sidecar);
         if self.count_failure(placement.call, &silence().detail).is_some() {
             self.make_ready(placement.call, placement.step);
@@ -178,9 +204,10 @@ impl Scheduler {
 
     pub(crate) fn count_crash(&mut self, placement: Placement, function: &str) {
         let Some(call) = self.calls.get_mut(placement.call) else { return };
-        call.retries.crashes += 1;
-        let why = format!("an executor has died in the function {function:.100?}");
-        if call.retries.crashes >= CRASHES_MAX {
+        let crashes = call.retries.crashes.entry(placement.step).or_default();
+        *crashes += 1;
+        let why = format!("an executor has died in the function {:?}", abbreviated(function));
+        if *crashes >= CRASHES_MAX {
             return self.give_up(placement.call, &why);
         }
         tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why}");
@@ -193,7 +220,7 @@ impl Scheduler {
         else {
             return;
         };
-        let attempts = crashes + conflicts.count + failures.count;
+        let attempts = crashes.values().sum::<u32>() + conflicts.count + failures.count;
         self.answer(number, Answer::Error(format!("gave up after {attempts} attempts: {why}")));
     }
 }

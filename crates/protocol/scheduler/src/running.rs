@@ -142,7 +142,7 @@ impl Scheduler {
             return self.answer(placement.call, Answer::Error(why));
         }
         let Some(call) = self.calls.get_mut(placement.call) else { return };
-        let losses = call.retries.losses;
+        let losses = call.retries.losses_of(placement.step);
         let Some(attempt) = call.attempt() else { return };
         let id = self.orders.new_id(placement.executor.sidecar);
         attempt.steps[placement.step] = Progress::Sent(id.number);
@@ -180,14 +180,13 @@ impl Scheduler {
             Some(Ending::Raised(raised)) => self.confirm_error(number, function, raised),
             Some(Ending::Stopped(response)) => {
                 self.session.add(self.now, &response.token);
+                self.note_replay(number, &response);
                 match response.error {
                     Some(failure) => self.fail_attempt(number, order.sidecar, &failure),
                     None => self.replay(number, response.result.unwrap_or_default()),
                 }
             }
-            Some(Ending::MissingKey(key)) => {
-                self.back_off(number, format!("the reference {key:.200?} has no value"))
-            }
+            Some(Ending::MissingKey(key)) => self.wait_for_key(number, &key),
             Some(Ending::Crashed(_)) => self.count_crash(placement, function),
             Some(Ending::LacksCode(_)) => {
                 if let Some(executor) = self.cluster.executor(executor) {
@@ -225,7 +224,7 @@ impl Scheduler {
         let plan = dag.plan(call.retries.is_sequential);
         let Some(attempt) = call.attempt() else { return };
         attempt.last_executor = Some(executor);
-        for later in attempt.finish(plan, step, finished.results, finished.token) {
+        for later in attempt.finish((&dag, plan), step, finished.results, finished.token) {
             self.make_ready(number, later);
         }
     }

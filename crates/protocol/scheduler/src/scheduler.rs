@@ -12,7 +12,7 @@ use aft_core::timers::Timers;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use crate::backlog::Backlog;
+use crate::backlog::{Backlog, End};
 use crate::call::{CallNumber, Calls};
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -108,7 +108,7 @@ pub enum Output {
 
 pub(crate) enum Timer {
     /// The backoff of a call is over.
-    Retry(CallNumber),
+    Retry(CallNumber, End),
     /// This attempt of a call has kept its keys for long enough.
     Reservation(CallNumber, u32),
     /// A get has waited for a call's future for long enough.
@@ -219,7 +219,7 @@ impl Scheduler {
         self.now = now;
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
-                Timer::Retry(call) => self.wait_for_turn(call),
+                Timer::Retry(call, end) => self.enter_backlog(call, end),
                 Timer::Reservation(call, attempt) => self.end_reservation(call, attempt),
                 Timer::Waiter(call, request) => self.end_wait(call, request),
                 Timer::Errand(errand) => self.errands.push(*errand),
