@@ -47,6 +47,8 @@ pub(crate) struct Errand {
     /// How many of the failures were silences.
     losses: u32,
     last_failure: Option<Failure>,
+    /// A copy of the request has had no clear reply, so it may have taken effect.
+    is_in_doubt: bool,
 }
 
 impl Errand {
@@ -56,7 +58,16 @@ impl Errand {
             _ => 0,
         };
         let bytes = request.encoded_len() + arguments;
-        Self { request, purpose, until: None, bytes, failures: 0, losses: 0, last_failure: None }
+        Self {
+            request,
+            purpose,
+            until: None,
+            bytes,
+            failures: 0,
+            losses: 0,
+            last_failure: None,
+            is_in_doubt: false,
+        }
     }
 
     /// Takes one step after all commits that have been acknowledged, on any node.
@@ -93,6 +104,15 @@ impl Errand {
     /// A sidecar makes the id, so that no clock of the scheduler matters, and the commit has Anna's fast ballot.
     fn lacks_id(&self) -> bool {
         self.request.once.as_ref().is_some_and(|once| once.id.is_empty())
+    }
+
+    /// Whether the id of a put counts as too old, as after a wrong clock or a long outage, and a new one does no harm. A future
+    /// only ever gets one value, so it may be written twice.
+    fn needs_younger_id(&self, failure: &Failure) -> bool {
+        let is_generated = self.request.once.as_ref().is_some_and(|once| once.is_generated);
+        let is_too_old = failure.reason == Refusal::TooOld(Duration::ZERO).label();
+        let is_harmless = !self.is_in_doubt || matches!(self.purpose, Purpose::WriteFuture { .. });
+        is_generated && is_too_old && is_harmless
     }
 
     fn set_id(&mut self, id: String) {
@@ -165,6 +185,10 @@ impl Scheduler {
         self.errands.sent -= 1;
         match response.error.take() {
             Some(failure) if is_temporary(&failure) => self.repeat_errand(errand, sidecar, failure),
+            Some(failure) if errand.needs_younger_id(&failure) => {
+                errand.set_id(String::new());
+                self.repeat_errand(errand, sidecar, failure);
+            }
             Some(failure) => self.end_errand(errand, Err(failure)),
             // An ephemeral sidecar makes no ids.
             None if errand.lacks_id() && response.next_id.is_empty() => {
@@ -182,6 +206,7 @@ impl Scheduler {
         if errand.until.is_some_and(|until| self.now >= until) {
             return self.end_errand(errand, Err(failure));
         }
+        errand.is_in_doubt |= !errand.lacks_id() && !failure.error_code().is_retryable();
         // No copy of the request can commit under this id any more.
         if failure.reason == Refusal::SettledAborted.label() {
             errand.set_id(String::new());
