@@ -40,6 +40,7 @@ class TaskStore:
         self._transport = transport
         self._executor = executor
         self._task = task
+        self._accesses = 0
         self._pid = pid
         # It is reentrant so that a signal handler that uses the library gets an error, and no deadlock.
         self._lock = threading.RLock()
@@ -127,6 +128,8 @@ class TaskStore:
     def _ask(self, request: Any, is_large: bool) -> Any:
         request.executor = self._executor
         request.access.task = self._task
+        self._accesses += 1
+        request.access.number = self._accesses
         exchange = self._unfinished = Exchange(request.SerializeToString(), is_large)
         reply = self._finish(exchange)
         self._raise_if_over()

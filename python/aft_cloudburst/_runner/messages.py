@@ -10,7 +10,12 @@ SCHEMA: wire.Schema = {
     "ExecutorRequest": [("executor", 1, "fixed64"), ("next", 2, "Next"), ("access", 3, "Access")],
     "Next": [("hello", 1, "Hello"), ("last_task", 2, "uint64"), ("report", 3, "Report")],
     "Hello": [("name", 1, "string"), ("schedulers", 2, "*string"), ("protocol", 3, "uint32")],
-    "Access": [("task", 1, "uint64"), ("changes", 2, "*Change"), ("keys", 3, "*string")],
+    "Access": [
+        ("task", 1, "uint64"),
+        ("changes", 2, "*Change"),
+        ("keys", 3, "*string"),
+        ("number", 4, "uint64"),
+    ],
     "Report": [
         ("changes", 1, "*Change"),
         ("returned", 2, "Arguments"),

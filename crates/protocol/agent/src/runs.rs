@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
-use aft_api::v1::{Change, Failure, Retry, State, TransactRequest, TransactResponse};
+use aft_api::v1::{Change, Failure, Retry, State, StepResult, TransactRequest, TransactResponse};
 use aft_calls::done::Ending;
 use aft_calls::executor_reply::Reply;
 use aft_calls::{
@@ -19,7 +19,7 @@ use crate::transaction::{Transaction, abort_of};
 const HOLD_MAX: Duration = Duration::from_secs(5);
 /// The result travels to the scheduler, and back in the future. So the attempt waits a second longer for each of this many bytes.
 const HELD_BYTES_PER_S: usize = 2 << 20;
-/// An executor sends one request at a time, and may repeat it.
+/// An executor sends one request at a time, so only a faulty one reaches this limit.
 const WAITING_MAX: usize = 64;
 
 /// Something for which a run needs the door.
@@ -57,6 +57,9 @@ pub(crate) struct Run<R> {
     operations: VecDeque<Operation<R>>,
     /// When the run began, or had its last response.
     active_at: Duration,
+    /// The number of the latest access, and its result once the door has responded.
+    last_access: u64,
+    last_read: Option<StepResult>,
 }
 
 impl<R> Run<R> {
@@ -97,6 +100,8 @@ impl<R> Agent<R> {
             phase: Phase::Working,
             operations: VecDeque::new(),
             active_at: self.now,
+            last_access: 0,
+            last_read: None,
         };
         let is_join = run.transaction.is_join();
         self.runs.insert(order, run);
@@ -110,12 +115,22 @@ impl<R> Agent<R> {
     }
 
     pub(crate) fn take_access(&mut self, executor: u64, route: R, access: Access) {
-        let Access { task, changes, keys } = access;
+        let Access { task, changes, keys, number } = access;
         let order = self.executors.get(&executor).and_then(|executor| executor.order_of(task));
-        match order.and_then(|order| Some((order, self.runs.get(&order)?))) {
-            // The executor gets the reply to an earlier copy of this request.
+        match order.and_then(|order| Some((order, self.runs.get_mut(&order)?))) {
+            // A second read of a missing key may find a value, and the transaction would then rest on what the function has not
+            // seen. So a repetition gets the result of the first copy, or leaves the reply to that copy.
+            Some((_, run)) if number != 0 && number == run.last_access => {
+                if let Some(read) = run.last_read.clone() {
+                    self.reply(route, Reply::Read(read));
+                }
+            }
             Some((_, run)) if run.operations.len() >= WAITING_MAX => {}
-            Some((order, _)) => self.operate(order, Operation::Access { route, changes, keys }),
+            Some((order, run)) => {
+                run.last_access = number;
+                run.last_read = None;
+                self.operate(order, Operation::Access { route, changes, keys });
+            }
             None => self.reply(route, Reply::Ended("this run of the function is over".into())),
         }
     }
@@ -202,7 +217,9 @@ impl<R> Agent<R> {
         match run.operations.pop_front() {
             Some(Operation::Join(task)) => self.enqueue(executor, order, task),
             Some(Operation::Access { route, .. }) => {
-                self.reply(route, Reply::Read(response.results.pop().unwrap_or_default()))
+                let read = response.results.pop().unwrap_or_default();
+                run.last_read = Some(read.clone());
+                self.reply(route, Reply::Read(read));
             }
             Some(Operation::Finish { results, .. }) => {
                 self.finish(order, results, response.next_token)

@@ -254,6 +254,9 @@ pub struct Access {
     pub changes: ::prost::alloc::vec::Vec<::aft_api::v1::Change>,
     #[prost(string, repeated, tag = "3")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Counts the accesses of a task from 1. A repetition has the same number, and gets the same reply.
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
 }
 /// The end of a task.
 #[derive(Clone, PartialEq, ::prost::Message)]
