@@ -1,6 +1,7 @@
 //! The runs of single features: all that they are to show happens, and their judges find faults.
 
 mod absences;
+mod calls;
 mod chains;
 mod locks;
 mod queue;

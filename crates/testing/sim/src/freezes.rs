@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::door::DoorEvent;
+use super::door::calls::CallEvent;
 use super::world::{SimEvent, World};
 use aft_node::Event;
 
@@ -48,13 +49,19 @@ impl World<'_> {
             return Some(sim_event);
         }
         self.read_clock_after_thaw(&mut sim_event);
-        let (SimEvent::Arrive { site, .. }
-        | SimEvent::Answered { site, .. }
-        | SimEvent::Follow { site, .. }
-        | SimEvent::Door(DoorEvent::Call { site, .. } | DoorEvent::Tidings { site, .. })) =
-            &sim_event
-        else {
-            return Some(sim_event);
+        let site = match &sim_event {
+            SimEvent::Arrive { site, .. }
+            | SimEvent::Answered { site, .. }
+            | SimEvent::Follow { site, .. }
+            | SimEvent::Door(DoorEvent::Call { site, .. } | DoorEvent::Tidings { site, .. }) => {
+                site
+            }
+            SimEvent::Door(DoorEvent::OfCalls(event))
+                if let CallEvent::Sidecar(site, _) = &**event =>
+            {
+                site
+            }
+            _ => return Some(sim_event),
         };
         match &mut self.sites[*site].frozen {
             Some(held) => {

@@ -147,6 +147,9 @@ impl Options {
         if self.ephemeral && !matches!(self.store, StoreKind::Postgres | StoreKind::Redis) {
             return Err("--ephemeral needs --store postgres or --store redis");
         }
+        if self.ephemeral && self.feature == Some(Feature::Calls) {
+            return Err("--feature calls does not go with --ephemeral");
+        }
         if self.doors && self.flaw.is_some_and(|flaw| !flaw.is_of_door()) {
             return Err(
                 "--doors does not go with this --canary, because its flaw is one of the other run",

@@ -42,6 +42,8 @@ const SWEPT_EACH: Duration = Duration::from_secs(5);
 /// So much shorter that the collector finds most garbage before a sweep does.
 const COLLECTOR_EACH: Duration = Duration::from_millis(700);
 const NEVER: Duration = Duration::from_secs(1_000_000);
+/// A node aborts a transaction that gets no request for this time.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(2);
 pub(super) const TRANSACTION_LIFE: Duration = Duration::from_secs(8);
 
 /// What happens on a site when its time has come.
@@ -245,7 +247,7 @@ impl World<'_> {
             lists_keys: profile.lists_keys,
             has_peers: self.sites.len() > 1,
             shares_store: self.follows_log(),
-            idle_max: Duration::from_secs(2),
+            idle_max: IDLE_MAX,
             lifetime_max: self.retention(number).txn_lifetime,
             // So small that versions have to be fetched, and outcomes asked for.
             cache_bytes_max: if small { 500 } else { 1 << 20 },
@@ -309,6 +311,7 @@ impl World<'_> {
             self.sites[number].door = Some(door);
         }
         self.sites[number].node = Some(node);
+        self.start_agent(number);
         if store.is_none() && self.follows_log() {
             self.schedule(FOLLOWED_EACH, SimEvent::Follow { site: number, incarnation });
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::fault_profile::StoreFault;
 use super::history::{Deleted, DurableCommit};
 use super::world::{EPOCH_NS, SimEvent, World, decode, encode};
-use super::{Flaw, clients};
+use super::{Feature, Flaw, clients};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_node::{ClientReply, Errand, Event, OpId, Report, RequestId, StoreRequest, StoreResult};
 use aft_storage::{CommitBatch, Garbage, OlderVersion, StorageError, Superseded, sizes};
@@ -127,6 +127,13 @@ impl World<'_> {
         let bound = Timestamp(version.timestamp.0.saturating_add(1));
         match self.store.older_versions_now(&[(key.clone(), bound)]).pop()? {
             OlderVersion::Committed(commit) if commit.version == *version => Some(commit),
+            // A sidecar also looks at the outcome. Only the run of calls needs that, since it expects success without faults.
+            _ if self.options.feature == Some(Feature::Calls) => {
+                match self.store.outcome_now(&version.writer.transaction_id())? {
+                    Outcome::Committed(commit) if commit.version == *version => Some(commit),
+                    _ => None,
+                }
+            }
             _ => None,
         }
     }

@@ -16,6 +16,7 @@ use foldhash::fast::{FixedState, FoldHasher};
 use super::absences::Absence;
 use super::backend::{self, SentCall, ServiceClock, SimulatedStore, WireFault};
 use super::clients::{self, Actor, Clients};
+use super::door::calls::Severity;
 use super::door::{DoorEvent, DoorRun};
 use super::ephemeral::Ephemerals;
 use super::failover::FailoverSnapshot;
@@ -193,6 +194,14 @@ impl<'a> World<'a> {
             && rng.bool()
         {
             faults.make_mild();
+        }
+        match (options.feature == Some(Feature::Calls)).then(|| Severity::of(seed, &options)) {
+            Some(Severity::Calm) => {
+                faults = faults.calm();
+                service.iter().for_each(|service| service.end_faults());
+            }
+            Some(Severity::Mild) => faults.make_mild(),
+            Some(Severity::Usual) | None => {}
         }
         // The plain keys of the store in memory take no members from commits.
         faults.has_plain_keys &= options.feature != Some(Feature::Sets);

@@ -9,6 +9,7 @@ use aft_node::{ClientReply, RequestId};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::calls::{AGENT_BIT, CallEvent};
 use super::hints::Tidings;
 use super::line::{Request, Ticket, Wait};
 use super::queue::sql::SqlEnd;
@@ -30,6 +31,8 @@ pub(crate) enum DoorEvent {
     Wake { ticket: Ticket, response: Option<Box<TransactResponse>> },
     /// Something of the subscription with this number reaches a site.
     Tidings { site: usize, number: u64, tidings: Tidings },
+    /// Something reaches a scheduler, an agent or an executor.
+    OfCalls(Box<CallEvent>),
 }
 
 impl World<'_> {
@@ -50,6 +53,10 @@ impl World<'_> {
                     DoorEvent::Call { site, ticket, at: self.elapsed + delay, request }
                 }
                 Request::ToDatabase(end) => DoorEvent::Sql { ticket, end },
+                Request::Recorded(request) => {
+                    self.send_request(request, ticket);
+                    continue;
+                }
             };
             self.schedule(delay, SimEvent::Door(event));
         }
@@ -59,7 +66,12 @@ impl World<'_> {
         Duration::from_micros(self.rng.u64(20..300))
     }
 
-    fn wake_after(&mut self, delay: Duration, ticket: Ticket, response: Option<TransactResponse>) {
+    pub(super) fn wake_after(
+        &mut self,
+        delay: Duration,
+        ticket: Ticket,
+        response: Option<TransactResponse>,
+    ) {
         let response = response.map(Box::new);
         self.schedule(delay, SimEvent::Door(DoorEvent::Wake { ticket, response }));
     }
@@ -68,6 +80,7 @@ impl World<'_> {
         match event {
             DoorEvent::Call { site, ticket, at, request } => self.call(site, ticket, at, *request),
             DoorEvent::Tidings { site, number, tidings } => self.tell_door(site, number, tidings),
+            DoorEvent::OfCalls(event) => self.call_event(*event),
             DoorEvent::Sql { ticket, end } => {
                 let response = self.end_sql(end);
                 let delay = self.way_to_client();
@@ -136,7 +149,9 @@ impl World<'_> {
         let ticket = Ticket(call.0);
         self.note(number, xxh3_64(&response.encode_to_vec()), &(ticket, &response));
         self.note_answered(number, RequestId(CALL_BIT | call.0));
-        if self.rng.f64() >= self.faults.lose_answer {
+        if ticket.0 & AGENT_BIT != 0 {
+            self.respond_to_agent(number, ticket, response);
+        } else if self.rng.f64() >= self.faults.lose_answer {
             let delay = self.way_to_client();
             self.wake_after(delay, ticket, Some(response));
         }

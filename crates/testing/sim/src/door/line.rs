@@ -35,6 +35,8 @@ pub(super) enum Request {
     /// To the node at this site.
     ToNode(usize, Box<TransactRequest>),
     ToDatabase(SqlEnd),
+    /// To a scheduler: the request with this number in the record of calls.
+    Recorded(usize),
 }
 
 struct Shared {
@@ -115,6 +117,11 @@ impl Line {
     pub(super) async fn end_sql(&self, end: SqlEnd) -> bool {
         let response = self.wait(Duration::from_secs(1), Some(Request::ToDatabase(end))).await;
         response.is_some_and(|response| response.state() == State::Committed)
+    }
+
+    /// Sends a request from the record of calls, which also gets the reply.
+    pub(super) async fn ask_scheduler(&self, patience: Duration, request: usize) {
+        self.wait(patience, Some(Request::Recorded(request))).await;
     }
 
     async fn wait(&self, patience: Duration, request: Option<Request>) -> Option<TransactResponse> {

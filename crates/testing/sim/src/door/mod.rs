@@ -4,11 +4,13 @@
 //! - `driver` connects door and node, as the daemon's worker does. `hints` brings it the store's hints. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers`, `tickets` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
 //! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, `queue` has
-//!   senders and consumers, `chains` has functions that hand tokens on, and `sets` has clients that add members.
+//!   senders and consumers, `chains` has functions that hand tokens on, `sets` has clients that add members, and `calls`
+//!   has schedulers and executors.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
 mod audit;
+pub(crate) mod calls;
 pub(crate) mod chains;
 mod consumers;
 mod driver;
@@ -46,6 +48,7 @@ const REQUESTS_PER_WORK: usize = 20;
 /// The state of a run with doors, beside that of every run.
 pub(crate) struct DoorRun {
     callers: Callers,
+    calls: calls::Processes,
     hints: hints::Subscriptions,
     losses: queue::lists::Losses,
     /// The times of the store's failovers.
@@ -60,7 +63,16 @@ impl DoorRun {
         let callers = Callers::new(Rng::with_seed(!seed), (0..sites).collect());
         let hints = hints::Subscriptions::draw(seed);
         let losses = queue::lists::Losses::draw(seed, options);
-        Self { callers, hints, losses, failovers: Vec::new(), freezes: Vec::new() }
+        let calls = calls::Processes::draw(seed, options, sites);
+        Self { callers, calls, hints, losses, failovers: Vec::new(), freezes: Vec::new() }
+    }
+}
+
+impl World<'_> {
+    /// Whether no version is ahead of the right time, all data is readable, and a node has room for large commits.
+    fn takes_commits(&self) -> bool {
+        let has_room = self.sites.iter().any(|site| !site.is_tight);
+        has_room && !self.is_anything_ahead() && !self.is_unreadable
     }
 }
 
@@ -71,13 +83,15 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
     world.note(0, 0, &"the run with doors begins");
     let line = world.doors.callers.line();
     set_out(&line, options, Setting { has_short_window: world.faults.short_window });
+    world.start_schedulers();
     world.run_callers();
 
     world.end_faults();
+    world.end_calls();
     world.come_to_rest();
     let roomy = (0..world.sites.len()).filter(|site| !world.sites[*site].is_tight);
     let roomy = line.rng().choice(roomy.collect::<Vec<_>>());
-    let expects_commits = roomy.is_some() && !world.is_anything_ahead() && !world.is_unreadable;
+    let expects_commits = world.takes_commits();
     finish(options, Audit { line: line.clone(), site: roomy.unwrap_or_default(), expects_commits });
     world.run_callers();
     world.doors_keep_nothing();
@@ -120,6 +134,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Queue) => queue::set_out(line, options),
         Some(Feature::Chains) => chains::set_out(line, options.flaw),
         Some(Feature::Sets) => sets::set_out(line),
+        Some(Feature::Calls) => calls::set_out(line),
         Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
@@ -140,6 +155,7 @@ fn finish(options: &Options, audit: Audit) {
         Some(Feature::Queue) => queue::finish(&audit, options.flaw),
         Some(Feature::Chains) => line.spawn(chains::finish(audit)),
         Some(Feature::Sets) => line.spawn(sets::finish(audit)),
+        Some(Feature::Calls) => line.spawn(calls::finish(audit)),
         Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => {
             line.spawn(audit.run())
         }

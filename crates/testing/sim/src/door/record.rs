@@ -35,6 +35,7 @@ pub(crate) struct Record {
     pub(crate) chains: super::chains::record::Chains,
     pub(crate) queue: super::queue::record::Queue,
     pub(crate) sets: super::sets::Sets,
+    pub(crate) calls: super::calls::record::Calls,
     /// The entries in the replies to reads without a transaction.
     pub(crate) reads: Vec<Entry>,
     /// The reads of the counter that were promised to be up to date.

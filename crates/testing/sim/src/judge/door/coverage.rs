@@ -10,6 +10,7 @@ use crate::Counts;
 use crate::door::record::{Change, Exchange, Group, GroupKind, Record, Try};
 
 pub(crate) fn count(record: &Record, counts: &mut Counts) {
+    super::calls::count(record, counts);
     super::chains::count(record, counts);
     super::locks::count(record, counts);
     super::watch::count(record, counts);

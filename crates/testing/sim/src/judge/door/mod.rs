@@ -1,6 +1,7 @@
 //! Judges a run with doors. The judge knows what clients sent and received, and which faults void a promise. It looks neither
 //! into a node nor into the store.
 
+mod calls;
 mod chains;
 mod checks;
 mod counters;
@@ -92,6 +93,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
         Some(Feature::Queue) => judge.queue(),
         Some(Feature::Chains) => judge.chains(),
         Some(Feature::Sets) => judge.sets(),
+        Some(Feature::Calls) => judge.calls(),
         Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => judge.works(),
     }
     judge.violations

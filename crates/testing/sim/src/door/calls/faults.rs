@@ -1,0 +1,72 @@
+//! The faults of schedulers, links and executors, drawn once per seed.
+
+use fastrand::Rng;
+
+use crate::Options;
+
+/// How much goes wrong in a run. A call needs so many messages that few get through under the usual rates of faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Severity {
+    /// Nothing fails, so the judge can count attempts.
+    Calm,
+    /// The store and the nodes fail seldom.
+    Mild,
+    Usual,
+}
+
+impl Severity {
+    pub(crate) fn of(seed: u64, options: &Options) -> Self {
+        match Rng::with_seed(seed.rotate_left(41) ^ 0xCA11).u32(..10) {
+            0..2 if !options.failovers => Self::Calm,
+            0..8 => Self::Mild,
+            _ => Self::Usual,
+        }
+    }
+}
+
+/// The probability of each fault after each message of a process.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ProcessFaults {
+    pub(super) kill: f64,
+    pub(super) pause: f64,
+    pub(super) cut: f64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Faults {
+    pub(super) scheduler: ProcessFaults,
+    pub(super) sidecar: ProcessFaults,
+    pub(super) executor: ProcessFaults,
+    /// A scheduler is killed when it has just sent a value, which the next one must show, too.
+    pub(super) kill_after_value: f64,
+    /// A message on a link is lost.
+    pub(super) lose: f64,
+    /// A message on a link takes up to many seconds, so that later ones overtake it.
+    pub(super) delay: f64,
+    /// A message between a sidecar and an executor on ZeroMQ is lost.
+    pub(super) lose_local: f64,
+}
+
+impl Faults {
+    pub(super) fn draw(rng: &mut Rng, severity: Severity, options: &Options) -> Self {
+        if severity == Severity::Calm {
+            return Self::default();
+        }
+        let mut share = |most: f64| if rng.bool() { rng.f64() * most } else { 0.0 };
+        let mut process =
+            |most: f64| ProcessFaults { kill: share(most), pause: share(most), cut: share(most) };
+        let mut faults = Self {
+            scheduler: process(0.006),
+            sidecar: process(0.004),
+            executor: process(0.02),
+            lose: share(0.04),
+            delay: share(0.08),
+            lose_local: share(0.05),
+            kill_after_value: share(0.5).min(share(1.0)),
+        };
+        if options.fair {
+            faults.sidecar = ProcessFaults { cut: faults.sidecar.cut, ..ProcessFaults::default() };
+        }
+        faults
+    }
+}
