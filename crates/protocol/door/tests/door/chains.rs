@@ -313,3 +313,21 @@ fn branches_agree_within_three_tries_beside_commits_in_flight() {
         }
     }
 }
+
+#[test]
+fn a_branch_reads_what_its_first_function_could_although_the_clock_is_far_behind() {
+    let mut behind = Driver::with(true, Default::default());
+    behind.scans_log = true;
+    let mut writer = behind.beside();
+    writer.ahead = Duration::from_secs(60);
+    assert_eq!(behind.ask(1, alone(put(["total"]))).error, None);
+    let written = writer.ask(1, alone(put(["total"])));
+    let version_in = |response: TransactResponse| response.results[0].entries[0].timestamp_ns;
+    let learning = TransactRequest { after: vec![written.token], ..alone(get(["total"])) };
+    assert_eq!(version_in(behind.ask(1, learning)), written.timestamp_ns);
+
+    let token = token_of(behind.ask(2, first("report", "", get(["other"]))));
+    let role = v1::Function { name: "left".into(), has_siblings: true, ..Default::default() };
+    let branch = TransactRequest { function: Some(role), ..resuming(&token, get(["total"])) };
+    assert_eq!(version_in(behind.ask(3, branch)), written.timestamp_ns);
+}

@@ -26,7 +26,8 @@ impl Replication {
 
     /// A timestamp that covers the commits which a read on this node would show now.
     pub(crate) fn draw_moment(&mut self, now: Now) -> Timestamp {
-        Timestamp(self.draw_time(now)).max(self.latest_time(now))
+        // The clock does not follow a commit that is further ahead than the clock bound, but a read shows that commit.
+        Timestamp(self.draw_time(now)).max(self.latest_time(now)).max(self.index.newest())
     }
 
     /// No commit so far has a later timestamp, unless it was dated ahead of the clocks.
