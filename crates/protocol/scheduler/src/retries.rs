@@ -83,7 +83,11 @@ impl Retries {
 pub(crate) fn is_temporary(failure: &Failure) -> bool {
     let code = failure.error_code();
     let is_unclear = matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::AlreadyCommitted);
-    is_unclear || (code.is_retryable() && !is_overlap(failure) && !is_unsuitable(failure))
+    // The store may have lost the secret of a token, and the next attempt makes a new one.
+    let has_lost_secret = failure.reason == "foreign_token";
+    is_unclear
+        || has_lost_secret
+        || (code.is_retryable() && !is_overlap(failure) && !is_unsuitable(failure))
 }
 
 /// Whether the store will never take the commit. Only its words tell that from a refusal that passes.
