@@ -6,7 +6,7 @@ use std::time::Duration;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Isolation, State, TransactRequest, TransactResponse, step::Step};
 use aft_door::{Caller, Rights};
-use aft_node::StoreRequest;
+use aft_node::{Event, StoreRequest};
 
 use crate::additions::{reason, value};
 use crate::driver::{Driver, alone, begin, commit, get, put};
@@ -314,20 +314,40 @@ fn branches_agree_within_three_tries_beside_commits_in_flight() {
     }
 }
 
-#[test]
-fn a_branch_reads_what_its_first_function_could_although_the_clock_is_far_behind() {
-    let mut behind = Driver::with(true, Default::default());
-    behind.scans_log = true;
-    let mut writer = behind.beside();
-    writer.ahead = Duration::from_secs(60);
-    assert_eq!(behind.ask(1, alone(put(["total"]))).error, None);
-    let written = writer.ask(1, alone(put(["total"])));
-    let version_in = |response: TransactResponse| response.results[0].entries[0].timestamp_ns;
-    let learning = TransactRequest { after: vec![written.token], ..alone(get(["total"])) };
-    assert_eq!(version_in(behind.ask(1, learning)), written.timestamp_ns);
+/// Asks one node, and lets another one find the commits of that request in the log.
+fn ask_and_tell(
+    asked: &mut Driver,
+    told: &mut Driver,
+    request: TransactRequest,
+) -> TransactResponse {
+    let call = asked.send(1, request);
+    let mut commits = Vec::new();
+    while !asked.responses.contains_key(&call) {
+        commits.extend(asked.in_flight.iter().filter_map(|(_, request)| match request {
+            StoreRequest::Commit(batch, _) => Some(batch.commit.clone()),
+            _ => None,
+        }));
+        asked.round();
+    }
+    told.event(Event::CommitsInLog(commits));
+    let response = asked.response(call);
+    assert_eq!(response.error, None);
+    response
+}
 
-    let token = token_of(behind.ask(2, first("report", "", get(["other"]))));
+#[test]
+fn a_branch_reads_what_its_first_function_could_although_that_clock_is_far_behind() {
+    let mut right = Driver::with(true, Default::default());
+    right.scans_log = true;
+    let mut behind = right.beside();
+    ask_and_tell(&mut right, &mut behind, alone(put(["total"])));
+    right.ahead = Duration::from_secs(120);
+    let newest = ask_and_tell(&mut right, &mut behind, alone(put(["total"]))).timestamp_ns;
+    let version_in = |response: TransactResponse| response.results[0].entries[0].timestamp_ns;
+    assert_eq!(version_in(behind.ask(1, alone(get(["total"])))), newest);
+
+    let token = token_of(ask_and_tell(&mut behind, &mut right, first("sum", "", get(["other"]))));
     let role = v1::Function { name: "left".into(), has_siblings: true, ..Default::default() };
     let branch = TransactRequest { function: Some(role), ..resuming(&token, get(["total"])) };
-    assert_eq!(version_in(behind.ask(3, branch)), written.timestamp_ns);
+    assert_eq!(version_in(ask_and_tell(&mut right, &mut behind, branch)), newest);
 }
