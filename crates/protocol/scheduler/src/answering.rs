@@ -1,11 +1,10 @@
 //! Gives a call its one answer, and forgets the call.
 
 use aft_api::v1::{Entry, Failure, TransactResponse};
-use aft_calls::{CloudburstError, DirectResponse, GenericResponse, Value};
+use aft_calls::{CloudburstError, DirectResponse, GenericResponse, Value, key_digest};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::backlog::End;
 use crate::call::{Call, CallNumber, CallState, Caller};
 use crate::errands::{Errand, Purpose, change, entries_of};
 use crate::scheduler::{Output, Reply, Scheduler};
@@ -47,6 +46,7 @@ impl Answer {
 
 impl Scheduler {
     pub(crate) fn answer(&mut self, number: CallNumber, answer: Answer) {
+        self.end_wait_for_key(number, matches!(answer, Answer::Committed(_)));
         self.stop(number, CallState::Answering);
         let next = self.line.leave(number, None);
         self.start_each(next);
@@ -136,16 +136,16 @@ impl Scheduler {
     /// Forgets a call whose future is in the store, and answers the gets that wait for it.
     fn resolve_future(&mut self, number: CallNumber, value: Option<Bytes>) {
         let Some(call) = self.calls.remove(number) else { return };
-        let Call { id: key, caller: Caller::Future { waiters, dependents, .. }, .. } = *call else {
+        let Call { id: key, caller: Caller::Future { waiters, .. }, .. } = *call else {
             return;
         };
+        self.wake_for_key(key_digest(&key));
         let entry = value.map(|value| Entry { key, value: Some(value), ..Entry::default() });
         for (request, timer) in waiters {
             self.timers.cancel(timer);
             self.waiters -= 1;
             self.reply(request, Reply::Entry(entry.clone()));
         }
-        dependents.into_iter().rev().for_each(|call| self.enter_backlog(call, End::Front));
     }
 }
 

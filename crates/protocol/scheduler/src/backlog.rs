@@ -15,6 +15,8 @@ pub(crate) struct Backlog {
     direct: VecDeque<CallNumber>,
     futures: VecDeque<CallNumber>,
     was_direct: bool,
+    /// The log has said that work waits for executors.
+    has_warned: bool,
 }
 
 /// Where a call enters the backlog.
@@ -67,6 +69,18 @@ impl Scheduler {
                 self.line.join(number, &keys);
             }
             self.wait_for_turn(number);
+        }
+    }
+
+    /// Says once why callers wait. Without executors, a scheduler may also have no sidecar that leads to the store.
+    pub(crate) fn warn_without_executors(&mut self) {
+        let has_work = self.calls.len() + self.errands.len() > 0;
+        let is_stalled = has_work && self.cluster.executors() == 0;
+        if !std::mem::replace(&mut self.backlog.has_warned, is_stalled) && is_stalled {
+            tracing::warn!(
+                event = "scheduler.no_executor",
+                "callers wait, because no executor reports to this scheduler; start one that has it in scheduler_ips"
+            );
         }
     }
 

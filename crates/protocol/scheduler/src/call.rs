@@ -32,8 +32,6 @@ pub(crate) enum Caller {
         lifetime: Option<Duration>,
         /// The gets that wait for the future.
         waiters: Vec<(RequestId, TimerId)>,
-        /// The calls that wait for it as an argument.
-        dependents: Vec<CallNumber>,
     },
 }
 
@@ -48,7 +46,7 @@ pub(crate) struct OrderedCommit {
 /// ALGORITHM.md has the diagram.
 pub(crate) enum CallState {
     Backlog,
-    /// Waits for the end of its backoff, or for the future of another call.
+    /// Waits for the end of its backoff, or for a reference.
     Pausing,
     /// Waits for older calls in the line.
     Waiting,
@@ -113,6 +111,8 @@ impl Call {
 pub(crate) struct Calls {
     by_number: Map<CallNumber, Box<Call>>,
     by_future: Map<String, CallNumber>,
+    /// The calls with an output key, behind its digest.
+    by_output: BTreeSet<(u64, CallNumber)>,
     direct: BTreeSet<CallNumber>,
     last_number: u64,
     bytes: usize,
@@ -129,6 +129,7 @@ impl Calls {
         } else {
             self.by_future.insert(call.id.clone(), number);
         }
+        self.by_output.extend(call.output_digest().map(|digest| (digest, number)));
         self.bytes += call.bytes;
         self.by_number.insert(number, Box::new(call));
         number
@@ -138,6 +139,9 @@ impl Calls {
         let call = self.by_number.remove(&number)?;
         if !self.direct.remove(&number) {
             self.by_future.remove(&call.id);
+        }
+        if let Some(digest) = call.output_digest() {
+            self.by_output.remove(&(digest, number));
         }
         self.bytes -= call.bytes;
         self.active -= usize::from(call.state.is_active());
@@ -162,6 +166,14 @@ impl Calls {
 
     pub(crate) fn with_future(&self, key: &str) -> Option<CallNumber> {
         self.by_future.get(key).copied()
+    }
+
+    /// A call whose result goes to this key.
+    pub(crate) fn producer_of(&self, key: &str) -> Option<CallNumber> {
+        let digest = key_digest(key);
+        let first = self.by_output.range((digest, CallNumber(0))..).next();
+        let by_output = first.filter(|(other, _)| *other == digest).map(|(_, call)| *call);
+        self.with_future(key).or(by_output)
     }
 
     /// The calls with a direct response, oldest first.

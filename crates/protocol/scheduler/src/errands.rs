@@ -24,17 +24,31 @@ const SENT_MAX: usize = 256;
 /// What follows an errand.
 pub(crate) enum Purpose {
     GetObject(RequestId),
-    WriteObject(RequestId),
+    /// With the digest of the key.
+    WriteObject(RequestId, u64),
     StoreFunction(RequestId, Function),
     IndexFunction(RequestId),
     ListFunctions(RequestId, String),
     LoadDag(RequestId, Box<Dag>),
     LoadFunction(RequestId, FunctionCall),
-    Settle { call: CallNumber, sidecar: u64, failure: Failure },
-    Confirm { call: CallNumber, error: String },
+    Settle {
+        call: CallNumber,
+        sidecar: u64,
+        failure: Failure,
+    },
+    Confirm {
+        call: CallNumber,
+        error: String,
+    },
     FetchResult(CallNumber),
-    CheckFuture { call: CallNumber, error: Bytes },
-    WriteFuture { call: CallNumber, value: Bytes },
+    CheckFuture {
+        call: CallNumber,
+        error: Bytes,
+    },
+    WriteFuture {
+        call: CallNumber,
+        value: Bytes,
+    },
 }
 
 pub(crate) struct Errand {
@@ -239,7 +253,10 @@ impl Scheduler {
         self.errands.bytes -= errand.bytes;
         match errand.purpose {
             Purpose::GetObject(request) => self.end_get(request, result),
-            Purpose::WriteObject(request) => self.end_write(request, result),
+            Purpose::WriteObject(request, digest) => {
+                self.wake_for_key(digest);
+                self.end_write(request, result)
+            }
             Purpose::StoreFunction(request, function) => {
                 self.index_function(request, function, result)
             }

@@ -106,12 +106,8 @@ impl Scheduler {
         let (id, caller) = if call.response_address.is_empty() {
             let spare = (!call.output_key.is_empty()).then_some(SPARE_FUTURE_LIFETIME);
             let lifetime = self.config.future_lifetime.or(spare);
-            let caller = Caller::Future {
-                output_key: call.output_key,
-                lifetime,
-                waiters: Vec::new(),
-                dependents: Vec::new(),
-            };
+            let caller =
+                Caller::Future { output_key: call.output_key, lifetime, waiters: Vec::new() };
             (new_call_id(&mut self.random, lifetime), caller)
         } else {
             let caller = Caller::Direct { request, address: call.response_address };

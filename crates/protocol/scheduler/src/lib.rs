@@ -13,7 +13,8 @@
 //!
 //! - `intake` accepts it as a `call`, of a `dag` from the `registry`. The `backlog` admits it.
 //! - `running` sends its functions to the executors that `cluster` chooses. `attempt` says which functions are ready.
-//! - `retries` decides what follows a failure, and the `line` orders the calls that need a hot key.
+//! - `retries` decides what follows a failure, and the `line` orders the calls that need a hot key. `references` has those that
+//!   wait for a key.
 //! - `committing` orders the commit, and settles its outcome.
 //! - `answering` tells the caller. `session` keeps what later calls must see.
 //!
@@ -35,6 +36,7 @@ mod line;
 mod names;
 mod objects;
 mod orders;
+mod references;
 mod registry;
 mod retries;
 mod running;

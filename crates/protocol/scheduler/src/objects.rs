@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aft_api::reserved::STEM;
 use aft_api::v1::{Failure, Merge, TransactResponse, step};
-use aft_calls::LAG_MAX;
+use aft_calls::{LAG_MAX, key_digest};
 use aft_core::Key;
 use bytes::Bytes;
 
@@ -61,15 +61,15 @@ impl Scheduler {
 
     pub(crate) fn put_object(&mut self, request: RequestId, key: String, value: Bytes) {
         if self.may_write(request, &key) {
-            let written = change(key, value, None);
-            self.errands.submit(Errand::put(written, Purpose::WriteObject(request)));
+            let purpose = Purpose::WriteObject(request, key_digest(&key));
+            self.errands.submit(Errand::put(change(key, value, None), purpose));
         }
     }
 
     /// A merge may take effect twice, and so needs no id.
     pub(crate) fn merge_object(&mut self, request: RequestId, merge: Merge) {
         if self.may_write(request, &merge.key) {
-            let purpose = Purpose::WriteObject(request);
+            let purpose = Purpose::WriteObject(request, key_digest(&merge.key));
             self.errands.submit(Errand::step(step::Step::Merge(merge), purpose));
         }
     }

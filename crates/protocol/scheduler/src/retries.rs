@@ -10,8 +10,7 @@ use aft_storage::StorageError;
 use fastrand::Rng;
 
 use crate::answering::Answer;
-use crate::backlog::End;
-use crate::call::{CallNumber, CallState, Caller};
+use crate::call::{CallNumber, CallState};
 use crate::orders::{Placement, silence};
 use crate::scheduler::{Scheduler, Timer};
 
@@ -126,7 +125,7 @@ impl Scheduler {
             self.count_conflict(number, &failure.detail);
         } else if is_temporary(failure) {
             call.retries.avoided = Some(sidecar);
-            self.back_off(number, &failure.detail, End::Front);
+            self.back_off(number, &failure.detail);
         } else if failure.error_code() == ErrorCode::IdReused {
             let why = "a call with other arguments has taken effect under this client_id";
             self.answer(number, Answer::Error(why.to_owned()));
@@ -145,7 +144,7 @@ impl Scheduler {
         self.join_line(number);
         if is_spinning {
             let pause = CONFLICT_BACKOFF_MAX.mul_f64(self.random.f64());
-            self.timers.set(self.now + pause, Timer::Retry(number, End::Front));
+            self.timers.set(self.now + pause, Timer::Retry(number));
         } else {
             self.wait_for_turn(number);
         }
@@ -163,26 +162,12 @@ impl Scheduler {
     }
 
     /// Retries a call after a failure that no other call has caused.
-    fn back_off(&mut self, number: CallNumber, why: &str, end: End) {
+    fn back_off(&mut self, number: CallNumber, why: &str) {
         let Some(failures) = self.count_failure(number, why) else { return };
         self.stop(number, CallState::Pausing);
         self.give_up_keys(number);
         let pause = backoff(&mut self.random, failures);
-        self.timers.set(self.now + pause, Timer::Retry(number, end));
-    }
-
-    /// Retries a call with an argument whose key has no value yet.
-    pub(crate) fn wait_for_key(&mut self, number: CallNumber, key: &str) {
-        let producer = self.calls.with_future(key).and_then(|other| self.calls.get_mut(other));
-        // A call that has not ended will write its future, so this wait needs no deadline.
-        if let Some(Caller::Future { dependents, .. }) = producer.map(|call| &mut call.caller) {
-            dependents.push(number);
-            self.stop(number, CallState::Pausing);
-            return self.give_up_keys(number);
-        }
-        // The call that writes the key may be further back in the same batch.
-        let why = format!("the reference {:?} has no value", abbreviated(key));
-        self.back_off(number, &why, End::Back);
+        self.timers.set(self.now + pause, Timer::Retry(number));
     }
 
     /// Returns the number of the call's failures, or `None` if this one has ended the call.

@@ -186,7 +186,7 @@ impl Scheduler {
                     None => self.replay(number, response.result.unwrap_or_default()),
                 }
             }
-            Some(Ending::MissingKey(key)) => self.wait_for_key(number, &key),
+            Some(Ending::MissingKey(key)) => self.wait_for_key(number, key),
             Some(Ending::Crashed(_)) => self.count_crash(placement, function),
             Some(Ending::LacksCode(_)) => {
                 if let Some(executor) = self.cluster.executor(executor) {
@@ -241,6 +241,7 @@ impl Scheduler {
             CallState::Committing(commit) => {
                 let next = self.line.end_commit(&commit.keys);
                 self.start_each(next);
+                commit.keys.written().for_each(|digest| self.wake_for_key(digest));
             }
             _ => {}
         }

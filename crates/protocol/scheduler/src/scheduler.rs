@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::errands::{Errand, Errands};
 use crate::line::Line;
 use crate::orders::Orders;
+use crate::references::References;
 use crate::registry::Registry;
 use crate::running::ReadyFunctions;
 use crate::session::Session;
@@ -108,7 +109,9 @@ pub enum Output {
 
 pub(crate) enum Timer {
     /// The backoff of a call is over.
-    Retry(CallNumber, End),
+    Retry(CallNumber),
+    /// A call has waited for a reference for long enough to look again.
+    Reference(CallNumber),
     /// This attempt of a call has kept its keys for long enough.
     Reservation(CallNumber, u32),
     /// A get has waited for a call's future for long enough.
@@ -126,6 +129,7 @@ pub struct Scheduler {
     pub(crate) calls: Calls,
     pub(crate) backlog: Backlog,
     pub(crate) line: Line,
+    pub(crate) references: References,
     pub(crate) ready: ReadyFunctions,
     pub(crate) cluster: Cluster,
     pub(crate) orders: Orders,
@@ -148,6 +152,7 @@ impl Scheduler {
             calls: Calls::default(),
             backlog: Backlog::default(),
             line: Line::default(),
+            references: References::default(),
             ready: ReadyFunctions::new(&config),
             cluster: Cluster::new(now),
             orders: Orders::new(random.u64(..1 << 62)),
@@ -179,6 +184,7 @@ impl Scheduler {
         self.calls.len() + self.errands.len() + self.waiters == 0
             && self.orders.is_empty()
             && self.line.is_empty()
+            && self.references.is_empty()
     }
 
     /// Takes a request of a client.
@@ -219,7 +225,8 @@ impl Scheduler {
         self.now = now;
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
-                Timer::Retry(call, end) => self.enter_backlog(call, end),
+                Timer::Retry(call) => self.enter_backlog(call, End::Front),
+                Timer::Reference(call) => self.look_for_key(call),
                 Timer::Reservation(call, attempt) => self.end_reservation(call, attempt),
                 Timer::Waiter(call, request) => self.end_wait(call, request),
                 Timer::Errand(errand) => self.errands.push(*errand),
@@ -229,8 +236,10 @@ impl Scheduler {
             self.check_at = now + CHECK_EACH;
             self.cluster.check(now);
             self.registry.forget_old_code(now);
+            self.references.forget_progress_before(now.saturating_sub(self.config.deadline));
             self.check_orders();
             self.check_errands();
+            self.warn_without_executors();
             self.check_for_executors();
         }
         self.advance();
