@@ -13,6 +13,7 @@ import traceback
 from types import SimpleNamespace
 
 from cloudburst.client.client import CloudburstConnection
+from cloudburst.shared.reference import CloudburstReference
 
 #: The last protocol of Python 3.6.
 PROTOCOL = 4
@@ -56,7 +57,13 @@ class Driver:
         return SimpleNamespace(key=future.obj_id)
 
     def _resolved(self, arguments):
-        return [self._futures[one.key] if isinstance(one, SimpleNamespace) else one for one in arguments]
+        return [
+            self._behind(value) if isinstance(value, SimpleNamespace) else value for value in arguments
+        ]
+
+    def _behind(self, handle):
+        """A handle that names no future is a reference."""
+        return self._futures.get(handle.key) or CloudburstReference(handle.key, True)
 
 
 def main(scheduler, ip, tid):

@@ -62,10 +62,10 @@ class SchedulerCluster:
         self._sidecars: dict[str, Process] = {}
         self.scheduler_ips = [machine.ip for machine in self._heads]
 
-    def start(self, store_options, transport: str, placed: Mapping[str, str]) -> None:
+    def start(self, store_options, transport: str, placed: Mapping[str, str], options) -> None:
         """`placed` has the node of each function that must not run elsewhere."""
         subprocess.run([BINARY, "keys", "new", self._key], check=True, capture_output=True)
-        schedulers = [self._scheduler(machine, placed) for machine in self._heads]
+        schedulers = [self._scheduler(machine, placed, options) for machine in self._heads]
         self._sidecars = {name: self._sidecar(name, store_options) for name in self._nodes}
         self._start_daemons(*schedulers, *self._sidecars.values())
         for node in self._nodes:
@@ -123,8 +123,8 @@ class SchedulerCluster:
             f"{node.ip}:{thread}" in joins for node in self._nodes.values() for thread in _THREADS
         )
 
-    def _scheduler(self, machine, placed: Mapping[str, str]) -> Process:
-        options = ["--ip", machine.ip, "--cluster-key", self._key]
+    def _scheduler(self, machine, placed: Mapping[str, str], further) -> Process:
+        options = ["--ip", machine.ip, "--cluster-key", self._key, *further]
         options += [f"--place={function}={self._nodes[node].ip}" for function, node in placed.items()]
         return self._site.process(machine, machine.name, BINARY, "scheduler", *options)
 
@@ -150,13 +150,13 @@ def _ready_lines(daemon: Process) -> int:
 
 @contextlib.contextmanager
 def running(
-    store=sites.redis, transport="call", nodes=2, schedulers=1, placed=None
+    store=sites.redis, transport="call", nodes=2, schedulers=1, placed=None, options=()
 ) -> Iterator[SchedulerCluster]:
-    """Run a cluster on a store of `sites`."""
+    """Run a cluster on a store of `sites`. The schedulers get `options`."""
     with temporary_place("aft-") as place, contextlib.ExitStack() as cleanup:
         site, store_options = store(place, cleanup)
         cluster = SchedulerCluster(site, nodes, schedulers)
         # pytest shows this if a test has failed.
         cleanup.callback(lambda: sys.stderr.write(cluster.logs()))
-        cluster.start(store_options, transport, placed or {})
+        cluster.start(store_options, transport, placed or {}, options)
         yield cluster
