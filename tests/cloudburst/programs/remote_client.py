@@ -62,7 +62,7 @@ class Driver:
         ]
 
     def _behind(self, handle):
-        """A handle that names no future is a reference."""
+        """Give the future that a handle names, or else a reference to its key."""
         return self._futures.get(handle.key) or CloudburstReference(handle.key, True)
 
 
