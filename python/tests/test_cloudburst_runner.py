@@ -151,7 +151,7 @@ def test_references_are_resolved_with_one_access(scene, reference):
 def test_a_reference_without_a_value_is_reported(scene, reference):
     scene.start(functions.echo, reference("a"), reference("b"))
     scene.give(a=stored(1))
-    assert scene.report.missing_key == "b"
+    assert scene.report.missing.first == "b"
 
 
 def test_a_reference_leaves_under_cloudbursts_name(scene, reference):

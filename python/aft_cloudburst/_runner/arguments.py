@@ -7,8 +7,8 @@ from .library import TaskStore, value_of
 from .refs import CloudburstReference, may_have_references
 
 
-class MissingKey(Exception):
-    """An argument refers to a key that has no value. The key is this error's only argument."""
+class MissingKeys(Exception):
+    """Arguments refer to keys that have no value. These keys are this error's arguments."""
 
 
 def arguments_of(encoded: Iterable[Any], store: TaskStore) -> List[Any]:
@@ -37,9 +37,9 @@ def _resolve(arguments: List[Any], store: TaskStore) -> None:
     ]
     keys = list(dict.fromkeys(reference.key for _, _, reference in places))
     found = store.read(keys)
-    for key in keys:
-        if found[key] is None:
-            raise MissingKey(key)
+    missing = [key for key in keys if found[key] is None]
+    if missing:
+        raise MissingKeys(*missing)
     wanted = {(reference.key, bool(reference.deserialize)) for _, _, reference in places}
     decoded = {(key, deserialize): value_of(key, found[key], deserialize) for key, deserialize in wanted}
     for owner, index, reference in places:

@@ -22,8 +22,9 @@ SCHEMA: wire.Schema = {
         ("fingerprint", 3, "bytes"),
         ("raised", 4, "Raised"),
         ("lacks_code", 5, "Mark"),
-        ("missing_key", 6, "string"),
+        ("missing", 6, "MissingKeys"),
     ],
+    "MissingKeys": [("first", 1, "string"), ("count", 2, "uint32")],
     "Raised": [("text", 1, "string"), ("class_name", 2, "string"), ("traceback", 3, "string")],
     "ExecutorReply": [
         ("task", 1, "Task"),

@@ -8,7 +8,7 @@ from typing import Any, Callable, Optional
 from .._protocol.fingerprints import digest_by_value
 from .._protocol.interruptions import is_interruption
 from . import raised, values
-from .arguments import MissingKey, arguments_of
+from .arguments import MissingKeys, arguments_of
 from .configuration import Settings
 from .library import Library, Refused, TaskStore, add_changes
 from .messages import PROTOCOL, ExecutorReply, ExecutorRequest, Hello
@@ -123,8 +123,9 @@ class Executor:
             return
         try:
             arguments = arguments_of(task.arguments, store)
-        except MissingKey as missing:
-            report.missing_key = missing.args[0]
+        except MissingKeys as missing:
+            report.missing.first = missing.args[0]
+            report.missing.count = len(missing.args)
             return
         result = function(Library(store, self._settings), *arguments)
         returned = report.returned

@@ -150,8 +150,8 @@ impl<R> Agent<R> {
             Some(report::Ending::LacksCode(mark)) => {
                 return self.end_run(order, Ending::LacksCode(mark));
             }
-            Some(report::Ending::MissingKey(key)) => {
-                return self.end_run(order, Ending::MissingKey(key));
+            Some(report::Ending::Missing(keys)) => {
+                return self.end_run(order, Ending::Missing(keys));
             }
             None => return self.end_run(order, Ending::Stopped(lost_report().into())),
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aft_calls::key_digest;
+use aft_calls::{MissingKeys, key_digest};
 use aft_core::timers::TimerId;
 use aft_core::{Map, abbreviated};
 
@@ -15,7 +15,10 @@ use crate::scheduler::{Scheduler, Timer};
 
 /// The wait of one call. It lasts through the attempts that find the key still missing.
 struct Wait {
+    /// The first of the missing keys, and their number.
     key: String,
+    count: u32,
+    began_at: Duration,
     /// The deadline counts from this time.
     since: Duration,
     looks: u32,
@@ -28,8 +31,8 @@ pub(crate) struct References {
     waits: Map<CallNumber, Wait>,
     /// The waiting calls, behind the digests of their keys.
     by_key: BTreeSet<(u64, CallNumber)>,
-    /// When waiting calls have last come closer to their keys. Younger calls have later times here.
-    progress: BTreeMap<CallNumber, Duration>,
+    /// When waiting calls have last come closer to their keys, by their arrival. Younger calls have later times here.
+    progress: BTreeMap<Duration, Duration>,
 }
 
 impl References {
@@ -39,14 +42,9 @@ impl References {
         Some(wait)
     }
 
-    /// Waiting calls may form a chain, so the progress of one starts the deadlines of all younger ones again.
-    fn note_progress(&mut self, call: CallNumber, now: Duration) {
-        self.progress.split_off(&call);
-        self.progress.insert(call, now);
-    }
-
-    fn progress_up_to(&self, call: CallNumber) -> Duration {
-        self.progress.range(..=call).next_back().map(|(_, at)| *at).unwrap_or_default()
+    /// The last progress of any call that had arrived by a time.
+    fn progress_up_to(&self, arrival: Duration) -> Duration {
+        self.progress.range(..=arrival).next_back().map(|(_, at)| *at).unwrap_or_default()
     }
 
     pub(crate) fn forget_progress_before(&mut self, time: Duration) {
@@ -62,19 +60,20 @@ impl References {
 
 impl Scheduler {
     /// Ends an attempt that has found no value under a key, and lets its call wait.
-    pub(crate) fn wait_for_key(&mut self, number: CallNumber, key: String) {
+    pub(crate) fn wait_for_keys(&mut self, number: CallNumber, missing: MissingKeys) {
+        let MissingKeys { first: key, count } = missing;
         self.stop(number, CallState::Pausing);
         self.give_up_keys(number);
         let wait = match self.references.remove(number) {
-            Some(wait) if wait.key == key => wait,
+            Some(wait) if wait.key == key && wait.count <= count => wait,
             // Each key that arrives starts the deadline again.
-            _ => Wait { key, since: self.now, looks: 0, timer: None },
+            _ => Wait { key, count, began_at: self.now, since: self.now, looks: 0, timer: None },
         };
         self.continue_wait(number, wait);
     }
 
     fn continue_wait(&mut self, number: CallNumber, mut wait: Wait) {
-        wait.since = wait.since.max(self.hopeful_at(number, &wait.key));
+        wait.since = wait.since.max(self.hopeful_at(number, &wait));
         if self.now >= wait.since + self.config.deadline {
             let why = format!("the reference {:?} has no value", abbreviated(&wait.key));
             return self.answer(number, Answer::Error(why));
@@ -87,17 +86,25 @@ impl Scheduler {
     }
 
     /// The last time at which a call had a reason to expect its key.
-    fn hopeful_at(&mut self, number: CallNumber, key: &str) -> Duration {
-        let producer = self.calls.producer_of(key).filter(|producer| *producer != number);
+    fn hopeful_at(&mut self, number: CallNumber, wait: &Wait) -> Duration {
+        let producer = self.calls.producer_of(&wait.key).filter(|producer| *producer != number);
         let inherited = producer.map(|producer| match self.references.waits.get(&producer) {
             // Calls that wait for each other only hand each other old times, and so run out of time.
             Some(wait) => wait.since,
             None => self.now,
         });
         if inherited == Some(self.now) {
-            self.references.note_progress(number, self.now);
+            self.note_progress(number);
         }
-        self.references.progress_up_to(number).max(inherited.unwrap_or_default())
+        // Waiting calls may form a chain, in any order. Later ones do not count, or a busy scheduler would never end a wait.
+        let of_others = self.references.progress_up_to(wait.began_at + self.config.deadline);
+        of_others.max(inherited.unwrap_or_default())
+    }
+
+    fn note_progress(&mut self, number: CallNumber) {
+        let Some(call) = self.calls.get(number) else { return };
+        self.references.progress.split_off(&call.arrived_at);
+        self.references.progress.insert(call.arrived_at, self.now);
     }
 
     /// Lets a call look for its key again, which a script or another scheduler may have written.
@@ -129,7 +136,7 @@ impl Scheduler {
     pub(crate) fn end_wait_for_key(&mut self, number: CallNumber, has_key: bool) -> bool {
         let Some(wait) = self.references.remove(number) else { return false };
         if has_key {
-            self.references.note_progress(number, self.now);
+            self.note_progress(number);
         }
         wait.timer.inspect(|timer| self.timers.cancel(*timer)).is_some()
     }

@@ -186,7 +186,7 @@ impl Scheduler {
                     None => self.replay(number, response.result.unwrap_or_default()),
                 }
             }
-            Some(Ending::MissingKey(key)) => self.wait_for_key(number, key),
+            Some(Ending::Missing(keys)) => self.wait_for_keys(number, keys),
             Some(Ending::Crashed(_)) => self.count_crash(placement, function),
             Some(Ending::LacksCode(_)) => {
                 if let Some(executor) = self.cluster.executor(executor) {
