@@ -1,7 +1,10 @@
 """The first argument of each function: its gets and puts, in the transaction of one task."""
 
 import os
+import sys
 import threading
+import traceback
+from types import FrameType
 from typing import Any, Callable, Dict, List, Optional, Tuple, TypeVar
 
 from .._protocol.interruptions import is_interruption
@@ -80,7 +83,8 @@ class TaskStore:
         if os.getpid() != self._pid:
             raise NotImplementedError("gets and puts in a forked child are not supported yet")
         with self._lock:
-            if self._is_in_use:
+            # A handler's exception can also strike before the flag is cleared, so the stack decides.
+            if self._is_in_use and _is_nested(sys._getframe()):
                 raise RuntimeError("a signal handler cannot use the library during a get or a put")
             try:
                 self._is_in_use = True
@@ -211,6 +215,11 @@ def add_changes(field: Any, changes: Changes) -> None:
             field.add(key=key, deletes=True)
         else:
             field.add(key=key, value=value)
+
+
+def _is_nested(frame: FrameType) -> bool:
+    """Whether the function of a frame is also running further down on this thread's stack."""
+    return any(outer.f_code is frame.f_code for outer, _ in traceback.walk_stack(frame.f_back))
 
 
 def _keys_of(one_or_many: Any) -> List[str]:
