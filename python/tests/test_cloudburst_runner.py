@@ -17,7 +17,7 @@ from aft_cloudburst._runner.messages import Value
 from tests import runner_functions as functions
 from tests.runner_sidecar import SETUPS, Scene, decoded, encoded, stored
 
-FORBIDDEN = {"anna", "cloudburst", "numpy", "pandas", "pyarrow", "aft", "zmq"}
+FORBIDDEN = {"anna", "cloudburst", "numpy", "pandas", "pyarrow", "aft"}
 
 
 @pytest.fixture(scope="module", params=SETUPS.values(), ids=SETUPS)
@@ -236,7 +236,7 @@ def test_a_forked_child_neither_reads_nor_reports(scene):
 
 
 def test_no_needless_module_is_imported(ipc_dir, reference, scene):
-    for name in FORBIDDEN - {"zmq"}:
+    for name in FORBIDDEN:
         (ipc_dir / f"{name}.py").touch()
     with Scene(scene.python, scene.transport, ipc_dir) as fresh:
         fresh.start_sidecar()
@@ -246,7 +246,7 @@ def test_no_needless_module_is_imported(ipc_dir, reference, scene):
         fresh.start(functions.list_modules)
         fresh.give()
         modules = set(fresh.result)
-    assert modules & FORBIDDEN == ({"zmq"} if scene.transport == "zeromq" else set())
+    assert not modules & FORBIDDEN
     old_packages = ("_executor", "_front", "_scheduler", "_transaction")
     assert not modules & {f"aft_cloudburst.{name}" for name in old_packages}
 

@@ -7,6 +7,9 @@ travels through its scheduler.
 
 import contextlib
 import functools
+import importlib.abc
+import importlib.machinery
+import sys
 import warnings
 from typing import Any, Callable
 
@@ -18,10 +21,12 @@ from .._protocol.control import PUT_DIRECTLY, PUT_OBJECT, PUT_SET, STORED_AT
 from .._protocol.lattices import HIDDEN_SET, is_set
 from .._upstream import patches
 from .._upstream.anna_failover import ClientsReplicas, Unanswered, list_for_fill, with_failover
+from .._upstream.compat import repair_serializer
 from .futures import with_timeout
 from .refusals import logging_refusals
 from .responses import with_own_response
 
+_MODULE = "cloudburst.client.client"
 #: The sidecars may have the order not to publish the key.
 _PUBLISHED_S = 5.0
 _CONNECTED_MS = 2000
@@ -32,8 +37,30 @@ _REFUSED_BY_FRONT = (
 )
 
 
-def change_client(module: Any) -> None:
-    """Apply all changes to the module of Cloudburst's client."""
+def install() -> None:
+    """Change Cloudburst's client now, or when the program imports it."""
+    if _MODULE in sys.modules:
+        _change(sys.modules[_MODULE])
+    else:
+        sys.meta_path.insert(0, _Finder())
+
+
+class _Finder(importlib.abc.MetaPathFinder):
+    def find_spec(self, name: str, path: Any, target: Any = None) -> Any:
+        spec = importlib.machinery.PathFinder.find_spec(name, path, target) if name == _MODULE else None
+        if spec is not None and spec.origin is not None:
+            spec.loader = _Loader(name, spec.origin)
+        return spec
+
+
+class _Loader(importlib.machinery.SourceFileLoader):
+    def exec_module(self, module: Any) -> None:
+        repair_serializer()
+        super().exec_module(module)
+        _change(module)
+
+
+def _change(module: Any) -> None:
     patches.check(patches.CLIENT)
     patches.apply(
         patches.CLIENT,
