@@ -282,10 +282,18 @@ pub mod report {
         /// The task came without its code, and the executor does not have that.
         #[prost(message, tag = "5")]
         LacksCode(::aft_api::v1::Mark),
-        /// An argument refers to this key, which has no value. The function has not begun.
-        #[prost(string, tag = "6")]
-        MissingKey(::prost::alloc::string::String),
+        /// The function has not begun.
+        #[prost(message, tag = "6")]
+        Missing(super::MissingKeys),
     }
+}
+/// Arguments refer to keys that have no value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingKeys {
+    #[prost(string, tag = "1")]
+    pub first: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
 }
 /// The exception of a function, or of the attempt to load it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -508,8 +516,8 @@ pub mod done {
         /// These two are as in Report.
         #[prost(message, tag = "8")]
         LacksCode(::aft_api::v1::Mark),
-        #[prost(string, tag = "9")]
-        MissingKey(::prost::alloc::string::String),
+        #[prost(message, tag = "9")]
+        Missing(super::MissingKeys),
     }
 }
 /// A function that has returned.
