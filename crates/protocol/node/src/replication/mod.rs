@@ -65,6 +65,8 @@ pub(crate) struct Replication {
     expiry_time: Timestamp,
     /// See [`keys_forgotten_before`](Self::keys_forgotten_before).
     forgotten_before: Timestamp,
+    /// The bound that the index was given for the commits of a skipped log. No commit has this timestamp.
+    guessed_newest: Option<Timestamp>,
     /// The newest version that has left the index together with its deleted key, or may have left the store unseen.
     newest_dropped: Timestamp,
     forgotten_keys: ForgottenKeys,
@@ -103,6 +105,7 @@ impl Replication {
             clock: HybridClock::new(config.node_tag),
             expiry_time: Timestamp::default(),
             forgotten_before: Timestamp::default(),
+            guessed_newest: None,
             newest_dropped: Timestamp::default(),
             forgotten_keys: ForgottenKeys::new(hasher),
             clocks: Clocks::default(),

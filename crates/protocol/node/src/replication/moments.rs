@@ -26,8 +26,17 @@ impl Replication {
 
     /// A timestamp that covers the commits which a read on this node would show now.
     pub(crate) fn draw_moment(&mut self, now: Now) -> Timestamp {
+        let by_clock = Timestamp(self.draw_time(now)).max(self.latest_time(now));
         // The clock does not follow a commit that is further ahead than the clock bound, but a read shows that commit.
-        Timestamp(self.draw_time(now)).max(self.latest_time(now)).max(self.index.newest())
+        self.newest_commit().map_or(by_clock, |newest| newest.max(by_clock))
+    }
+
+    /// `None` if the index has only an upper bound. A moment in the future would keep no branches together.
+    fn newest_commit(&self) -> Option<Timestamp> {
+        let newest = self.index.newest();
+        let is_bound =
+            self.config.mode().looks_up_each_read() || self.guessed_newest == Some(newest);
+        (!is_bound).then_some(newest)
     }
 
     /// No commit so far has a later timestamp, unless it was dated ahead of the clocks.

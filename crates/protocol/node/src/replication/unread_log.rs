@@ -18,6 +18,7 @@ impl Replication {
         // A commit may be one bound ahead of most clocks, and these may be one bound ahead of this node's. Until that time has
         // come, commits look up the keys that they write.
         let latest = Timestamp(now.wall_ns.saturating_add(self.clock_bound_ns().saturating_mul(2)));
+        self.guessed_newest = newest.is_none().then_some(latest);
         self.index.note_unread_log(newest.unwrap_or(latest));
         self.latest_versions.absent.keep_for(MISSING_FOR);
         self.news.note_gap();
