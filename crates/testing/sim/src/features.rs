@@ -41,7 +41,7 @@ impl Feature {
     pub(crate) fn of_seed(seed: u64, options: &Options) -> impl Iterator<Item = Self> {
         let has_run = options.doors || seed % FEATURE_EACH == 1;
         let all = Self::value_variants().iter().copied();
-        let all = all.filter(|one| !matches!(one, Self::Chains | Self::Sets | Self::Calls));
+        let all = all.filter(|feature| !matches!(feature, Self::Chains | Self::Sets | Self::Calls));
         let fitting: Vec<_> = all.filter(|feature| feature.has_doors() || !options.doors).collect();
         let drawn = Rng::with_seed(seed.rotate_left(32)).choice(fitting).filter(|_| has_run);
         let chains = (seed % CHAINS_EACH == 3).then_some(Self::Chains);

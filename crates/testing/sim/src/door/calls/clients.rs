@@ -305,7 +305,9 @@ async fn read_all(audit: &Audit, keys: &[String]) -> Option<BTreeMap<String, Byt
         let request = TransactRequest { fresh: true, ..with_steps([get(keys.to_vec())]) };
         let read = audit.insist(request).await;
         read.success()?;
-        values.extend(read.entries().filter_map(|it| Some((it.key.clone(), it.value.clone()?))));
+        values.extend(
+            read.entries().filter_map(|entry| Some((entry.key.clone(), entry.value.clone()?))),
+        );
     }
     Some(values)
 }

@@ -48,8 +48,9 @@ impl Function {
         let (work, inputs) = numbers.split_first()?;
         let function = FUNCTIONS.iter().position(|name| *name == task.function)?;
         let called = calls.works.get(*work)?;
-        let given = inputs.iter().map(|run| calls.runs.get(*run).map(|it| (it.work, it.function)));
-        let expected = called.shape.predecessors_of(function).map(|one| Some((*work, one)));
+        let given =
+            inputs.iter().map(|run| calls.runs.get(*run).map(|input| (input.work, input.function)));
+        let expected = called.shape.predecessors_of(function).map(|earlier| Some((*work, earlier)));
         if !given.eq(expected) || task.code.as_ref().is_some_and(|code| *code != task.function) {
             return None;
         }
@@ -97,7 +98,9 @@ impl Function {
     /// Ends the step that has waited for a read. Without its entry, it goes on like a function that catches the exception.
     pub(super) fn take_entries(&mut self, calls: &mut Calls, entries: Vec<Entry>) {
         let value = entries.first().and_then(|entry| entry.value.clone());
-        calls.runs[self.run].reads.extend(entries.into_iter().map(|it| (it.key, it.value)));
+        calls.runs[self.run]
+            .reads
+            .extend(entries.into_iter().map(|entry| (entry.key, entry.value)));
         match self.steps.pop_front() {
             Some(Step::Increment(key)) => {
                 let mut runs = numbers_in(value.as_deref());

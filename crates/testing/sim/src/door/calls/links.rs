@@ -101,7 +101,10 @@ impl World<'_> {
         let kept = calls.rng.choice([0..1, 1..2, 0..2]).unwrap_or_default();
         for partner in partners {
             let directions = [(endpoint, partner), (partner, endpoint)];
-            calls.links.cuts.extend(directions[kept.clone()].iter().map(|one| (*one, until)));
+            calls
+                .links
+                .cuts
+                .extend(directions[kept.clone()].iter().map(|direction| (*direction, until)));
         }
     }
 }

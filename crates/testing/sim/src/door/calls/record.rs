@@ -112,7 +112,8 @@ impl Asked {
     }
 
     pub(crate) fn is_refused(&self) -> bool {
-        self.reply().is_some_and(|it| matches!(&it.value, Reply::Generic(reply) if !reply.success))
+        self.reply()
+            .is_some_and(|seen| matches!(&seen.value, Reply::Generic(reply) if !reply.success))
     }
 
     /// The key of the call's future.

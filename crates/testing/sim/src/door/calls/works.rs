@@ -150,7 +150,10 @@ impl Work {
             }
             3..6 => TWINS.iter().for_each(|key| self.add(rng, [Step::Put((*key).to_owned())])),
             6 => self.add(rng, [Step::Increment(counter)]),
-            7 => self.scripts.iter_mut().for_each(|it| it.push(Step::Increment(counter.clone()))),
+            7 => self
+                .scripts
+                .iter_mut()
+                .for_each(|script| script.push(Step::Increment(counter.clone()))),
             _ => {
                 let claim = Step::Claim(format!("claim/{number}"));
                 let steps = [Step::Get(TWINS[0].to_owned()), nap(rng), claim];
@@ -183,6 +186,8 @@ impl Work {
     }
 
     pub(crate) fn increments_in(&self, function: usize, counter: &str) -> bool {
-        self.scripts[function].iter().any(|it| matches!(it, Step::Increment(key) if key == counter))
+        self.scripts[function]
+            .iter()
+            .any(|step| matches!(step, Step::Increment(key) if key == counter))
     }
 }

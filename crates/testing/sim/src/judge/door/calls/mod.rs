@@ -183,7 +183,8 @@ fn count_call(all: &Calls, call: &Call<'_>, counts: &mut Counts) {
         Some(Answer::InDoubt | Answer::ResultLost) => "call: ends in doubt",
         Some(Answer::Garbled) | None => "call: gets no answer",
     });
-    let updates_all = |key: &&str| (0..work.scripts.len()).all(|it| work.increments_in(it, key));
+    let updates_all =
+        |key: &&str| (0..work.scripts.len()).all(|function| work.increments_in(function, key));
     let has_branches = matches!(work.shape, Shape::Diamond | Shape::Wide);
     if call.result().is_some() && has_branches && COUNTERS.iter().any(updates_all) {
         counts.note("call: commits branches that update one key");

@@ -94,7 +94,10 @@ impl<'a> Judge<'a> {
             if work == all.runs[run].work || marked.contains(&source) {
                 continue;
             }
-            if !operations.iter().any(|it| it.has_work(work) && self.may_lose(it)) {
+            if !operations
+                .iter()
+                .any(|operation| operation.has_work(work) && self.may_lose(operation))
+            {
                 self.broken(COMMITTED, format!("run {run} has read a write of run {source}"));
             }
         }
