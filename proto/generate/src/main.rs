@@ -24,21 +24,24 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (name, committed) in FILES {
         let text = fs::read(made.path().join(name))?;
         let path = proto.join("../crates").join(committed);
-        if !is_check {
-            fs::write(&path, &text)?;
-        } else if fs::read(&path)? != text {
+        // A file that is written again makes cargo build all crates above it.
+        if fs::read(&path).is_ok_and(|committed| committed == text) {
+            continue;
+        }
+        if is_check {
             return Err(format!(
                 "{committed} is old; write it with: scripts/generators/generate-grpc"
             )
             .into());
         }
+        fs::write(&path, &text)?;
     }
     Ok(())
 }
 
 /// The records and the scheduler's messages are no part of a service, so reflection does not show them.
 fn generate_records(proto: &Path, out_dir: &Path) -> Result<(), Box<dyn Error>> {
-    let names = ["aft/records.proto", "aft/token.proto", "aft/calls.proto"];
+    let names = ["aft/records.proto", "aft/token.proto", "aft/calls.proto", "aft/commands.proto"];
     let files = names.map(|name| proto.join(name));
     let descriptors = protox::compile(files, [proto])?;
     tonic_prost_build::configure()

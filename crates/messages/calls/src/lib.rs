@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[allow(missing_docs, clippy::all)]
 mod generated {
-    //! `scripts/generators/generate-grpc` makes this code from `proto/aft/calls.proto` and `proto/aft/cloudburst.proto`.
+    //! `scripts/generators/generate-grpc` makes this code from `calls.proto`, `cloudburst.proto` and `commands.proto` in `proto/aft`.
     include!("generated/aft.calls.rs");
 }
 
@@ -18,6 +18,10 @@ pub const PROTOCOL: u32 = 1;
 pub const EXECUTOR_KIND: u8 = 9;
 /// The port on which a scheduler accepts the links of sidecars.
 pub const SCHEDULER_PORT: u16 = 5014;
+/// The port on which a scheduler takes a [`Command`].
+pub const COMMAND_PORT: u16 = 5012;
+/// The largest [`Release`], in bytes.
+pub const RELEASE_BYTES_MAX: usize = 32 << 20;
 /// The kind of [`ToSidecar`] and [`ToScheduler`] on such a link.
 pub const LINK_KIND: u8 = 16;
 /// The largest message on such a link, in bytes. It leaves room below the link's own limit.

@@ -62,6 +62,7 @@ pub struct DagFunction {
     /// The function runs once for each predecessor. Cloudburst calls this MULTIEXEC.
     #[prost(bool, tag = "2")]
     pub is_conditional: bool,
+    /// Serialized Values. Such a result ends the function's branch.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub invalid_results: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bool, tag = "4")]
@@ -98,9 +99,19 @@ pub struct DagCall {
     pub output_key: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub client_id: ::prost::alloc::string::String,
-    /// A serialized message with the call that follows this one.
+    /// A serialized Continuation.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub continuation: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// The call that follows another one. The result of that one is a further argument of each source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Continuation {
+    /// The DAG.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A serialized DagCall.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub call: ::prost::bytes::Bytes,
 }
 /// The reply on the ports 5001, 5002 and 5004 to 5006.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -200,13 +211,19 @@ impl CloudburstError {
     }
 }
 /// A request of an executor to its sidecar: on the socket `call` with the kind 9, or on the ZeroMQ socket `next`, which has the
-/// framing of `transact`. An executor sends one request at a time, and may repeat it under the same number.
+/// framing of `transact`. A sender has one request at a time, and may repeat it under the same number.
+///
+/// An executor runs one task at a time, in its main process or in one of its workers. A worker is a process that has the modules of
+/// one source archive. Each of these processes sends `next` on a connection of its own.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecutorRequest {
-    /// A random number that names the executor's process.
+    /// A random number that names the sender. A forked child, and a thread with a connection of its own, have their own numbers.
     #[prost(fixed64, tag = "1")]
+    pub sender: u64,
+    /// The number of the executor's main process, which names the executor.
+    #[prost(fixed64, tag = "4")]
     pub executor: u64,
-    #[prost(oneof = "executor_request::Request", tags = "2, 3")]
+    #[prost(oneof = "executor_request::Request", tags = "2, 3, 5")]
     pub request: ::core::option::Option<executor_request::Request>,
 }
 /// Nested message and enum types in `ExecutorRequest`.
@@ -217,9 +234,31 @@ pub mod executor_request {
         Next(super::Next),
         #[prost(message, tag = "3")]
         Access(super::Access),
+        #[prost(message, tag = "5")]
+        Inquiry(super::Inquiry),
     }
 }
-/// Reports on the last task, and waits for the next one without a time limit.
+/// Asks for the state of the executor, which a thread reports to its container and to Hydro's management server.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Inquiry {
+    /// The executor takes no further run, because it is about to exit.
+    #[prost(bool, tag = "1")]
+    pub departs: bool,
+}
+/// The reply to an Inquiry. All fields are empty while the sidecar does not know the executor.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExecutorState {
+    /// A scheduler has lately been heard, and so can place calls on the executor.
+    #[prost(bool, tag = "1")]
+    pub is_ready: bool,
+    /// No task is running or due.
+    #[prost(bool, tag = "2")]
+    pub is_idle: bool,
+    /// For how long the executor has had tasks, since the sidecar has known it.
+    #[prost(uint64, tag = "3")]
+    pub busy_ms: u64,
+}
+/// Reports on the sender's last task, and waits for the next one without a time limit.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Next {
     /// Each request has this, so a restarted sidecar needs no other introduction.
@@ -244,34 +283,75 @@ pub struct Hello {
     /// The version of these messages, which is 1.
     #[prost(uint32, tag = "3")]
     pub protocol: u32,
+    /// Of a worker: the digest of its source. Empty in the main process.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub source_id: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "5")]
+    pub has_gpu: bool,
 }
-/// Writes keys in the transaction of a running task, and then reads keys.
+/// Writes keys, adds to sets, and then reads keys. Any process or thread of the executor may send this.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Access {
+    /// The running task whose transaction is meant. With `is_outside`, this may be 0.
     #[prost(uint64, tag = "1")]
     pub task: u64,
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<::aft_api::v1::Change>,
     #[prost(string, repeated, tag = "3")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Counts the accesses of a task from 1. A repetition has the same number, and gets the same reply.
+    /// Counts the accesses of a sender from 1. A repetition has the same number, and gets the same reply.
     #[prost(uint64, tag = "4")]
     pub number: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub merges: ::prost::alloc::vec::Vec<::aft_api::v1::Merge>,
+    /// As in aft.v1.Get.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub known_versions: ::prost::alloc::vec::Vec<u64>,
+    /// The access is a transaction of its own, which sees all acknowledged commits.
+    #[prost(bool, tag = "7")]
+    pub is_outside: bool,
+    /// Cloudburst's `send`. An access with this field or the next one has nothing else.
+    #[prost(message, optional, tag = "8")]
+    pub send: ::core::option::Option<Mail>,
+    /// Cloudburst's `recv`: the reply is `inbox`.
+    #[prost(bool, tag = "9")]
+    pub receives: bool,
+}
+/// A message from one function to another. It travels through the scheduler of the sender's call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Mail {
+    /// The name of the receiving executor.
+    #[prost(string, tag = "1")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
+}
+/// The messages that an executor has got since its last `recv`, or since the end of its last function.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Inbox {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// The end of a task.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Report {
-    /// The writes that no Access has had.
+    /// The writes and the members that no Access has had.
     #[prost(message, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<::aft_api::v1::Change>,
-    #[prost(oneof = "report::Ending", tags = "2, 3, 4, 5, 6")]
+    #[prost(message, repeated, tag = "7")]
+    pub merges: ::prost::alloc::vec::Vec<::aft_api::v1::Merge>,
+    /// The result is a set, and its members were added to the set under the task's `output_key`.
+    #[prost(bool, tag = "8")]
+    pub has_merged_output: bool,
+    #[prost(oneof = "report::Ending", tags = "2, 3, 4, 5, 6, 9, 10, 11")]
     pub ending: ::core::option::Option<report::Ending>,
 }
 /// Nested message and enum types in `Report`.
 pub mod report {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Ending {
-        /// The results. The last function of a call has exactly one, and any other has one for each element of a returned tuple.
+        /// The results. A sink has exactly one, and any other function has one for each element of a returned tuple. A task that
+        /// only loads has none.
         #[prost(message, tag = "2")]
         Returned(super::Arguments),
         /// Of a task without a function: the digest of its `call_arguments`.
@@ -279,13 +359,28 @@ pub mod report {
         Fingerprint(::prost::bytes::Bytes),
         #[prost(message, tag = "4")]
         Raised(super::Raised),
-        /// The task came without its code, and the executor does not have that.
+        /// The task came without its code or its source, and the process does not have that.
         #[prost(message, tag = "5")]
         LacksCode(::aft_api::v1::Mark),
         /// The function has not begun.
         #[prost(message, tag = "6")]
         Missing(super::MissingKeys),
+        /// The result is one of the task's `invalid_results`.
+        #[prost(message, tag = "9")]
+        Invalid(::aft_api::v1::Mark),
+        /// Of a task with a `batch`: the results of each call, as in `returned`.
+        #[prost(message, tag = "10")]
+        Batch(super::Batch),
+        /// Of a task with a `batch`: the function or a reference needs the store, so each call must run by itself.
+        #[prost(message, tag = "11")]
+        NeedsStore(::aft_api::v1::Mark),
     }
+}
+/// The arguments or the results of one function in several calls.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Batch {
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<Arguments>,
 }
 /// Arguments refer to keys that have no value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -310,7 +405,7 @@ pub struct Raised {
 /// The reply to an ExecutorRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecutorReply {
-    #[prost(oneof = "executor_reply::Reply", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "executor_reply::Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub reply: ::core::option::Option<executor_reply::Reply>,
 }
 /// Nested message and enum types in `ExecutorReply`.
@@ -329,7 +424,29 @@ pub mod executor_reply {
         /// Why the sidecar does not take the request, for example because it is too large. A repetition cannot help.
         #[prost(string, tag = "4")]
         Refusal(::prost::alloc::string::String),
+        /// To an Access with `receives`.
+        #[prost(message, tag = "5")]
+        Inbox(super::Inbox),
+        /// To an Inquiry.
+        #[prost(message, tag = "6")]
+        State(super::ExecutorState),
+        /// To a Next of the main process: start a worker for the source with this digest, and ask again. If there is one, the sidecar
+        /// has not heard from it, so leave it alone unless it has exited.
+        #[prost(bytes, tag = "7")]
+        StartWorker(::prost::bytes::Bytes),
+        /// To a Next of a worker: exit, because no scheduler needs the source, or the executor has too many workers or has ended.
+        #[prost(message, tag = "8")]
+        Exit(::aft_api::v1::Mark),
+        /// To a Next: forget the functions of all DAGs but these, and ask again.
+        #[prost(message, tag = "9")]
+        Keep(super::Digests),
     }
+}
+/// The digests of code and of sources.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Digests {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// One run of one function.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -337,18 +454,18 @@ pub struct Task {
     /// Never 0. A sidecar counts from a random number, so that it takes no report that was meant for an earlier process.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// Empty in the prologue of a call, which only computes the fingerprint.
+    /// Empty in the prologue and the epilogue of a call, which only compute the fingerprint.
     #[prost(string, tag = "2")]
     pub function: ::prost::alloc::string::String,
-    /// The digest of the function's code.
+    /// Names one registration of a function, or one function of a release. A class has one instance for each such digest.
     #[prost(bytes = "bytes", tag = "3")]
     pub code_id: ::prost::bytes::Bytes,
-    /// The `body` of the function's registration. Left out once the executor has loaded it.
+    /// The `body` of the function's registration, or its entry in a release. Left out once the executor has loaded it.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub code: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "5")]
     pub arguments: ::prost::alloc::vec::Vec<Value>,
-    /// The function's result is that of the call.
+    /// The function is a sink, so its result may be that of the call.
     #[prost(bool, tag = "6")]
     pub is_last: bool,
     /// In the prologue of a call with a `client_id`: the arguments of all functions.
@@ -357,6 +474,30 @@ pub struct Task {
         ::prost::alloc::string::String,
         Arguments,
     >,
+    /// The digest of the source of the function's release. The task runs in the worker for it, or if this is empty, in the main process.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub source_id: ::prost::bytes::Bytes,
+    /// That source. Left out once the executor has loaded it.
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub source: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Load the function and run its constructor, but do not call it.
+    #[prost(bool, tag = "10")]
+    pub only_loads: bool,
+    /// The function is called without a DAG. `keep` does not apply to it, and a process needs only its latest code of this name.
+    #[prost(bool, tag = "11")]
+    pub is_single: bool,
+    /// Of a conditional function, as in DagFunction.
+    #[prost(bytes = "bytes", repeated, tag = "12")]
+    pub invalid_results: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The function takes lists with one element for each call, and returns such a list.
+    #[prost(bool, tag = "13")]
+    pub is_batching: bool,
+    /// In place of `arguments`: those of several calls. Such a task has no transaction.
+    #[prost(message, optional, tag = "14")]
+    pub batch: ::core::option::Option<Batch>,
+    /// The call's output key, if the result of this function goes there.
+    #[prost(string, tag = "15")]
+    pub output_key: ::prost::alloc::string::String,
 }
 /// A message of a scheduler, on a connection that the sidecar has opened. Any message may be lost, or overtake another one.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -367,7 +508,7 @@ pub struct ToSidecar {
     /// The number of the order. A Commit and a release have that of their Run. A scheduler counts from a random number.
     #[prost(uint64, tag = "2")]
     pub order: u64,
-    #[prost(oneof = "to_sidecar::Message", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "to_sidecar::Message", tags = "3, 4, 5, 6, 7, 8")]
     pub message: ::core::option::Option<to_sidecar::Message>,
 }
 /// Nested message and enum types in `ToSidecar`.
@@ -384,7 +525,36 @@ pub mod to_sidecar {
         /// A request that belongs to no run.
         #[prost(message, tag = "6")]
         Ask(::aft_api::v1::TransactRequest),
+        /// These two belong to no order.
+        #[prost(message, tag = "7")]
+        Needs(super::Needs),
+        #[prost(message, tag = "8")]
+        Mail(super::Mail),
     }
+}
+/// What a scheduler needs of each sidecar. It is sent once a second, and after each change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Needs {
+    /// Changes whenever `code` does. Begins at a random number.
+    #[prost(uint64, tag = "1")]
+    pub edition: u64,
+    /// The code and the sources of all DAGs that are current or have calls. Left out until the scheduler has read the catalog, and
+    /// if the sidecar's Status has this edition.
+    #[prost(message, optional, tag = "2")]
+    pub code: ::core::option::Option<Digests>,
+    /// These hold for 2 s, or until the next message.
+    #[prost(message, repeated, tag = "3")]
+    pub reservations: ::prost::alloc::vec::Vec<Reservation>,
+}
+/// The keys of a call that keeps losing them to the calls of other schedulers. The sidecar refuses a Commit of another scheduler
+/// that writes one of these keys, unless that call is older. The refusal is a conflict that may be retried.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reservation {
+    /// When the call arrived, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub arrived_ms: u64,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<u64>,
 }
 /// Runs a function in the transaction of its call. The sidecar replies with Done.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -412,6 +582,9 @@ pub struct Run {
     /// As in aft.v1.Seal.
     #[prost(uint32, tag = "9")]
     pub token_chars_max: u32,
+    /// As in aft.v1.TransactRequest.
+    #[prost(enumeration = "::aft_api::v1::Isolation", optional, tag = "10")]
+    pub isolation: ::core::option::Option<i32>,
 }
 /// Commits the attempt that a run holds. The scheduler sends this once. The sidecar replies with `response`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -424,6 +597,11 @@ pub struct Commit {
     pub once: ::core::option::Option<::aft_api::v1::Once>,
     #[prost(message, optional, tag = "3")]
     pub result: ::core::option::Option<::aft_api::v1::StoredResult>,
+    /// Only if there are other schedulers, for their reservations: the keys that the call writes, and when it arrived.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub written: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "5")]
+    pub arrived_ms: u64,
 }
 /// A message of a sidecar to a scheduler.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -431,10 +609,10 @@ pub struct ToScheduler {
     /// A random number that names the sidecar's process.
     #[prost(fixed64, tag = "1")]
     pub sidecar: u64,
-    /// The number of the order that this message answers. 0 in a Status.
+    /// The number of the order that this message answers. 0 if it answers none.
     #[prost(uint64, tag = "2")]
     pub order: u64,
-    #[prost(oneof = "to_scheduler::Message", tags = "3, 4, 5")]
+    #[prost(oneof = "to_scheduler::Message", tags = "3, 4, 5, 6, 7")]
     pub message: ::core::option::Option<to_scheduler::Message>,
 }
 /// Nested message and enum types in `ToScheduler`.
@@ -448,6 +626,11 @@ pub mod to_scheduler {
         /// To a Commit, or to an `ask`.
         #[prost(message, tag = "5")]
         Response(::aft_api::v1::TransactResponse),
+        #[prost(message, tag = "6")]
+        Mail(super::Mail),
+        /// The session token of a put that an executor has made outside of a call's transaction. It precedes the Done of that run.
+        #[prost(bytes, tag = "7")]
+        Committed(::prost::bytes::Bytes),
     }
 }
 /// All that a sidecar has for one scheduler. It is sent twice a second, and after each change of an executor's state.
@@ -473,6 +656,9 @@ pub struct Status {
     /// As in Hello.
     #[prost(uint32, tag = "7")]
     pub protocol: u32,
+    /// The last edition of Needs whose `code` the sidecar has.
+    #[prost(uint64, tag = "8")]
+    pub edition: u64,
 }
 /// An executor that names the scheduler.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -484,6 +670,11 @@ pub struct ExecutorStatus {
     /// It is in a long function or paused, and takes no run until that is over.
     #[prost(bool, tag = "3")]
     pub is_busy: bool,
+    #[prost(bool, tag = "4")]
+    pub has_gpu: bool,
+    /// It is about to exit, and takes no further run.
+    #[prost(bool, tag = "5")]
+    pub departs: bool,
 }
 /// The end of a run.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -493,7 +684,13 @@ pub struct Done {
     pub read: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "2")]
     pub written: ::prost::alloc::vec::Vec<u64>,
-    #[prost(oneof = "done::Ending", tags = "3, 4, 5, 6, 7, 8, 9")]
+    /// The function has sent a message, or has written outside of the transaction.
+    #[prost(bool, tag = "10")]
+    pub has_side_effects: bool,
+    /// For how long the executor has had the task.
+    #[prost(uint64, tag = "11")]
+    pub took_us: u64,
+    #[prost(oneof = "done::Ending", tags = "3, 4, 5, 6, 7, 8, 9, 12, 13, 14")]
     pub ending: ::core::option::Option<done::Ending>,
 }
 /// Nested message and enum types in `Done`.
@@ -513,11 +710,17 @@ pub mod done {
         /// The executor's process has ended during the function.
         #[prost(message, tag = "7")]
         Crashed(::aft_api::v1::Mark),
-        /// These two are as in Report.
+        /// The others are as in Report.
         #[prost(message, tag = "8")]
         LacksCode(::aft_api::v1::Mark),
         #[prost(message, tag = "9")]
         Missing(super::MissingKeys),
+        #[prost(message, tag = "12")]
+        Invalid(::aft_api::v1::Mark),
+        #[prost(message, tag = "13")]
+        Batch(super::Batch),
+        #[prost(message, tag = "14")]
+        NeedsStore(::aft_api::v1::Mark),
     }
 }
 /// A function that has returned.
@@ -534,6 +737,9 @@ pub struct Finished {
     /// The transaction id of the attempt that the sidecar holds. Empty if it holds none.
     #[prost(string, tag = "4")]
     pub held_id: ::prost::alloc::string::String,
+    /// As in Report.
+    #[prost(bool, tag = "5")]
+    pub has_merged_output: bool,
 }
 /// What the sidecar does with the transaction when the function has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -566,6 +772,150 @@ impl Handover {
             "HANDOVER_SEAL" => Some(Self::Seal),
             "HANDOVER_HOLD_IF_WRITTEN" => Some(Self::HoldIfWritten),
             "HANDOVER_HOLD" => Some(Self::Hold),
+            _ => None,
+        }
+    }
+}
+/// A request on the scheduler's port 5012. Port 5001 takes it, too, as a Registration, because a load balancer in front of the
+/// schedulers forwards only Cloudburst's ports. Each command gets a CommandReply within about a second.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Command {
+    /// A random name of a `deploy` or a `rollback`, of 16 bytes. While the reply is PENDING, the client sends `follow` with it.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub ticket: ::prost::bytes::Bytes,
+    #[prost(oneof = "command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub command: ::core::option::Option<command::Command>,
+}
+/// Nested message and enum types in `Command`.
+pub mod command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Command {
+        #[prost(message, tag = "2")]
+        Deploy(super::Release),
+        #[prost(message, tag = "3")]
+        Rollback(super::Rollback),
+        #[prost(message, tag = "4")]
+        Follow(super::Follow),
+        /// Lists the versions of the application with this name. Empty for all applications.
+        #[prost(string, tag = "5")]
+        Versions(::prost::alloc::string::String),
+        /// Describes the calls with this id, client_id or output key. Empty for an overview of all calls.
+        #[prost(string, tag = "6")]
+        Calls(::prost::alloc::string::String),
+        /// Cancels the call with this id, client_id or output key.
+        #[prost(string, tag = "7")]
+        Cancel(::prost::alloc::string::String),
+        /// PENDING until each of these executors, named `IP:THREAD`, can take calls.
+        #[prost(message, tag = "8")]
+        Wait(super::Names),
+        /// Avoids the executors with this `ip` until they restart. PENDING until they have no work.
+        #[prost(string, tag = "9")]
+        Drain(::prost::alloc::string::String),
+        /// Takes no new call for 5 s. PENDING until there is no unfinished call.
+        #[prost(message, tag = "10")]
+        Finish(super::Finish),
+    }
+}
+/// A Command on port 5001. Cloudburst's own clients send a Function there, which never has this field.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Registration {
+    #[prost(message, optional, tag = "2000")]
+    pub command: ::core::option::Option<Command>,
+}
+/// Makes an earlier version of an application the current one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rollback {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// 0 for the version that was current before the present one.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+}
+/// Waits for the command with the same ticket.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Follow {}
+/// See Command.finish.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finish {}
+/// The numbers of the fields differ from those of GenericResponse, so that the reply of Cloudburst's own scheduler has no state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommandReply {
+    #[prost(enumeration = "CommandState", tag = "2000")]
+    pub state: i32,
+    /// For people: the tables, the cause of a failure, or what is still pending.
+    #[prost(string, tag = "2001")]
+    pub text: ::prost::alloc::string::String,
+    /// The same facts for programs. Only of `versions`, `calls` and `cancel`.
+    #[prost(string, tag = "2002")]
+    pub json: ::prost::alloc::string::String,
+    /// After `deploy` or `rollback`: the number of the current version.
+    #[prost(uint32, tag = "2003")]
+    pub version: u32,
+}
+/// The DAGs of an application, with their code. They become current together. The store has this message, of at most 32 MiB.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Release {
+    /// The name under which the versions are counted.
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub dags: ::prost::alloc::vec::Vec<DeployedDag>,
+    /// A ZIP archive with the application's modules. Empty if it has none.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub source: ::prost::bytes::Bytes,
+    /// 32 bytes that are equal for the same DAGs with the same code, even if that is serialized in another way.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub digest: ::prost::bytes::Bytes,
+}
+/// One DAG of a release.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeployedDag {
+    #[prost(message, optional, tag = "1")]
+    pub dag: ::core::option::Option<Dag>,
+    /// One for each function of `dag`, in the same order: a serialized Value, like the body of a registration.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub functions: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The level of its calls, as in aft.v1.Isolation. Unset for the default of the sidecars.
+    #[prost(int32, optional, tag = "3")]
+    pub isolation: ::core::option::Option<i32>,
+    /// Only the scheduler sets this, for a registered DAG: the timestamp of each function's registration.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub registrations: ::prost::alloc::vec::Vec<u64>,
+}
+/// How far a command is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CommandState {
+    /// The receiver is no scheduler of this release.
+    None = 0,
+    Done = 1,
+    Failed = 2,
+    Pending = 3,
+    /// To `follow`: the scheduler does not know the ticket, for example because it has restarted.
+    Unknown = 4,
+}
+impl CommandState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "COMMAND_STATE_NONE",
+            Self::Done => "COMMAND_STATE_DONE",
+            Self::Failed => "COMMAND_STATE_FAILED",
+            Self::Pending => "COMMAND_STATE_PENDING",
+            Self::Unknown => "COMMAND_STATE_UNKNOWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "COMMAND_STATE_NONE" => Some(Self::None),
+            "COMMAND_STATE_DONE" => Some(Self::Done),
+            "COMMAND_STATE_FAILED" => Some(Self::Failed),
+            "COMMAND_STATE_PENDING" => Some(Self::Pending),
+            "COMMAND_STATE_UNKNOWN" => Some(Self::Unknown),
             _ => None,
         }
     }
