@@ -780,10 +780,10 @@ impl Handover {
 /// schedulers forwards only Cloudburst's ports. Each command gets a CommandReply within about a second.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// A random name of a `deploy` or a `rollback`, of 16 bytes. While the reply is PENDING, the client sends `follow` with it.
+    /// A random name of a `deploy`, a `rollback` or a `put`, of 16 bytes. While the reply is PENDING, the client sends `follow` with it.
     #[prost(bytes = "bytes", tag = "1")]
     pub ticket: ::prost::bytes::Bytes,
-    #[prost(oneof = "command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub command: ::core::option::Option<command::Command>,
 }
 /// Nested message and enum types in `Command`.
@@ -814,7 +814,21 @@ pub mod command {
         /// Takes no new call for 5 s. PENDING until there is no unfinished call.
         #[prost(message, tag = "10")]
         Finish(super::Finish),
+        #[prost(message, tag = "11")]
+        Put(super::Put),
     }
+}
+/// The adapter's `put_object`. It is DONE when `get_object` finds the value, and a failure has its cause.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Put {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// A serialized Value. Unset for a set.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The serialized Values that are added to the set under the key.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// A Command on port 5001. Cloudburst's own clients send a Function there, which never has this field.
 #[derive(Clone, PartialEq, ::prost::Message)]
