@@ -8,8 +8,6 @@ import signal
 import sys
 import time
 
-from cloudburst.shared.serializer import Serializer
-
 #: The inputs of the last call in this process.
 _last_inputs = []
 
@@ -63,8 +61,9 @@ def _take_step(library, read, verb, words):
             os._exit(0)
         os.waitpid(child, 0)
     elif verb == "put as client":
-        with importlib.import_module("aft").Client(words[1]) as client:
-            client.put(words[0], Serializer().dump(0))
+        aft = importlib.import_module("aft")
+        with aft.Client(words[1], codec=aft.CLOUDBURST) as client:
+            client.put(words[0], 0)
     elif verb == "get":
         read[words[0]] = library.get(words[0])
     elif verb == "get many":

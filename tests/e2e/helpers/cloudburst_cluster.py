@@ -1,7 +1,7 @@
-"""Cloudburst on two nodes, started by aft's command, and a caller that speaks its protocol.
+"""Schedulers and two nodes with executors, and a caller that speaks Cloudburst's protocol.
 
-Cloudburst is on no registry, so the tests use the stand-in in `tests/cloudburst`. docs/cloudburst.md
-says how to run them with a checkout.
+Cloudburst is on no registry, so client programs use the stand-in in `tests/cloudburst`, or the checkout
+that `AFT_TEST_CLOUDBURST` names. Schedulers and executors get neither.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import functools
 import json
 import os
 import pickle
-import re
 import shutil
 import signal
 import subprocess
@@ -31,8 +30,8 @@ from google.protobuf import descriptor_pb2, message_factory
 
 import cloudburst_stores
 from anna import EXTERNAL, Reader, ReaderAt, Server
-from cluster import Cluster, Node, on_this_machine
-from daemon import Daemon, until
+from cluster import Cluster, on_this_machine
+from daemon import BINARY, Daemon, until
 from places import temporary_place
 
 T = TypeVar("T")
@@ -45,7 +44,12 @@ OLD_PYTHON = os.environ.get("AFT_TEST_PYTHON36")
 PATIENCE_S = 180
 #: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
 _STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
-_DELETE_DAG, _UNPIN = 5006, 4010
+_DELETE_DAG = 5006
+_DAG_ALREADY_EXISTS = 6
+#: The states in the reply to a command.
+_DONE, _PENDING = 1, 3
+_NODES, _SCHEDULERS_MAX = 2, 2
+_LOG_CHARACTERS_SHOWN = 4000
 _CONNECT = """
 import sys
 import aft_cloudburst
@@ -56,22 +60,20 @@ connection = CloudburstConnection(sys.argv[1], sys.argv[1], tid=63)
 
 @dataclass(frozen=True)
 class Installation:
-    """Where Cloudburst is, and which Python runs it."""
+    """Where Cloudburst's client is, and which Python runs it and the executors."""
 
     path: str = str(FILES / "standin")
-    variant: str = "master"
     python: str = sys.executable
 
     def command(self, *arguments: str) -> list[str]:
-        module = "aft.cloudburst" if self.python == sys.executable else "aft_cloudburst"
-        return [self.python, "-m", module, *arguments]
+        return [self.python, "-m", "aft_cloudburst", *arguments]
 
     def environment(self, place: Path) -> dict[str, str]:
         (place / "messages").write_bytes(_descriptors())
         return {
             **os.environ,
             "PYTHONPATH": os.pathsep.join([self.path, str(ROOT / "python"), str(FILES / "programs")]),
-            "STANDIN_VARIANT": self.variant,
+            "AFT_BIN": BINARY,
             "STANDIN_MESSAGES": str(place / "messages"),
         }
 
@@ -131,18 +133,20 @@ class Dag:
 
     name: str
     letters: str
+    #: What precedes the letters in the names of the functions, if that is not the DAG's name.
+    prefix: str = ""
 
     def call(self, steps: Mapping[str, Steps], **fields: Any) -> Any:
         """Make a `DagCall`."""
         call = messages().DagCall(name=self.name, **fields)
         for letter in self.letters:
             orders = {"name": letter, "steps": steps.get(letter, [])}
-            call.function_args[self.name + letter].values.append(dump(orders))
+            call.function_args[(self.prefix or self.name) + letter].values.append(dump(orders))
         return call
 
 
 class Cloudburst:
-    """A scheduler, executors, sidecars and a store. The test is the caller."""
+    """Schedulers, executors, sidecars and a store. The test is the caller."""
 
     def __init__(
         self,
@@ -153,33 +157,51 @@ class Cloudburst:
         of_first_node: Mapping[str, str] | None = None,
         store: str = cloudburst_stores.DEFAULT,
         is_durable: bool = False,
+        clients_use_anna: bool = False,
     ) -> None:
         """`of_first_node` has further variables for the first sidecar."""
         if EXTERNAL:
             pytest.skip("Cloudburst needs a loopback address for each node")
-        self.installation, self._cleanup = installation, cleanup
-        self.place = cleanup.enter_context(temporary_place("aft-"))
-        self.environment = installation.environment(self.place)
-        machines = on_this_machine(3)
-        #: The address of the scheduler and of the store. Cloudburst's ports are fixed.
-        self.ip = machines[0][0]
-        self.schedulers = [self.ip]
-        self._variables = {f"node{self.ip}": of_first_node or {}}
-        #: The store and the schedulers' sidecar, unless the store is Anna.
-        self.other_store: cloudburst_stores.OtherStore | None = None
-        self.front_node: Node | None = None
-        if store == cloudburst_stores.ANNA:
-            self._start_on_anna(machines[:2], replicas, sidecars)
-        elif replicas > 1:
+        if store != cloudburst_stores.ANNA and (replicas > 1 or clients_use_anna):
             pytest.skip("specific to Anna")
-        else:
-            self.other_store = cloudburst_stores.start(store, self.place, cleanup, is_durable)
-            self._start_on_other_store(machines, sidecars)
+        self.installation, self._cleanup = installation, cleanup
+        self.clients_use_anna = clients_use_anna
+        self.place = cleanup.enter_context(temporary_place("aft-"))
+        self.environment = {**installation.environment(self.place), "STANDIN_ANNA_APART": "1"}
+        self.cluster_key = str(self.place / "cluster.pem")
+        subprocess.run([BINARY, "keys", "new", self.cluster_key], check=True, capture_output=True)
+        machines = on_this_machine(_NODES + _SCHEDULERS_MAX)
+        self._scheduler_ips = [ip for ip, _ in machines[_NODES:]]
+        #: The address of the first scheduler, which it has for itself. Cloudburst's ports are fixed.
+        self.ip = self._scheduler_ips[0]
+        self.schedulers = [self.ip]
+        self._variables = {f"node{machines[0][0]}": of_first_node or {}}
         self._processes: dict[Path, subprocess.Popen[bytes]] = {}
         self._dags: dict[str, Any] = {}
+        self._gpus: Sequence[int] = ()
+        #: The store, unless that is Anna.
+        self.other_store: cloudburst_stores.OtherStore | None = None
+        options = ["--cluster-key", self.cluster_key, *sidecars]
+        if store == cloudburst_stores.ANNA:
+            self._start_on_anna(machines[:_NODES], replicas, options)
+        else:
+            self.other_store = cloudburst_stores.start(store, self.place, cleanup, is_durable)
+            options = cloudburst_stores.without_annas(options)
+            self.nodes = Cluster(self._launch, self.other_store.options, machines[:_NODES], *options)
+        cleanup.callback(self.nodes.close)
+        cleanup.callback(self._show_logs)
+        #: Reads and writes keys where Cloudburst's client does.
+        self.store: Reader = (
+            self.anna
+            if clients_use_anna
+            else cleanup.enter_context(cloudburst_stores.FrontReader(self.ip))
+        )
+        #: The sockets of the direct calls that the scheduler has not acknowledged.
+        self._direct_calls: list[zmq.Socket[bytes]] = []
         self._responses = self.store.context.socket(zmq.PULL)
-        self._response_port = self._responses.bind_to_random_port("tcp://127.0.0.1")
-        self.response_address = f"tcp://127.0.0.1:{self._response_port}"
+        self.response_address = (
+            f"tcp://127.0.0.1:{self._responses.bind_to_random_port('tcp://127.0.0.1')}"
+        )
 
     @property
     def server(self) -> Server:
@@ -188,22 +210,12 @@ class Cloudburst:
             pytest.skip("specific to Anna")
         return self.replicas[0]
 
-    def _start_on_anna(self, machines: Machines, replicas: int, sidecars: Sequence[str]) -> None:
-        self.replicas = self._start_replicas([ip for ip, _ in machines[:replicas]])
+    @functools.cached_property
+    def anna(self) -> Reader:
+        """Reads and writes keys directly in the first server of Anna."""
         server = self.server
-        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1", *sidecars)
-        self._cleanup.callback(self.nodes.close)
-        reader = ReaderAt(server) if replicas > 1 else Reader(server.routing)
-        self.store = self._cleanup.enter_context(reader)
-
-    def _start_on_other_store(self, machines: Machines, sidecars: Sequence[str]) -> None:
-        options = cloudburst_stores.without_annas(sidecars)
-        self.nodes = Cluster(self._launch, self.other_store.options, machines, *options)
-        # The schedulers' sidecar belongs to no node, so a test can kill those of all nodes.
-        self.front_node = self.nodes.nodes.pop()
-        self._cleanup.callback(self.nodes.close)
-        self._cleanup.callback(self.front_node.close)
-        self.store = self._cleanup.enter_context(cloudburst_stores.FrontReader(self.ip))
+        reader = ReaderAt(server) if len(self.replicas) > 1 else Reader(server.routing)
+        return self._cleanup.enter_context(reader)
 
     def start(
         self,
@@ -214,68 +226,54 @@ class Cloudburst:
         of_executors: Sequence[str] = (),
         scheduler_at: str = "",
         schedulers: int = 1,
+        gpus: Sequence[int] = (),
+        waits: bool = True,
     ) -> None:
-        """Start Cloudburst. Only in local mode can an executor hold several functions.
+        """Start the schedulers and the executors, and with `waits`, wait until they know each other.
 
+        Executor `n` has the thread id `n`, runs on node `n % 2`, and has a GPU if `n` is in `gpus`.
         `scheduler_at` is the address under which the executors know the scheduler.
         """
         conf = {"mgmt_ip": None if is_local else self.ip}
-        places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
-        self._locations = [f"{node.name}:{thread}" for node, thread in places]
-        self.environment["STANDIN_EXECUTORS"] = " ".join(self._locations)
-        own = {"routing_address": self.ip, "policy": "locality"}
-        self.schedulers = [node.name for node in self.nodes][:schedulers]
-        for ip, node in zip(self.schedulers, self.nodes, strict=False):
-            sidecar = (self.front_node or node).daemon
-            given = [*options, *of_scheduler, *["--serve-anna"] * bool(self.front_node)]
-            self._run("scheduler", {**conf, "ip": ip, "scheduler": own}, sidecar, given)
-        for node, thread in places:
-            executor = {
+        self.schedulers = self._scheduler_ips[:schedulers]
+        self._gpus = gpus
+        of_each = ["--cluster-key", self.cluster_key, *["--clients-use-anna"] * self.clients_use_anna]
+        for ip in self.schedulers:
+            routing = self.nodes[0].name if self.clients_use_anna else ip
+            own = {"routing_address": routing, "policy": "locality"}
+            self._run(
+                "scheduler", {**conf, "ip": ip, "scheduler": own}, [*of_each, *options, *of_scheduler]
+            )
+        for thread in range(executors):
+            node = self.nodes[thread % _NODES]
+            own = {
                 "scheduler_ips": [scheduler_at] if scheduler_at else self.schedulers,
                 "thread_id": thread,
             }
-            self._run(
-                "executor",
-                {**conf, "ip": node.name, "executor": executor},
-                node.daemon,
-                [*options, *of_executors],
-            )
-        if is_local:
-            self._wait_for(executors)
-
-    def _wait_for(self, executors: int) -> None:
-        """The real scheduler places functions only on executors that have reported to it."""
-        name, seen = self.function(), set()
-
-        def have_all_answered() -> bool:
-            call = messages().FunctionCall(name=name, arguments={"values": [dump({"steps": []})]})
-            response = self._ask(_CALL_FUNCTION, call)
-            if response.success and isinstance(result := self.result(response.response_id), dict):
-                seen.add(result["process"])
-            return len(seen) == executors
-
-        until(have_all_answered, PATIENCE_S)
+            given = ["--ipc-dir", str(node.daemon.ipc), *options, *of_executors]
+            self._run("executor", {**conf, "ip": node.name, "executor": own}, given)
+        if waits:
+            self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
-        """Wait until each scheduler can place calls on all executors."""
-        for ip in self.schedulers:
-            command = self.installation.command("wait", ip, *self._locations, f"--timeout={PATIENCE_S}")
-            subprocess.run(command, env=self.environment, check=True)
-
-    def reports(self) -> set[str]:
-        """The executors that a real scheduler has heard of, by its log."""
-        log = self.place / "scheduler0/log_scheduler.txt"
-        return self._checked(set(re.findall(r"executor (\S+)", log.read_text() if log.exists() else "")))
+        """Wait until each scheduler can place calls on all executors that the test has not killed."""
+        confs = [
+            _conf_in(log.parent) for log in self._processes if log.parent.name.startswith("executor")
+        ]
+        names = [f"{conf['ip']}:{conf['executor']['thread_id']}" for conf in confs]
+        for scheduler in range(len(self.schedulers)):
+            is_ready = functools.partial(self._is_done, scheduler, wait={"keys": names})
+            until(is_ready, PATIENCE_S)
 
     def executors(self) -> list[subprocess.Popen[bytes]]:
         """The processes of the executors."""
-        return [one for log, one in self._processes.items() if log.parent.name.startswith("executor")]
+        processes = self._processes.items()
+        return [process for log, process in processes if log.parent.name.startswith("executor")]
 
     @contextlib.contextmanager
     def without_executor(self, pid: int) -> Iterator[None]:
-        """Kill an executor, and start it again after the block."""
-        [(log, process)] = (one for one in self._processes.items() if one[1].pid == pid)
-        del self._processes[log]
+        """Kill an executor or a scheduler, and start it again after the block."""
+        log, process = self._forget(pid)
         process.kill()
         process.wait()
         yield
@@ -284,68 +282,41 @@ class Cloudburst:
     @contextlib.contextmanager
     def exiting(self, pid: int) -> Iterator[None]:
         """After the block, wait for an executor to exit with the status 0."""
-        [log] = (log for log, process in self._processes.items() if process.pid == pid)
-        process = self._processes.pop(log)
+        _, process = self._forget(pid)
         yield
         assert process.wait(PATIENCE_S) == 0
 
-    def unpin(self, location: str, function: str) -> None:
-        """Take a function from an executor, as the management server does."""
-        ip, thread = location.split(":")
-        with self.store.context.socket(zmq.PUSH) as socket:
-            socket.linger = 1000 * PATIENCE_S
-            socket.connect(f"tcp://{ip}:{_UNPIN + int(thread)}")
-            socket.send_string(function)
-
     def kill_executor(self, pid: int, how: signal.Signals = signal.SIGKILL) -> None:
         """Kill an executor for good."""
-        [log] = (log for log, process in self._processes.items() if process.pid == pid)
-        self._processes.pop(log).send_signal(how)
-
-    def committer_of(self, pid: int) -> int:
-        """The process id of an executor's committer or a scheduler's front, by its directory."""
-        home = Path(f"/proc/{pid}/cwd").readlink()
-        for process in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):
-                if int(process.name) != pid and (process / "cwd").readlink() == home:
-                    return int(process.name)
-        raise AssertionError("the executor has no committer")
+        _, process = self._forget(pid)
+        process.send_signal(how)
 
     def scheduler(self, number: int = 0) -> subprocess.Popen[bytes]:
         """The process of a scheduler."""
         return self._processes[self.place / f"scheduler{number}/log"]
 
-    def restart_scheduler(self) -> None:
-        """Kill the scheduler, and start one that knows only what the executors report."""
-        self.environment["STANDIN_EXECUTORS"] = ""
-        with self.without_executor(self.scheduler().pid):
+    def restart_scheduler(self, number: int = 0) -> None:
+        """Kill a scheduler, and start it again. Its executors come back a moment later."""
+        with self.without_executor(self.scheduler(number).pid):
             pass
 
-    def all_nodes(self) -> list[Node]:
-        """The nodes, and the sidecar of the schedulers if they have one."""
-        return [*self.nodes, *filter(None, [self.front_node])]
-
     def restart_everything(self) -> None:
-        """Kill the store, the sidecars and all processes of Cloudburst at once, and start them again."""
+        """Kill the store and all other processes at once, and start them again."""
         server = self.other_store.server
-        children = [self.committer_of(process.pid) for process in self._processes.values()]
-        sidecars = [node.daemon.process for node in self.all_nodes()]
+        sidecars = [node.daemon.process for node in self.nodes]
         for process in [server.process, *sidecars, *self._processes.values()]:
             process.kill()
-        for pid in children:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
         server.kill()
         server.start()
-        for node in self.all_nodes():
+        for node in self.nodes:
             node.restart()
         for log, process in list(self._processes.items()):
             process.wait()
             self._spawn(log.parent, process.args)
 
-    def register_again(self, dag: Dag) -> bool:
+    def register_again(self, dag: Dag, scheduler: int = 0) -> bool:
         """Repeat the registration of a DAG, and return whether that has succeeded."""
-        return bool(self._ask(_CREATE_DAG, self._dags[dag.name]).success)
+        return bool(self.ask(_CREATE_DAG, self._dags[dag.name], scheduler).success)
 
     def operate(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run one of the adapter's commands for the first scheduler."""
@@ -364,20 +335,20 @@ class Cloudburst:
         return subprocess.run(command, capture_output=True, text=True, check=False, **how)
 
     def logs(self, role: str = "executor") -> str:
-        """All that the processes of a role have printed or logged."""
-        return "".join(log.read_text() for log in self.place.glob(f"{role}*/log*"))
+        """All that the processes of a role have printed."""
+        return "".join(log.read_text() for log in self.place.glob(f"{role}*/log"))
 
-    def function(self, name: str = "") -> str:
-        """Register `functions.obey`, under the keys of both variants."""
+    def function(self, name: str = "", code: str = "functions.obey") -> str:
+        """Register a function of `tests/cloudburst/programs`, and return the name that it has got."""
         name = name or uuid.uuid4().hex
-        value = messages().Value(body=b"cfunctions\nobey\n.").SerializeToString()
-        for prefix in ("funcs/", "funcs:"):
-            self.store.put_object(prefix + name, value)
+        module, _, attribute = code.rpartition(".")
+        value = messages().Value(body=f"c{module}\n{attribute}\n.".encode())
+        assert self.register(messages().Function(name=name, body=value.SerializeToString()))
         return name
 
     def register(self, function: Any) -> bool:
         """Register a `Function` at the scheduler, and return whether that has succeeded."""
-        return bool(self._ask(_CREATE_FUNCTION, function).success)
+        return bool(self.ask(_CREATE_FUNCTION, function).success)
 
     def dag(
         self, links: str, batched: str = "", special: Mapping[str, Any] | None = None, **member: Any
@@ -396,46 +367,54 @@ class Cloudburst:
         for link in links.split():
             if len(link) == 2:
                 message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])
-        self._dags[dag.name] = message
-        for scheduler in range(len(self.schedulers)):
-            assert self._ask(_CREATE_DAG, message, scheduler).success
+        self.register_dag(message)
         return dag
 
     def twin(self, dag: Dag, batching: bool | None = None) -> Dag:
-        """Register another DAG with the same functions."""
-        message = messages().Dag(name=uuid.uuid4().hex, functions=self._dags[dag.name].functions)
+        """Register another DAG with the same functions and connections."""
+        message = messages().Dag.FromString(self._dags[dag.name].SerializeToString())
+        message.name = uuid.uuid4().hex
         for member in message.functions if batching is not None else ():
             member.batching = batching
-        assert self._ask(_CREATE_DAG, message).success
-        return Dag(message.name, dag.letters)
+        self.register_dag(message)
+        return Dag(message.name, dag.letters, dag.prefix or dag.name)
+
+    def register_dag(self, message: Any) -> None:
+        """Register a `Dag` at each scheduler. A further one may have found it in the store."""
+        self._dags[message.name] = message
+        for scheduler in range(len(self.schedulers)):
+            response = self.ask(_CREATE_DAG, message, scheduler)
+            assert response.success or (scheduler and response.error == _DAG_ALREADY_EXISTS), response
 
     def delete(self, dag: Dag) -> None:
-        assert self._ask(_DELETE_DAG, dag.name.encode()).success
+        assert self.ask(_DELETE_DAG, dag.name.encode()).success
 
     def submit(self, call: Any, scheduler: int = 0) -> str:
         """Send a `DagCall` or a `FunctionCall`, and return the key of its future."""
         is_dag = isinstance(call, messages().DagCall)
-        response = self._ask(_CALL_DAG if is_dag else _CALL_FUNCTION, call, scheduler)
-        assert response.success
+        response = self.ask(_CALL_DAG if is_dag else _CALL_FUNCTION, call, scheduler)
+        assert response.success, response
         return str(response.response_id)
 
     def accepts(self, call: Any) -> bool:
         """Send a `DagCall`, and return whether the scheduler has taken it."""
-        return bool(self._ask(_CALL_DAG, call).success)
+        return bool(self.ask(_CALL_DAG, call).success)
 
     def single(self, steps: Steps, *inputs: object, **fields: Any) -> str:
         """Call a single function, and return the key of its future."""
-        arguments = {"values": [dump(one) for one in ({"steps": steps}, *inputs)]}
-        fields = {"name": self.function(), **fields}
-        return self.submit(messages().FunctionCall(arguments=arguments, **fields))
+        arguments = {"values": [dump(argument) for argument in ({"steps": steps}, *inputs)]}
+        name = fields.pop("name", None) or self.function()
+        return self.submit(messages().FunctionCall(name=name, arguments=arguments, **fields))
 
     def put_object(self, key: str, value: object) -> None:
         """Write a key as a client with the adapter does."""
-        if self.other_store:
-            self.store.put_object(key, dump(value).SerializeToString())
-            return
-        bodies = [{"body": key.encode()}, {"body": dump(value).SerializeToString()}]
-        self.submit(messages().FunctionCall(name="_aft.put_object", arguments={"values": bodies}))
+        if isinstance(value, set):
+            put = {"key": key, "members": [dump(member).SerializeToString() for member in value]}
+        else:
+            put = {"key": key, "value": dump(value).SerializeToString()}
+        ticket = uuid.uuid4().bytes
+        if not self._is_done(0, ticket=ticket, put=put):
+            until(lambda: self._is_done(0, ticket=ticket, follow={}), PATIENCE_S)
 
     def stored(self, key: str) -> Any:
         """Wait for a plain key in the store, and return its `LWWValue`."""
@@ -454,67 +433,102 @@ class Cloudburst:
         self.submit_directly(call)
         return self.response()
 
-    def submit_directly(self, call: Any) -> None:
-        """Call a DAG, and ask for a direct response."""
+    def submit_directly(self, call: Any, scheduler: int = 0) -> None:
+        """Send a call that asks for a direct response. Its acknowledgement comes only after that."""
         call.response_address = self.response_address
         if call.continuation.name:
             call.continuation.call.response_address = call.response_address
-        self.submit(call)
+        self._direct_calls.append(self._send(_CALL_DAG, call, scheduler))
 
     def response(self) -> Any:
         """Wait for the next direct response."""
-        until(lambda: self._checked(self._responses.poll(100)), PATIENCE_S)
+        until(lambda: self._checked(self.has_response(100)), PATIENCE_S)
         return load(self._responses.recv())
 
-    def has_response(self) -> bool:
-        """Whether a direct response has arrived."""
-        return bool(self._responses.poll(0))
+    def has_response(self, wait_ms: int = 0) -> bool:
+        """Whether a direct response has arrived. Fail if a direct call has been refused."""
+        for socket in [socket for socket in self._direct_calls if socket.poll(0)]:
+            self._direct_calls.remove(socket)
+            with socket:
+                acknowledgement = messages().GenericResponse.FromString(socket.recv())
+            assert acknowledgement.success, acknowledgement
+        return bool(self._responses.poll(wait_ms))
 
-    def _ask(self, port: int, request: Any, scheduler: int = 0) -> Any:
-        with self.store.context.socket(zmq.REQ) as socket:
-            socket.linger = 0
-            socket.connect(f"tcp://{self.schedulers[scheduler]}:{port}")
-            socket.send(request if isinstance(request, bytes) else request.SerializeToString())
+    def ask(self, port: int, request: Any, scheduler: int = 0) -> Any:
+        """Send a message or bytes to a port of a scheduler, and return its `GenericResponse`."""
+        return messages().GenericResponse.FromString(self._exchange(port, request, scheduler))
+
+    def _is_done(self, scheduler: int, **command: Any) -> bool:
+        request = messages().Registration(command=command)
+        reply = messages().CommandReply.FromString(self._exchange(_CREATE_FUNCTION, request, scheduler))
+        assert reply.state in {_DONE, _PENDING}, reply
+        return bool(reply.state == _DONE)
+
+    def _exchange(self, port: int, request: Any, scheduler: int) -> bytes:
+        with self._send(port, request, scheduler) as socket:
             until(lambda: self._checked(socket.poll(100)), PATIENCE_S)
-            return messages().GenericResponse.FromString(socket.recv())
+            return socket.recv()
+
+    def _send(self, port: int, request: Any, scheduler: int) -> zmq.Socket[bytes]:
+        socket: zmq.Socket[bytes] = self.store.context.socket(zmq.REQ)
+        socket.linger = 0
+        socket.connect(f"tcp://{self.schedulers[scheduler]}:{port}")
+        socket.send(request if isinstance(request, bytes) else request.SerializeToString())
+        return socket
 
     def _checked(self, value: T) -> T:
         for log, process in list(self._processes.items()):
-            assert process.poll() is None, f"a process of Cloudburst has ended: {log.read_text()}"
+            assert process.poll() is None, f"{log.parent.name} has ended: {log.read_text()}"
         return value
 
-    def _start_replicas(self, ips: Sequence[str]) -> list[Server]:
-        servers = []
+    def _forget(self, pid: int) -> tuple[Path, subprocess.Popen[bytes]]:
+        [log] = (log for log, process in self._processes.items() if process.pid == pid)
+        return log, self._processes.pop(log)
+
+    def _show_logs(self) -> None:
+        """Print the logs, which pytest shows if a test has failed."""
+        for log in sorted([*self.place.glob("*/log"), *self.place.glob("node*log")]):
+            text = log.read_text(errors="replace")[-_LOG_CHARACTERS_SHOWN:]
+            sys.stderr.write(f"--- {log.relative_to(self.place)}\n{text}")
+
+    def _start_on_anna(self, machines: Machines, replicas: int, sidecars: Sequence[str]) -> None:
+        ips = [ip for ip, _ in machines[:replicas]]
+        self.replicas: list[Server] = []
         for ip in ips:
             members = ("--members", ",".join(ips), "--replication", str(len(ips)), "--gossip", "0.2")
             shared = {"more": members, "data": self.place / f"anna{ip}"} if len(ips) > 1 else {}
-            servers.append(Server(ip=ip, offset="0", routing_threads=4, **shared))
-            self._cleanup.callback(servers[-1].kill)
-        return servers
+            self.replicas.append(Server(ip=ip, offset="0", routing_threads=4, **shared))
+            self._cleanup.callback(self.replicas[-1].kill)
+        self.nodes = Cluster(self._launch, self.server, machines, "--anna-lands-within", "1", *sidecars)
 
     def _launch(self, *arguments: str, **how: Any) -> Daemon:
         daemon = Daemon(self.place, arguments, self._variables.get(how["name"], {}), **how)
         self._cleanup.callback(daemon.kill)
         return daemon
 
-    def _run(self, role: str, conf: Any, sidecar: Daemon, options: Sequence[str]) -> None:
+    def _run(self, role: str, conf: Any, options: Sequence[str]) -> None:
         home = self.place / f"{role}{len(self._processes)}"
         home.mkdir()
         (home / "conf.yml").write_text(json.dumps(conf))
-        # The real Cloudburst would take its ports on all addresses, also those of other clusters.
-        if self.installation.path != Installation.path:
-            options = [f"--bind={conf['ip']}", *options]
-        command = self.installation.command(role, "conf.yml", "--ipc-dir", str(sidecar.ipc), *options)
-        self._spawn(home, command)
+        self._spawn(home, self.installation.command(role, "conf.yml", *options))
 
     def _spawn(self, home: Path, command: Any) -> None:
-        ip = json.loads((home / "conf.yml").read_text())["ip"]
-        environment = {**self.environment, "STANDIN_SCHEDULER": ip}
+        of_client = self.installation.path.split(os.pathsep)
+        paths = [
+            path for path in self.environment["PYTHONPATH"].split(os.pathsep) if path not in of_client
+        ]
+        environment = {**self.environment, "PYTHONPATH": os.pathsep.join(paths)}
+        if _conf_in(home).get("executor", {}).get("thread_id") in self._gpus:
+            environment["EXECUTOR_TYPE"] = "GPU"
         with (home / "log").open("ab") as log:
             process = subprocess.Popen(command, cwd=home, env=environment, stdout=log, stderr=log)
         self._processes[home / "log"] = process
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.kill)
+
+
+def _conf_in(home: Path) -> Any:
+    return json.loads((home / "conf.yml").read_text())
 
 
 def error_of(result: Any) -> str:
@@ -541,10 +555,13 @@ def running(
     *options: str,
     of_sidecars: Sequence[str] = (),
     store: str = cloudburst_stores.DEFAULT,
+    clients_use_anna: bool = False,
     **how: Any,
 ) -> Iterator[Cloudburst]:
     """Run Cloudburst with these options of aft's command."""
     with contextlib.ExitStack() as cleanup:
-        cloudburst = Cloudburst(installation, cleanup, *of_sidecars, store=store)
+        cloudburst = Cloudburst(
+            installation, cleanup, *of_sidecars, store=store, clients_use_anna=clients_use_anna
+        )
         cloudburst.start(*options, **how)
         yield cloudburst

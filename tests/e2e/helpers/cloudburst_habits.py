@@ -5,9 +5,8 @@ from cloudburst_cluster import dump, messages
 
 def call_of(cloudburst, name, *arguments):
     """Register the functions, and make the call of one."""
-    value = messages().Value(body=b"chabits\nhabit\n.").SerializeToString()
-    cloudburst.store.put_object("funcs/habit", value)
-    values = [dump(one) for one in (name, *arguments)]
+    cloudburst.function("habit", "habits.habit")
+    values = [dump(argument) for argument in (name, *arguments)]
     return messages().FunctionCall(name="habit", arguments={"values": values})
 
 

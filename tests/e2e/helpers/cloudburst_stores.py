@@ -1,4 +1,4 @@
-"""The stores on which Cloudburst's scheduler serves Anna's protocol itself.
+"""The stores other than Anna, and a client of the scheduler's side of Anna's protocol.
 
 `AFT_TEST_CLOUDBURST_STORE` puts each test of Cloudburst on `redis` or `postgres`.
 """
