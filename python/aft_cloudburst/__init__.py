@@ -10,11 +10,9 @@ uses no newer syntax. docs/cloudburst.md describes its behaviour.
 """
 
 from ._client.deploy import deploy
-from ._client.put_object import install as _install
-from ._protocol import log_lines as _log_lines
-from ._upstream.compat import repair_serializer
+from ._client.hook import install as _install
+from ._client.hook import repair_serializer
 
 __all__ = ["deploy", "repair_serializer"]
 
-_log_lines.install()
 _install()

@@ -1,1 +1,1 @@
-"""What changes in a client program that imports the adapter, and the commands of an operator."""
+"""What changes in a client program that imports the adapter, and its connection to the scheduler."""

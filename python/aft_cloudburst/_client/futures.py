@@ -4,7 +4,7 @@ import functools
 import time
 from typing import Any, Callable, Optional
 
-from .._upstream.anna_failover import ClientsReplicas
+from .replicas import Replicas
 
 
 def with_timeout(original: Callable[[Any], Any]) -> Callable[..., Any]:
@@ -31,4 +31,4 @@ def with_timeout(original: Callable[[Any], Any]) -> Callable[..., Any]:
 
 def _read(anna: Any, key: str, until: float) -> Any:
     # A connection from before the import of this package has Anna's own client, which cannot give up.
-    return anna.get_before(key, until) if isinstance(anna, ClientsReplicas) else anna.get(key)[key]
+    return anna.get_before(key, until) if isinstance(anna, Replicas) else anna.get(key)[key]

@@ -7,18 +7,20 @@ write, so only the timestamps of several replicas tell which value is the newest
 import os
 from typing import Any, Dict, Iterable, List, Set
 
-from .._protocol import wire
+from .anna_messages import KeyRequest, KeyResponse, LWWValue
 
-_GET, _PUT = 1, 2
+_GET = 1
 _LAST_WRITER_WINS, _SET = 1, 2
 _NO_ERROR, _KEY_IS_MISSING = 0, 1
+#: The error with which a scheduler refuses a request that no repetition can help.
+_INVALID = 17
 
 
 def _timestamp(answer: Any) -> int:
     """Give the timestamp of a value or of its deletion. -1 if the replica has neither."""
     if answer.lattice_type != _LAST_WRITER_WINS or not answer.payload:
         return -1
-    return int(wire.LWWValue.FromString(answer.payload).timestamp)
+    return int(LWWValue.FromString(answer.payload).timestamp)
 
 
 class ReplicaRead:
@@ -55,14 +57,21 @@ class ReplicaRead:
         """Send the request to those of the replicas that this try has not asked."""
         for replica in set(replicas) - self.asked:
             self.asked.add(replica)
-            self._requests[self._send(replica, _GET)] = replica
+            self._requests[self._send(replica)] = replica
 
     def receive(self) -> str:
-        """Wait for an answer, and return its replica. Raises ``zmq.Again`` after the timeout."""
+        """Wait for an answer, and return its replica.
+
+        Raises ``zmq.Again`` after the timeout, and ``ValueError`` for a refusal, as Cloudburst does for
+        a missing key.
+        """
         while True:
-            response = wire.KeyResponse.FromString(self._client.response_puller.recv())
+            response = KeyResponse.FromString(self._client.response_puller.recv())
             replica = self._requests.pop(response.response_id, None)
             if replica is not None and response.tuples:
+                if response.tuples[0].error == _INVALID:
+                    why = response.detail or "the key is empty, too long or reserved"
+                    raise ValueError(f"cannot read {self.key!r:.200}: {why}")
                 self._note(replica, response.tuples[0])
                 return replica
 
@@ -86,21 +95,11 @@ class ReplicaRead:
         newest = max(found + deleted, key=_timestamp)
         return self._client._deserialize(newest) if newest.error == _NO_ERROR else None
 
-    def spread(self, timestamp: int) -> bool:
-        """Whether each replica that has answered has a write this new. If only some do, send it on."""
-        behind = [replica for replica, answer in self._answers.items() if _timestamp(answer) < timestamp]
-        if len(behind) == len(self._answers):
-            return False
-        for replica in behind:
-            newest = max(self._answers.values(), key=_timestamp)
-            self._send(replica, _PUT, lattice_type=newest.lattice_type, payload=newest.payload)
-        return not behind
-
-    def _send(self, replica: str, kind: int, **value: Any) -> str:
+    def _send(self, replica: str) -> str:
         request_id = os.urandom(8).hex()
-        request = wire.KeyRequest(
-            type=kind, request_id=request_id, response_address=self._client.response_address
+        request = KeyRequest(
+            type=_GET, request_id=request_id, response_address=self._client.response_address
         )
-        request.tuples.add(key=self.key, address_cache_size=len(self.replicas), **value)
+        request.tuples.add(key=self.key, address_cache_size=len(self.replicas))
         self._client.pusher_cache.get(replica).send(request.SerializeToString())
         return request_id
