@@ -1,4 +1,4 @@
-//! `aft cluster calls` and `aft cluster cancel`: the adapter's commands of these names, for the cluster's scheduler.
+//! `aft cluster calls`, `cancel`, `versions` and `rollback`: the adapter's commands of these names, for the cluster's scheduler.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -22,32 +22,62 @@ pub(super) enum CallsAction {
         #[allow(clippy::doc_markdown, reason = "this is a text of the help")]
         call: String,
     },
+    /// List the deployed versions of Cloudburst's applications
+    Versions {
+        /// The name of an application [default: all applications]
+        application: Option<String>,
+    },
+    /// Make an earlier version of an application the current one. Running calls finish on their version
+    Rollback {
+        /// The name of the application
+        application: String,
+        /// The number of the version [default: the version that was current before]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        version: Option<u32>,
+    },
+}
+
+impl CallsAction {
+    fn verb(&self) -> &'static str {
+        match self {
+            Self::Calls { .. } => "calls",
+            Self::Cancel { .. } => "cancel",
+            Self::Versions { .. } => "versions",
+            Self::Rollback { .. } => "rollback",
+        }
+    }
+
+    fn operands(&self) -> Vec<String> {
+        match self {
+            Self::Calls { call: name } | Self::Versions { application: name } => {
+                name.iter().cloned().collect()
+            }
+            Self::Cancel { call } => vec![call.clone()],
+            Self::Rollback { application, version } => {
+                let version = version.map(|number| number.to_string());
+                [application.clone()].into_iter().chain(version).collect()
+            }
+        }
+    }
 }
 
 pub(super) fn run(path: &Path, action: &CallsAction, json: bool) -> Result<ExitCode> {
-    let (verb, call) = match action {
-        CallsAction::Calls { call } => ("calls", call.as_ref()),
-        CallsAction::Cancel { call } => ("cancel", Some(call)),
-    };
-    let mut command = adapter_command(path, verb)?;
-    command.args(json.then_some("--json"));
-    if let Some(call) = call {
-        // An id may begin with a hyphen.
-        command.arg(format!("--call={call}"));
-    }
-    let status =
-        command.status().map_err(|why| Failure(format!("cannot run the adapter: {why}")))?;
+    let status = adapter_command(path, action, json)?
+        .status()
+        .map_err(|why| Failure(format!("cannot run the adapter: {why}")))?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn adapter_command(path: &Path, verb: &str) -> Result<Command> {
+fn adapter_command(path: &Path, action: &CallsAction, json: bool) -> Result<Command> {
     // A drain or a stop holds the lock while it waits for the very call that the user wants to see.
     let cluster = Cluster::open_to_read(path)?.ok_or_else(|| nothing_is_up(path))?;
     let cloudburst = cluster.state.cloudburst.as_ref().ok_or_else(no_scheduler)?;
     if cluster.running(Member::Scheduler).is_none() {
-        let why =
-            "the scheduler does not run, and only its memory had the calls; run aft cluster up";
-        return Err(Failure(why.to_owned()));
+        return Err(Failure("the scheduler does not run; run aft cluster up".to_owned()));
     }
-    cloudburst.about_calls(&cluster, verb)
+    let mut command = cloudburst.adapter(&cluster)?;
+    command.arg(action.verb()).args(json.then_some("--json"));
+    // A name may begin with a hyphen.
+    command.args(["--", &cluster.ip(Member::Scheduler)]).args(action.operands());
+    Ok(command)
 }

@@ -1,4 +1,4 @@
-"""Finds all that keeps a Python from running Cloudburst through the adapter, for `aft cluster up`.
+"""Finds all that keeps a Python from running executors and Cloudburst's client, for `aft cluster up`.
 
 The arguments are the release of `aft`, and the checkout if the user has named one. The last line of the
 output is the result as JSON. The program must work without the adapter and its libraries, and on 3.6.
@@ -13,14 +13,12 @@ from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from shlex import quote
-from typing import Dict, Iterator, List, NamedTuple, Optional, Set
+from typing import Iterator, List, NamedTuple, Optional, Set
 
-#: The libraries of the adapter and of all generated modules.
-LIBRARIES = {"google.protobuf", "zmq"}
+#: The libraries of the executors.
+LIBRARIES = {"cloudpickle", "google.protobuf", "zmq"}
 #: The packages whose name differs from that of their module.
 PACKAGES = {"google.protobuf": "protobuf", "yaml": "PyYAML", "zmq": "pyzmq"}
-#: The adapter supplies these modules itself.
-SUPPLIED = {"aft_pb2", "anna_ipc_client"}
 #: Begins the remedies that install a package. A user must be able to paste them into a shell.
 PIP_INSTALL = f"{quote(sys.executable)} -m pip install"
 IMPORT = re.compile(r"^(?:from ([\w.]+) import |import ([\w.]+)(?: as \w+)?\s*$)", re.MULTILINE)
@@ -31,7 +29,7 @@ class Project(NamedTuple):
 
     title: str
     package: str
-    #: The files that schedulers, executors and clients load, relative to the package.
+    #: The files that a client loads, relative to the package.
     sources: List[str]
     #: The folder of the generated modules, and the checkout, relative to the package.
     generated: str
@@ -43,13 +41,7 @@ class Project(NamedTuple):
 CLOUDBURST = Project(
     title="Cloudburst",
     package="cloudburst",
-    sources=[
-        "server/*.py",
-        "server/executor/*.py",
-        "server/scheduler/**/*.py",
-        "shared/*.py",
-        "client/client.py",
-    ],
+    sources=["client/client.py", "server/utils.py", "shared/*.py"],
     generated="shared/proto",
     checkout="..",
     generator="bash scripts/build.sh",
@@ -72,9 +64,8 @@ def folder_of(package: str) -> Optional[Path]:
 
 def imports_of(files: Iterator[Path]) -> Set[str]:
     """Name the modules that files import when they are loaded."""
-    texts = (file.read_text(errors="replace") for file in files if file.stem not in SUPPLIED)
-    names = {first or second for text in texts for first, second in IMPORT.findall(text)}
-    return {name for name in names if name.rpartition(".")[2] not in SUPPLIED}
+    texts = (file.read_text(errors="replace") for file in files)
+    return {first or second for text in texts for first, second in IMPORT.findall(text)}
 
 
 def needs_of(project: Project, folder: Path) -> Set[str]:
@@ -130,19 +121,17 @@ def check_adapter(release: str) -> Iterator[str]:
     if folder is None:
         yield f"the adapter aft_cloudburst, which is neither beside aft nor in this Python: {remedy}"
         return
-    setup = folder / "setup.py"
-    if not setup.is_file() or f'version="{release}"' not in setup.read_text():
+    version = folder / "_version.py"
+    if not version.is_file() or f'VERSION = "{release}"' not in version.read_text():
         yield f"the adapter of release {release}, since {folder} is of another one: {remedy}"
 
 
-def check_projects(checkout: Optional[str]) -> Iterator[str]:
-    """Name what Cloudburst and Anna's client lack, without importing them."""
+def check_client(checkout: str) -> Iterator[str]:
+    """Name what the clients of Cloudburst and Anna lack, without importing them."""
     folders = {project.package: folder_of(project.package) for project in (CLOUDBURST, ANNA)}
-    if checkout and not Path(checkout, "cloudburst/server").is_dir():
+    if not Path(checkout, "cloudburst/client").is_dir():
         folders[CLOUDBURST.package] = None
-        yield f"Cloudburst, since {checkout} has no folder cloudburst/server: name its checkout's root"
-    elif folders[CLOUDBURST.package] is None:
-        yield "Cloudburst, which this Python cannot import: name its checkout, as in --cloudburst DIR"
+        yield f"Cloudburst, since {checkout} has no folder cloudburst/client: name its checkout's root"
     if folders[ANNA.package] is None:
         yield (
             "Anna's Python client (the package anna), which is part of Anna's repository: "
@@ -158,27 +147,27 @@ def check_projects(checkout: Optional[str]) -> Iterator[str]:
     yield from check_libraries(needs)
 
 
-def load_roles() -> str:
-    """Import both roles as the adapter does, and return the branch of Cloudburst."""
-    patches = import_module("aft_cloudburst._upstream.patches")
-    patches.supply_module(patches.IPC_CLIENT, AnnaIpcClient=None)
-    load = import_module("aft_cloudburst._upstream.variants").load
-    load("executor")
-    return str(load("scheduler").variant)
+def load_client() -> Iterator[str]:
+    """Import Cloudburst's client as a program does, and name what that lacks."""
+    try:
+        import_module("aft_cloudburst")
+        import_module("cloudburst.client.client")
+    except Exception as error:
+        yield f"a supported Cloudburst whose generated modules fit its protobuf: {error}"
 
 
 def main() -> None:
     """Print the result."""
-    # Cloudburst's processes have another working directory.
+    # The executors have another working directory.
     sys.path[:] = filter(None, sys.path)
     release, checkout = [*sys.argv[1:], ""][:2]
-    missing = [*check_projects(checkout), *check_adapter(release)]
-    result: Dict[str, object] = {"python": sys.executable, "missing": missing, "variant": ""}
-    try:
-        result["variant"] = "" if missing else load_roles()
-    except Exception as error:
-        missing.append(f"a supported Cloudburst whose generated modules fit its protobuf: {error}")
-    print(f"\n{json.dumps(result)}")
+    missing = [
+        *(check_client(checkout) if checkout else check_libraries(set())),
+        *check_adapter(release),
+    ]
+    if checkout and not missing:
+        missing += load_client()
+    print("\n" + json.dumps({"python": sys.executable, "missing": missing}))
 
 
 if __name__ == "__main__":

@@ -10,28 +10,25 @@ use serde::{Deserialize, Serialize};
 use super::{Failure, Result};
 
 const PROGRAM: &str = include_str!("check.py");
-const RELEASE: &str = env!("CARGO_PKG_VERSION");
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const ADAPTER: &str = "aft_cloudburst";
 
-/// A Python that can run Cloudburst through the adapter. All paths are absolute.
+/// A Python that can run the adapter's executors. All paths are absolute.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Installation {
     pub(super) python: PathBuf,
-    /// `None` if the Python finds Cloudburst by itself.
+    /// The checkout with Cloudburst's own client, if the user has named one.
     pub(super) checkout: Option<PathBuf>,
     /// The adapter's package. `None` if the Python finds it by itself.
     adapter: Option<PathBuf>,
     /// The user's `PYTHONPATH` at the start of the cluster.
     inherited_path: Vec<PathBuf>,
-    /// Cloudburst's branch, as the adapter names it.
-    variant: String,
 }
 
 /// What `check.py` prints.
 #[derive(Deserialize)]
 struct Findings {
     python: PathBuf,
-    variant: String,
     /// Each missing part, with its remedy.
     missing: Vec<String>,
 }
@@ -40,17 +37,30 @@ impl Installation {
     /// Fails with a list of all missing parts. Starts no daemon, and leaves no file.
     pub(super) fn check(checkout: Option<&Path>, python: Option<&Path>) -> Result<Self> {
         let here = Path::new(".");
-        let checkout = checkout.or(here.join("cloudburst/server").is_dir().then_some(here));
-        let inherited = std::env::var_os("PYTHONPATH").unwrap_or_default();
-        let inherited = std::env::split_paths(&inherited).filter_map(|at| absolute(&at).ok());
+        let checkout = checkout.or(here.join("cloudburst/client").is_dir().then_some(here));
         let mut installation = Self {
             python: program(python.unwrap_or(Path::new("python3")))?,
             checkout: checkout.map(absolute).transpose()?,
             adapter: adapter_beside_this_program(),
-            inherited_path: inherited.collect(),
-            variant: String::new(),
+            inherited_path: inherited_path(),
         };
-        let findings = installation.examine()?;
+        installation.python = installation.require_parts(installation.checkout.as_deref())?;
+        Ok(installation)
+    }
+
+    /// Looks for the adapter of this release after an upgrade. A checkout that is gone must not keep the data from its user.
+    pub(super) fn find_adapter_again(&mut self) -> Result<()> {
+        let mut path = inherited_path();
+        self.inherited_path.retain(|folder| !path.contains(folder));
+        path.append(&mut self.inherited_path);
+        self.inherited_path = path;
+        self.adapter = adapter_beside_this_program();
+        self.require_parts(None).map(drop)
+    }
+
+    /// Checks the needs of executors, and of the client in a checkout. Returns the path that the Python reports.
+    fn require_parts(&self, checkout: Option<&Path>) -> Result<PathBuf> {
+        let findings = self.examine(checkout)?;
         if !findings.missing.is_empty() {
             return Err(Failure(format!(
                 "nothing was started, because Cloudburst needs these parts:\n  - {}\nThe Python is {}, and --python \
@@ -59,13 +69,10 @@ impl Installation {
                 findings.python.display(),
             )));
         }
-        installation.python = findings.python;
-        installation.variant = findings.variant;
-        Ok(installation)
+        Ok(findings.python)
     }
 
-    fn examine(&self) -> Result<Findings> {
-        // The import of Cloudburst's scheduler creates a log in the working directory.
+    fn examine(&self, checkout: Option<&Path>) -> Result<Findings> {
         let scratch = tempfile::tempdir().map_err(Failure::of_file(&std::env::temp_dir()))?;
         let links = scratch.path().join("python");
         self.link_adapter(&links)?;
@@ -73,7 +80,7 @@ impl Installation {
         let remedy = "name a Python 3.6 or newer with --python";
         let ended = Command::new(&self.python)
             .args(["-c", PROGRAM, RELEASE])
-            .args(&self.checkout)
+            .args(checkout)
             .env("PYTHONPATH", self.python_path(&links)?)
             .current_dir(scratch.path())
             .stdin(Stdio::null())
@@ -89,16 +96,14 @@ impl Installation {
         })
     }
 
-    /// Only the scheduler of the branch `aft-support` reads and writes through a sidecar.
-    pub(super) fn scheduler_needs_sidecar(&self) -> bool {
-        self.variant == "aft-support"
-    }
-
     /// Makes the adapter importable from the folder `links`. Its neighbours may be built for another Python.
     pub(super) fn link_adapter(&self, links: &Path) -> Result<()> {
         let Some(adapter) = &self.adapter else { return Ok(()) };
+        let link = links.join(ADAPTER);
+        // An earlier release may have left its link. If that stays, the next step fails.
+        let _ = fs::remove_file(&link);
         fs::create_dir_all(links)
-            .and_then(|()| std::os::unix::fs::symlink(adapter, links.join(ADAPTER)))
+            .and_then(|()| std::os::unix::fs::symlink(adapter, link))
             .map_err(Failure::of_file(links))
     }
 
@@ -139,6 +144,11 @@ fn identity_of(python: &Path) -> Option<(PathBuf, PathBuf)> {
     Some((python.parent()?.canonicalize().ok()?, python.canonicalize().ok()?))
 }
 
+fn inherited_path() -> Vec<PathBuf> {
+    let inherited = std::env::var_os("PYTHONPATH").unwrap_or_default();
+    std::env::split_paths(&inherited).filter_map(|folder| absolute(&folder).ok()).collect()
+}
+
 fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(Failure::of_file(path))
 }
@@ -157,8 +167,8 @@ fn adapter_beside_this_program() -> Option<PathBuf> {
     let libraries = fs::read_dir(prefix.join("lib")).into_iter().flatten().flatten();
     let installed = libraries
         .flat_map(|python| ["site-packages", "dist-packages"].map(|name| python.path().join(name)));
-    let version = format!("version=\"{RELEASE}\"");
+    let version = format!("VERSION = \"{RELEASE}\"");
     in_source.into_iter().chain(installed).map(|folder| folder.join(ADAPTER)).find(|adapter| {
-        fs::read_to_string(adapter.join("setup.py")).is_ok_and(|setup| setup.contains(&version))
+        fs::read_to_string(adapter.join("_version.py")).is_ok_and(|text| text.contains(&version))
     })
 }

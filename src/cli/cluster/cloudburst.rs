@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::check::Installation;
-use super::process;
+use super::check::{Installation, RELEASE};
 use super::state::{Cluster, Member};
-use super::{Failure, Result};
+use super::store::StoreKind;
+use super::{Failure, Result, network, process};
 
 /// Number of executors on each node, unless the user chooses one.
 pub(super) const EXECUTORS: u8 = 2;
@@ -19,7 +19,8 @@ pub(super) const EXECUTORS: u8 = 2;
 pub(super) const ROUTING_THREADS: &str = "4";
 /// JSON is YAML, too.
 const CONFIGURATION_FILE: &str = "conf.yml";
-const OWN_OPTIONS: [&str; 4] = ["--admin", "--bind", "--ipc-dir", "--serve-anna"];
+const OWN_OPTIONS: [&str; 5] = ["--admin", "--bind", "--cluster-key", "--ipc-dir", "--serve-anna"];
+const CLIENTS_USE_ANNA: &str = "--clients-use-anna";
 /// The port of the scheduler's page and metrics. Each cluster's scheduler has an address of its own.
 const ADMIN_PORT: u16 = 5013;
 
@@ -32,6 +33,9 @@ pub(super) struct Cloudburst {
     /// The user's options for the adapter.
     #[serde(default)]
     pub(super) options: Vec<String>,
+    /// The release of `aft` that has checked the installation, and whose processes run.
+    #[serde(default)]
+    release: String,
 }
 
 /// Refuses the options of the adapter that the cluster has to choose itself.
@@ -46,7 +50,47 @@ pub(super) fn check_options(options: &[String]) -> Result<()> {
     Ok(())
 }
 
+/// Refuses to send clients to an Anna that the cluster does not have.
+pub(super) fn check_store(options: &[String], store: StoreKind) -> Result<()> {
+    if store != StoreKind::Anna && options.iter().any(|option| option == CLIENTS_USE_ANNA) {
+        return Err(Failure(format!("{CLIENTS_USE_ANNA} needs a cluster whose store is Anna")));
+    }
+    Ok(())
+}
+
+/// Makes a cluster with Cloudburst fit to start processes of this release, whichever release has created it.
+pub(super) fn prepare(cluster: &mut Cluster) -> Result<()> {
+    let is_running = cluster.members().any(|member| cluster.running(member).is_some());
+    let links = Cloudburst::links(cluster);
+    let Some(cloudburst) = &mut cluster.state.cloudburst else { return Ok(()) };
+    if is_running {
+        let advice = "run aft cluster stop, which keeps its data, and then aft cluster up";
+        return cloudburst
+            .require_this_release()
+            .map_err(|why| Failure(format!("{why}; {advice}")));
+    }
+    if cloudburst.release != RELEASE {
+        cloudburst.installation.find_adapter_again()?;
+        cloudburst.installation.link_adapter(&links)?;
+        RELEASE.clone_into(&mut cloudburst.release);
+    }
+    // Sidecars reach a scheduler only with the key.
+    cluster.create_missing_key()
+}
+
 impl Cloudburst {
+    pub(super) fn new(installation: Installation, executors: u8, options: Vec<String>) -> Self {
+        Self { installation, executors, options, release: RELEASE.to_owned() }
+    }
+
+    /// The processes of two releases may not understand each other.
+    fn require_this_release(&self) -> Result<()> {
+        if self.release == RELEASE {
+            return Ok(());
+        }
+        Err(Failure("another release of aft has started this cluster's scheduler".to_owned()))
+    }
+
     /// The folder through which Python finds the adapter.
     pub(super) fn links(cluster: &Cluster) -> PathBuf {
         cluster.directory.path().join("python")
@@ -65,24 +109,22 @@ impl Cloudburst {
     pub(super) fn command(&self, cluster: &Cluster, member: Member) -> Result<Command> {
         let place = cluster.place(member);
         let ip = cluster.ip(member);
-        // Without a management server, an executor can hold several functions.
         let mut configuration = json!({ "ip": ip, "mgmt_ip": null });
         let mut command = self.adapter(cluster)?;
-        let sidecar = if let Member::Executor { node, thread } = member {
+        if let Member::Executor { node, thread } = member {
             let schedulers = [cluster.ip(Member::Scheduler)];
             configuration["executor"] = json!({ "scheduler_ips": schedulers, "thread_id": thread });
-            command.args(["executor", CONFIGURATION_FILE, "--restart"]);
-            Member::Node(node)
+            command.args(["executor", CONFIGURATION_FILE, "--restart", "--ipc-dir"]);
+            command.arg(cluster.ipc_dir(Member::Node(node)));
         } else {
-            let routing =
-                cluster.ip(if cluster.serves_anna() { Member::Scheduler } else { Member::Store });
+            // Clients get this address only with --clients-use-anna.
+            let routing = cluster.ip(Member::Store);
             configuration["scheduler"] =
                 json!({ "routing_address": routing, "policy": "locality" });
-            command.args(["scheduler", CONFIGURATION_FILE, "--pin-everywhere"]);
-            command.args(cluster.serves_anna().then_some("--serve-anna"));
-            command.arg(format!("--admin={}", Self::admin(cluster)));
-            Member::SchedulerSidecar
-        };
+            command.args(["scheduler", CONFIGURATION_FILE, "--admin", &Self::admin(cluster)]);
+            command.arg("--cluster-key").arg(cluster.key_file());
+            command.env("AFT_BIN", network::this_program()?);
+        }
         if !self.options.is_empty() {
             command.arg("--skip-other-role").args(&self.options);
         }
@@ -91,8 +133,8 @@ impl Cloudburst {
                 fs::write(place.join(CONFIGURATION_FILE), format!("{configuration:#}\n"))
             })
             .map_err(Failure::of_file(&place))?;
-        // Cloudburst runs any code that reaches it, and logs into its working directory.
-        command.args(["--bind", &ip, "--ipc-dir"]).arg(cluster.ipc_dir(sidecar)).current_dir(place);
+        // The scheduler runs any code that reaches it, so it must stay on loopback.
+        command.args(["--bind", &ip]).current_dir(place);
         Ok(command)
     }
 
@@ -129,14 +171,9 @@ impl Cloudburst {
         ask(command, cluster, &[Member::Scheduler])
     }
 
-    /// The adapter's command `calls` or `cancel` for this cluster's scheduler.
-    pub(super) fn about_calls(&self, cluster: &Cluster, verb: &str) -> Result<Command> {
-        let mut command = self.adapter(cluster)?;
-        command.args([verb, &cluster.ip(Member::Scheduler)]);
-        Ok(command)
-    }
-
-    fn adapter(&self, cluster: &Cluster) -> Result<Command> {
+    /// The command `python -m aft_cloudburst`, without arguments.
+    pub(super) fn adapter(&self, cluster: &Cluster) -> Result<Command> {
+        self.require_this_release()?;
         let mut command =
             cluster.state.network.command(Member::Scheduler, &self.installation.python);
         command

@@ -8,16 +8,18 @@ use crate::cli::output;
 /// Starts the dead processes of these nodes, and those that the nodes need. Returns when all of them serve.
 pub(super) fn start(cluster: &mut Cluster, numbers: &[u8]) -> Result<()> {
     cluster.state.is_stopped = false;
+    // The scheduler needs no other process, and should listen by the time that the sidecars dial it.
+    let scheduler = cluster.scheduler();
+    spawn(cluster, scheduler.as_slice())?;
+    spawn(cluster, &[Member::LogTrimmer])?;
     start_daemons(cluster, cluster.own_store().as_slice())?;
     cluster.remember_store_offset()?;
-    let nodes = numbers.iter().map(|&number| Member::Node(number));
-    let sidecars: Vec<_> = nodes.chain(cluster.scheduler_sidecar()).collect();
+    let sidecars: Vec<_> = numbers.iter().map(|&number| Member::Node(number)).collect();
     start_daemons(cluster, &sidecars)?;
-    let executors = numbers.iter().flat_map(|&number| cluster.executors(number));
-    let members: Vec<_> = cluster.scheduler().into_iter().chain(executors).collect();
-    spawn(cluster, &members)?;
+    let executors: Vec<_> = numbers.iter().flat_map(|&number| cluster.executors(number)).collect();
+    spawn(cluster, &executors)?;
     let cloudburst = cluster.state.cloudburst.as_ref();
-    cloudburst.map_or(Ok(()), |cloudburst| cloudburst.await_ready(cluster, &members))
+    cloudburst.map_or(Ok(()), |cloudburst| cloudburst.await_ready(cluster, &executors))
 }
 
 fn start_daemons(cluster: &mut Cluster, members: &[Member]) -> Result<()> {
@@ -135,6 +137,7 @@ fn end_in_order(cluster: &Cluster) -> Result<()> {
     // The scheduler goes first, so that it takes no further call.
     kill(cluster, cluster.scheduler())?;
     kill(cluster, cluster.members().filter(is_cloudburst))?;
+    cluster.unknown_processes().try_for_each(Process::stop)?;
     cluster.members().filter_map(|member| cluster.running(member)).try_for_each(Process::stop)
 }
 
@@ -143,6 +146,7 @@ pub(super) fn down(cluster: Cluster) -> Result<()> {
     if cluster.own_store().is_none() {
         end_in_order(&cluster)?;
     }
+    cluster.unknown_processes().try_for_each(Process::stop)?;
     kill(&cluster, cluster.members())?;
     cluster.state.network.remove(cluster.state.nodes)?;
     cluster.remove()

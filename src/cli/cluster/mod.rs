@@ -2,8 +2,9 @@
 //!
 //! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends one, and
 //! `lifecycle.rs` does so for nodes. `up.rs` makes a cluster, `network.rs` gives it addresses, `store.rs` chooses its
-//! store unless that is the user's (`external_store.rs`), and `status.rs` shows it.
-//! `check.rs` examines a checkout of Cloudburst, `cloudburst.rs` runs it, and `calls.rs` asks its scheduler.
+//! store unless that is the user's (`external_store.rs`), `logs.rs` limits its logs, and `status.rs` shows it.
+//! `check.rs` examines the Python of Cloudburst's executors, `cloudburst.rs` runs them and the scheduler, and `calls.rs`
+//! asks that scheduler.
 
 mod calls;
 mod check;
@@ -11,6 +12,7 @@ mod cloudburst;
 mod external_store;
 mod files;
 mod lifecycle;
+mod logs;
 mod network;
 mod process;
 mod state;
@@ -55,13 +57,17 @@ enum ClusterCommand {
     OnProcesses(Action),
     #[command(flatten)]
     OnCalls(CallsAction),
+    /// Limit the size of the logs. aft cluster up starts this process
+    #[command(hide = true)]
+    TrimLogs,
 }
 
 const EXAMPLES: &str = "Examples:
   aft cluster up 3
-  aft cluster up 3 --cloudburst ~/src/cloudburst
+  aft cluster up 3 --cloudburst
   aft cluster up 3 --cloudburst ~/src/cloudburst --store redis -- --future-lifetime 3600
   aft cluster calls
+  aft cluster versions shop && aft cluster rollback shop
   aft cluster stop && aft cluster up
   aft cluster kill 2 && aft cluster restart 2
   aft cluster add && aft cluster drain 1
@@ -144,6 +150,8 @@ pub fn run(args: ClusterArgs) -> ExitCode {
         ClusterCommand::OnCalls(action) => {
             calls::run(&path, action, args.json).unwrap_or_else(|failure| super::fail(&failure, 1))
         }
+        ClusterCommand::TrimLogs => logs::keep_trimming(&path)
+            .map_or_else(|failure| super::fail(&failure, 1), |()| ExitCode::SUCCESS),
     }
 }
 
@@ -238,6 +246,7 @@ fn restart(mut cluster: Cluster, number: u8) -> Result<Cluster> {
         let why = format!("{node} cannot start without the store; run aft cluster heal {number}");
         return Err(Failure(why));
     }
+    cloudburst::prepare(&mut cluster)?;
     cluster.state.drained.remove(&number);
     lifecycle::stop_node(&mut cluster, number)?;
     lifecycle::publish_members(&cluster)?;
@@ -246,6 +255,7 @@ fn restart(mut cluster: Cluster, number: u8) -> Result<Cluster> {
 }
 
 fn restart_scheduler(mut cluster: Cluster) -> Result<Cluster> {
+    cloudburst::prepare(&mut cluster)?;
     lifecycle::kill(&cluster, [scheduler_of(&cluster)?])?;
     let serving: Vec<u8> = cluster.serving_nodes().collect();
     lifecycle::start(&mut cluster, &serving)?;
@@ -253,6 +263,7 @@ fn restart_scheduler(mut cluster: Cluster) -> Result<Cluster> {
 }
 
 fn add(mut cluster: Cluster) -> Result<Cluster> {
+    cloudburst::prepare(&mut cluster)?;
     let number = cluster.state.nodes.saturating_add(1);
     lifecycle::admit_up_to(&mut cluster, number)?;
     lifecycle::publish_members(&cluster)?;

@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::state::Member;
 use super::{Failure, Result};
 
-/// The last byte of the address of the store and the scheduler. The last byte of a node's address is its number.
-const STORE_HOST: u8 = 254;
+/// The last byte of the address of the store, or of the scheduler if there is one. That of a node is its number.
+const MAIN_HOST: u8 = 254;
+/// The last byte of the address of the store beside a scheduler, which needs Anna's ports itself.
+const SECOND_HOST: u8 = 253;
 /// Variables that the daemons inherit. Other options of the user's shell, such as `AFT_HTTP`, cannot suit all nodes.
 const INHERITED: [&str; 5] =
     ["AFT_LOG", "AFT_LOG_FORMAT", "AFT_REDIS_ACCEPT_RISK", "AFT_REDIS_ISOLATION", "AFT_REDIS_WAIT"];
@@ -38,10 +40,17 @@ impl Network {
     }
 
     pub(super) fn ip(&self, member: Member) -> Ipv4Addr {
-        let host = match member {
-            Member::Store | Member::Scheduler | Member::SchedulerSidecar => STORE_HOST,
-            Member::Node(node) | Member::Executor { node, .. } => node,
-        };
+        match member {
+            Member::Store | Member::Scheduler | Member::LogTrimmer => self.host(MAIN_HOST),
+            Member::Node(node) | Member::Executor { node, .. } => self.host(node),
+        }
+    }
+
+    pub(super) fn store_ip_beside_scheduler(&self) -> Ipv4Addr {
+        self.host(SECOND_HOST)
+    }
+
+    fn host(&self, host: u8) -> Ipv4Addr {
         let [second, third, ..] = self.id.to_be_bytes();
         // Other programs use 127.0.x.x.
         Ipv4Addr::new(if self.has_namespaces { 10 } else { 127 }, second.max(1), third, host)
@@ -49,9 +58,7 @@ impl Network {
 
     /// A command that runs this program in the network of a member.
     pub(super) fn program(&self, member: Member) -> Result<Command> {
-        let program = std::env::current_exe()
-            .map_err(|why| Failure(format!("cannot find the file of this program: {why}")))?;
-        Ok(self.command(member, &program))
+        Ok(self.command(member, &this_program()?))
     }
 
     /// A command that runs a program in the network of a member.
@@ -133,6 +140,11 @@ impl Network {
     fn namespace(&self, member: Member) -> String {
         format!("aft-{:08x}-{}", self.id, member.name())
     }
+}
+
+pub(super) fn this_program() -> Result<PathBuf> {
+    std::env::current_exe()
+        .map_err(|why| Failure(format!("cannot find the file of this program: {why}")))
 }
 
 fn exists(namespace: &str) -> bool {

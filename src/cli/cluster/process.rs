@@ -13,10 +13,10 @@ use super::state::Member;
 use super::{Failure, Result};
 
 /// The file for a daemon's standard output, which has the line "ready".
-const READY_FILE: &str = "ready";
+pub(super) const READY_FILE: &str = "ready";
 /// Redis has no such line, and writes its log to standard output.
 const REDIS_READY: &str = "Ready to accept connections";
-const LOG_FILE: &str = "log";
+pub(super) const LOG_FILE: &str = "log";
 /// How long a daemon may take to start. A sidecar itself waits up to 30 s for its store.
 pub(super) const READY_WITHIN: Duration = Duration::from_secs(90);
 /// How long a daemon may take to end after a signal.
@@ -116,11 +116,17 @@ fn stat_field(pid: u32, wanted: usize) -> Option<u64> {
 /// Starts a daemon whose output goes to files in `place`.
 pub(super) fn spawn(mut command: Command, member: Member, place: &Path) -> Result<Process> {
     let started = fs::create_dir_all(place).and_then(|()| {
-        let log = File::options().create(true).append(true).open(place.join(LOG_FILE))?;
+        // A writer that appends leaves no hole in a file that has been trimmed.
+        let open = |name: &str| File::options().create(true).append(true).open(place.join(name));
+        let log = open(LOG_FILE)?;
         let output = match member {
-            // Cloudburst announces nothing, and what its functions print belongs in the log.
-            Member::Scheduler | Member::Executor { .. } => log.try_clone()?,
-            _ => File::create(place.join(READY_FILE))?,
+            Member::Store | Member::Node(_) => {
+                let ready = open(READY_FILE)?;
+                ready.set_len(0)?;
+                ready
+            }
+            // Nobody reads the announcements of the others, and what functions print belongs in the log.
+            _ => log.try_clone()?,
         };
         command
             .stdin(Stdio::null())

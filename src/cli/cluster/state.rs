@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use super::cloudburst::{Cloudburst, ROUTING_THREADS};
 use super::external_store::ExternalStore;
-use super::network::Network;
+use super::network::{self, Network};
 use super::process::{self, Process};
 use super::store::{REDIS_PORT, Redis, StoreKind};
 use super::{Failure, Result, files};
 use crate::cli::cluster_key;
 
 const STATE_FILE: &str = "cluster.json";
-/// A cluster that an older version has started has no such file, and its nodes stay without a key.
+/// A cluster that an older version has started has no such file, and its nodes stay without a key unless it has Cloudburst.
 const KEY_FILE: &str = "cluster.pem";
 /// The configuration from which running sidecars learn of new nodes. A cluster of an older version has none either.
 const PEERS_FILE: &str = "peers.toml";
@@ -35,8 +35,8 @@ pub(super) enum Member {
     /// The sidecar of a node. Nodes count from 1.
     Node(u8),
     Scheduler,
-    /// It belongs to no node, so that the scheduler outlives each of them.
-    SchedulerSidecar,
+    /// See `logs.rs`.
+    LogTrimmer,
     /// Threads count from 0, as in Cloudburst.
     Executor {
         node: u8,
@@ -51,7 +51,7 @@ impl Member {
             Self::Store => "store".to_owned(),
             Self::Node(number) => number.to_string(),
             Self::Scheduler => "scheduler".to_owned(),
-            Self::SchedulerSidecar => "scheduler/sidecar".to_owned(),
+            Self::LogTrimmer => "log-trimmer".to_owned(),
             Self::Executor { node, thread } => format!("{node}/executor-{thread}"),
         }
     }
@@ -63,7 +63,7 @@ impl fmt::Display for Member {
             Self::Store => write!(formatter, "the store"),
             Self::Node(number) => write!(formatter, "node {number}"),
             Self::Scheduler => write!(formatter, "the scheduler"),
-            Self::SchedulerSidecar => write!(formatter, "the scheduler's sidecar"),
+            Self::LogTrimmer => write!(formatter, "the process that trims the logs"),
             Self::Executor { node, thread } => {
                 write!(formatter, "executor {thread} of node {node}")
             }
@@ -193,7 +193,7 @@ impl Cluster {
             return Err(Failure(format!("{} is not empty; choose another --dir", path.display())));
         }
         let cluster = Self { directory, state };
-        cluster_key::create(&cluster.key_file(), None).map_err(Failure)?;
+        cluster.create_missing_key()?;
         cluster.save()?;
         cluster.write_peers()?;
         if let Some(cloudburst) = &cluster.state.cloudburst {
@@ -244,8 +244,15 @@ impl Cluster {
         Ok(())
     }
 
-    fn key_file(&self) -> PathBuf {
+    pub(super) fn key_file(&self) -> PathBuf {
         self.directory.path.join(KEY_FILE)
+    }
+
+    pub(super) fn create_missing_key(&self) -> Result<()> {
+        if self.key_file().exists() {
+            return Ok(());
+        }
+        cluster_key::create(&self.key_file(), None).map_err(Failure)
     }
 
     fn peers_file(&self) -> PathBuf {
@@ -284,7 +291,7 @@ impl Cluster {
 
     /// The sidecars that are each other's peers.
     pub(super) fn sidecars(&self) -> impl Iterator<Item = Member> {
-        self.active_nodes().map(Member::Node).chain(self.scheduler_sidecar())
+        self.active_nodes().map(Member::Node)
     }
 
     pub(super) fn executors(&self, node: u8) -> impl Iterator<Item = Member> + use<> {
@@ -296,17 +303,6 @@ impl Cluster {
         self.state.cloudburst.as_ref().map(|_| Member::Scheduler)
     }
 
-    pub(super) fn scheduler_sidecar(&self) -> Option<Member> {
-        let cloudburst = self.state.cloudburst.as_ref()?;
-        let is_needed = cloudburst.installation.scheduler_needs_sidecar() || self.serves_anna();
-        is_needed.then_some(Member::SchedulerSidecar)
-    }
-
-    /// Whether a scheduler has to serve Anna's protocol itself.
-    pub(super) fn serves_anna(&self) -> bool {
-        self.store_kind() != StoreKind::Anna
-    }
-
     /// The store's process, unless the store is the user's.
     pub(super) fn own_store(&self) -> Option<Member> {
         self.state.external.is_none().then_some(Member::Store)
@@ -315,8 +311,8 @@ impl Cluster {
     /// All members, each before those that it depends on.
     pub(super) fn members(&self) -> impl Iterator<Item = Member> {
         let executors = (1..=self.state.nodes).flat_map(|node| self.executors(node));
-        let sidecars = self.nodes().chain(self.scheduler_sidecar());
-        executors.chain(self.scheduler()).chain(sidecars).chain(self.own_store())
+        let daemons = self.scheduler().into_iter().chain(self.nodes()).chain(self.own_store());
+        executors.chain(daemons).chain([Member::LogTrimmer])
     }
 
     /// The node with a number that the user has given.
@@ -336,7 +332,17 @@ impl Cluster {
     }
 
     pub(super) fn ip(&self, member: Member) -> String {
-        self.state.network.ip(member).to_string()
+        match member {
+            Member::Store => self.store_ip().to_string(),
+            _ => self.state.network.ip(member).to_string(),
+        }
+    }
+
+    fn store_ip(&self) -> Ipv4Addr {
+        match self.scheduler() {
+            Some(_) => self.state.network.store_ip_beside_scheduler(),
+            None => self.state.network.ip(Member::Store),
+        }
     }
 
     /// The name by which the nodes call a node.
@@ -352,6 +358,13 @@ impl Cluster {
     /// The member's process, which may have ended.
     pub(super) fn latest_process(&self, member: Member) -> Option<Process> {
         self.state.processes.get(&member.name()).copied()
+    }
+
+    /// The processes of members that only the release which has started the cluster knows.
+    pub(super) fn unknown_processes(&self) -> impl Iterator<Item = Process> {
+        let known: BTreeSet<String> = self.members().map(Member::name).collect();
+        let unknown = self.state.processes.iter().filter(move |(name, _)| !known.contains(*name));
+        unknown.map(|(_, process)| *process)
     }
 
     pub(super) fn remember(&mut self, member: Member, process: Process) -> Result<()> {
@@ -385,11 +398,18 @@ impl Cluster {
     pub(super) fn command(&self, member: Member) -> Result<Command> {
         match (member, &self.state.cloudburst) {
             (Member::Store, _) => self.store_command(),
+            (Member::LogTrimmer, _) => self.trimmer_command(),
             (Member::Scheduler | Member::Executor { .. }, Some(cloudburst)) => {
                 cloudburst.command(self, member)
             }
             _ => self.sidecar_command(member),
         }
+    }
+
+    fn trimmer_command(&self) -> Result<Command> {
+        let mut command = Command::new(network::this_program()?);
+        command.args(["cluster", "trim-logs", "--dir"]).arg(self.directory.path());
+        Ok(command)
     }
 
     fn sidecar_command(&self, member: Member) -> Result<Command> {
@@ -434,7 +454,7 @@ impl Cluster {
         }
         let mut command = network.program(Member::Store)?;
         let ip = self.ip(Member::Store);
-        // Cloudburst knows only Anna's usual ports.
+        // With --clients-use-anna, Cloudburst's clients come here, and they know only Anna's usual ports.
         let has_cloudburst = self.state.cloudburst.is_some();
         let first_offset = if has_cloudburst { "0" } else { "free" };
         let offset = self.state.store_offset.as_deref().unwrap_or(first_offset);
@@ -450,6 +470,6 @@ impl Cluster {
         let too_large =
             || Failure("the ports would be above 65535; choose a smaller --port-offset".to_owned());
         let port = REDIS_PORT.checked_add(self.state.port_offset).ok_or_else(too_large)?;
-        Ok(SocketAddrV4::new(self.state.network.ip(Member::Store), port))
+        Ok(SocketAddrV4::new(self.store_ip(), port))
     }
 }

@@ -9,6 +9,7 @@ use super::cloudburst::Cloudburst;
 use super::external_store::ExternalStore;
 use super::process;
 use super::state::{Cluster, Member};
+use super::store::StoreKind;
 use crate::cli::dev;
 
 const HEADINGS: [&str; 8] =
@@ -34,6 +35,8 @@ pub(super) struct Status {
 struct CloudburstStatus {
     /// Address of the scheduler.
     scheduler: String,
+    /// Address of Anna, for backups. `None` on another store.
+    anna: Option<String>,
     /// The URL of the scheduler's page. Its metrics are at `/metrics`.
     page: String,
     /// The Python expression with which a client connects.
@@ -45,7 +48,7 @@ struct CloudburstStatus {
 
 #[derive(Serialize)]
 struct ProcessStatus {
-    /// `scheduler`, `executor`, or `sidecar` for that of the scheduler.
+    /// `scheduler` or `executor`.
     role: &'static str,
     node: Option<u8>,
     thread: Option<u8>,
@@ -124,26 +127,25 @@ fn ask(cluster: &Cluster, node: Member, admin: &str) -> Option<Value> {
 }
 
 fn of_cloudburst(cluster: &Cluster, cloudburst: &Cloudburst) -> CloudburstStatus {
-    let is_cloudburst = |member: &Member| !matches!(member, Member::Store | Member::Node(_));
-    let mut members: Vec<Member> = cluster.members().filter(is_cloudburst).collect();
-    members.sort_by_key(|member| matches!(member, Member::Executor { .. }));
+    let executors = (1..=cluster.state.nodes).flat_map(|node| cluster.executors(node));
+    let members = cluster.scheduler().into_iter().chain(executors);
     let scheduler = cluster.ip(Member::Scheduler);
     let python_path = cloudburst.python_path(cluster).unwrap_or_default();
     CloudburstStatus {
         connection: format!("CloudburstConnection(\"{scheduler}\", \"127.0.0.1\")"),
         scheduler,
+        anna: (cluster.store_kind() == StoreKind::Anna).then(|| cluster.ip(Member::Store)),
         page: format!("http://{}/", Cloudburst::admin(cluster)),
         python: cloudburst.installation.python.clone(),
         python_path: python_path.to_string_lossy().into_owned(),
-        processes: members.into_iter().map(|member| of_process(cluster, member)).collect(),
+        processes: members.map(|member| of_process(cluster, member)).collect(),
     }
 }
 
 fn of_process(cluster: &Cluster, member: Member) -> ProcessStatus {
     let (role, node, thread) = match member {
         Member::Executor { node, thread } => ("executor", Some(node), Some(thread)),
-        Member::Scheduler => ("scheduler", None, None),
-        _ => ("sidecar", None, None),
+        _ => ("scheduler", None, None),
     };
     let pid = cluster.running(member).map(|process| process.pid);
     let state = match pid {
@@ -168,8 +170,14 @@ pub(super) fn exports(cluster: &Cluster) -> String {
         return dev::export_line(&cluster.ipc_dir(Member::Node(first_node(cluster)))) + "\n";
     };
     let status = of_cloudburst(cluster, cloudburst);
-    let python_path = dev::export("PYTHONPATH", &status.python_path);
-    format!("{python_path}\n{}\n", dev::export("CLOUDBURST_SCHEDULER", &status.scheduler))
+    let variables = [
+        // An empty value would only take away the path that the user has set since.
+        ("PYTHONPATH", Some(status.python_path).filter(|path| !path.is_empty())),
+        ("CLOUDBURST_SCHEDULER", Some(status.scheduler)),
+        ("CLOUDBURST_ANNA", status.anna),
+    ];
+    let line = |(name, value): (&str, Option<String>)| Some(dev::export(name, &value?) + "\n");
+    variables.into_iter().filter_map(line).collect()
 }
 
 /// What a user needs to connect a first client.
@@ -179,11 +187,14 @@ pub(super) fn how_to_connect(cluster: &Cluster) -> String {
         return format!("To use node {}:\n{exports}", first_node(cluster));
     };
     let status = of_cloudburst(cluster, cloudburst);
+    let client = match cloudburst.installation.checkout {
+        Some(_) => status.python.display().to_string(),
+        None => "a Python that can import Cloudburst's client".to_owned(),
+    };
     format!(
         "To use the cluster, set these variables, which aft cluster env prints again:\n{exports}\n\
-         Then connect in {}:\nimport aft_cloudburst\nfrom cloudburst.client.client import CloudburstConnection\n\
+         Then connect in {client}:\nimport aft_cloudburst\nfrom cloudburst.client.client import CloudburstConnection\n\
          connection = {}\n",
-        status.python.display(),
         status.connection,
     )
 }

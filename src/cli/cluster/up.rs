@@ -14,7 +14,7 @@ use super::store::{Redis, StoreArg, StoreKind};
 use super::{Failure, NODES_MAX, Result, lifecycle};
 use crate::cli::output;
 
-/// Cloudburst adds the thread id to ports that are ten apart.
+/// The most executors on each node.
 const EXECUTORS_MAX: i64 = 10;
 
 #[derive(Args)]
@@ -49,15 +49,15 @@ pub(super) struct UpArgs {
     /// Offset of the TCP ports of the nodes. Each node has an IP address of its own
     #[arg(long, env = "AFT_CLUSTER_OFFSET", value_name = "N", default_value_t = 20_000)]
     port_offset: u16,
-    /// Also run Cloudburst from this checkout: a scheduler, and executors on each node
+    /// Also run a scheduler for Cloudburst's clients, and executors on each node. They need no checkout
     ///
-    /// Without a value, the checkout is the working directory, or else the Cloudburst that Python can import. Anna's
-    /// Python client must be installed or on PYTHONPATH. The command first checks all that Cloudburst needs, and starts
-    /// nothing if a part is missing. Without --store, the store is Anna with all isolation levels. All processes
-    /// listen only on loopback. See docs/cloudburst.md.
+    /// The executors need a Python with protobuf, pyzmq and cloudpickle. With a checkout of Cloudburst, which may be
+    /// the working directory, the command also checks what Cloudburst's own client needs, and aft cluster env prints
+    /// that client's PYTHONPATH. Nothing starts if a part is missing. Without --store, the store is Anna with all
+    /// isolation levels. All processes listen only on loopback. See docs/cloudburst.md.
     #[arg(long, value_name = "CHECKOUT", help_heading = "Cloudburst")]
     cloudburst: Option<Option<PathBuf>>,
-    /// The Python that has Cloudburst's libraries [default: python3]
+    /// The Python of the executors, which has the libraries of your functions [default: python3]
     #[arg(long, value_name = "PROGRAM", requires = "cloudburst", help_heading = "Cloudburst")]
     python: Option<PathBuf>,
     /// Number of executors on each node [default: 2]
@@ -100,7 +100,9 @@ impl UpArgs {
         } else if self.anna_isolation.is_some() && self.wants_other_store_than_anna() {
             "Redis and PostgreSQL have all levels, and take no --anna-isolation"
         } else {
-            return cloudburst::check_options(&self.adapter_options);
+            cloudburst::check_options(&self.adapter_options)?;
+            let store = self.store_kind().unwrap_or(StoreKind::Anna);
+            return cloudburst::check_store(&self.adapter_options, store);
         };
         Err(Failure(why.to_owned()))
     }
@@ -128,8 +130,7 @@ impl UpArgs {
         };
         let installation = Installation::check(checkout.as_deref(), self.python.as_deref())?;
         let executors = self.executors.unwrap_or(cloudburst::EXECUTORS);
-        let options = self.adapter_options.clone();
-        Ok(Some(Cloudburst { installation, executors, options }))
+        Ok(Some(Cloudburst::new(installation, executors, self.adapter_options.clone())))
     }
 
     /// How a running cluster differs from these options, in a way that only a new cluster can change.
@@ -220,6 +221,7 @@ fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
             "another cluster of {count} is up already, {difference}; run aft cluster down first, which removes its data"
         )));
     }
+    cloudburst::prepare(&mut cluster)?;
     update_external_store(&mut cluster, args)?;
     update_adapter_options(&mut cluster, &args.adapter_options)?;
     cluster.state.network.restore(cluster.state.nodes)?;
@@ -281,6 +283,7 @@ fn update_adapter_options(cluster: &mut Cluster, options: &[String]) -> Result<(
         .members()
         .filter(|member| matches!(member, Member::Scheduler | Member::Executor { .. }))
         .any(|member| cluster.running(member).is_some());
+    cloudburst::check_store(options, cluster.store_kind())?;
     let cloudburst = cluster.state.cloudburst.as_mut().ok_or_else(needs_cloudburst)?;
     if cloudburst.options != options && is_in_use {
         return Err(needs_stop("other options of the adapter"));
