@@ -1,5 +1,6 @@
 //! The other nodes.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,9 @@ use clap::{ArgAction, Args};
 use super::units::{milliseconds, seconds};
 use super::{ConfigError, refused};
 use aft_transport::address;
+
+/// The most schedulers that one sidecar dials.
+const SCHEDULERS_MAX: usize = 64;
 
 /// The other nodes of the cluster.
 #[derive(Debug, Clone, Args)]
@@ -45,6 +49,12 @@ pub struct Cluster {
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub plain_peers: bool,
+    /// Schedulers that this node dials although no executor names them: IP or IP:PORT
+    ///
+    /// A scheduler (see aft scheduler) reaches the store through the sidecars that have dialled it. Give several
+    /// schedulers with commas or by repeating the option. Needs --cluster-key.
+    #[arg(long, value_name = "IP[:PORT],...", value_delimiter = ',', action = ArgAction::Append)]
+    pub scheduler: Vec<String>,
     /// Time between two announcements of new commits
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = milliseconds(0.001..=60.0))]
     pub gossip_interval: Duration,
@@ -65,6 +75,12 @@ impl Cluster {
     /// The nodes that `--peer` names: addresses and host names.
     pub fn peers(&self) -> Vec<Arc<str>> {
         self.peer_names().filter_map(|name| address::peer(name).ok()).map(Arc::from).collect()
+    }
+
+    /// The schedulers that `--scheduler` names.
+    pub fn schedulers(&self) -> Vec<String> {
+        let names = self.scheduler.iter().map(|name| name.trim());
+        names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
     }
 
     /// The manager.
@@ -96,8 +112,27 @@ impl Cluster {
                 return Err(refused("manager", why));
             }
         }
+        self.check_schedulers()?;
         let dns = self.dns.as_deref().map_or(Ok(()), |name| dns_name(name).map(drop));
         dns.map_err(|why| refused("dns", why))
+    }
+
+    fn check_schedulers(&self) -> Result<(), ConfigError> {
+        let names = self.schedulers();
+        let is_address =
+            |name: &str| name.parse::<IpAddr>().is_ok() || name.parse::<SocketAddr>().is_ok();
+        if let Some(name) = names.iter().find(|name| !is_address(name)) {
+            return Err(refused("scheduler", format!("{name:?} is neither IP nor IP:PORT")));
+        }
+        if names.len() > SCHEDULERS_MAX {
+            let why = format!("a sidecar dials at most {SCHEDULERS_MAX} schedulers");
+            return Err(refused("scheduler", why));
+        }
+        if !names.is_empty() && self.cluster_key.is_none() {
+            let why = "the link to a scheduler needs --cluster-key; make a key with aft keys new";
+            return Err(refused("scheduler", why));
+        }
+        Ok(())
     }
 
     fn peer_names(&self) -> impl Iterator<Item = &str> {

@@ -1,5 +1,7 @@
 //! Finds out whether the executors that the agent has accepted run, are paused, or have ended.
 //!
+//! The main process and each worker count as executors of their own here, under their numbers as senders.
+//!
 //! An executor has ended if its connection to `call` has closed, or if nobody listens at its ZeroMQ socket. A forked child can
 //! keep either of them open, and neither shows a pause, so the process is checked, too, if the sidecar can see it.
 

@@ -292,7 +292,9 @@ pub(super) fn serve(
     worker.files.keep(move || crate::admin_note::restore(&ipc_dir, admin_address));
     if let Some(channels) = to_schedulers {
         let seed = clock::random_seed().map_err(system("random bytes"))?;
-        worker.start_agent(channels, config.node_address(), seed);
+        let started =
+            worker.start_agent(channels, config.node_address(), &config.cluster.schedulers(), seed);
+        started.map_err(std::io::Error::other).map_err(system("the link to schedulers"))?;
     }
     let handle = worker.handle();
     if let Some(keeper) = keeper {

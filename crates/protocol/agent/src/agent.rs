@@ -10,7 +10,9 @@ use aft_calls::executor_request::Request;
 use aft_calls::{ExecutorReply, ExecutorRequest, ToScheduler, ToSidecar, to_scheduler, to_sidecar};
 use fastrand::Rng;
 
-use crate::executors::Executor;
+use crate::accesses::Senders;
+use crate::executor::Executor;
+use crate::outside::OutsideAccess;
 use crate::runs::Run;
 use crate::schedulers::Schedulers;
 
@@ -51,7 +53,7 @@ pub enum Output<R> {
     },
     /// Send this message. It may be lost.
     Send {
-        /// A scheduler that an executor has named.
+        /// A scheduler that an executor or [`Agent::dial`] has named.
         to: SocketAddr,
         /// The message.
         message: ToScheduler,
@@ -70,6 +72,8 @@ pub(crate) struct OrderId {
 pub(crate) enum Asker {
     Run(OrderId),
     Scheduler(OrderId),
+    /// The access with this number in [`Agent::outside`].
+    Outside(u64),
 }
 
 /// See the [crate's page](crate).
@@ -79,7 +83,12 @@ pub struct Agent<R> {
     /// Tells this process from earlier ones at its address.
     incarnation: u64,
     pub(crate) executors: BTreeMap<u64, Executor<R>>,
-    pub(crate) runs: BTreeMap<OrderId, Run<R>>,
+    /// The latest executors that have ended, and workers that were told to exit. Such a worker may still ask for a task.
+    pub(crate) ended: VecDeque<u64>,
+    pub(crate) senders: Senders<R>,
+    pub(crate) runs: BTreeMap<OrderId, Run>,
+    pub(crate) outside: BTreeMap<u64, OutsideAccess>,
+    pub(crate) last_outside: u64,
     pub(crate) schedulers: Schedulers,
     pub(crate) askers: BTreeMap<Ticket, Asker>,
     pub(crate) is_ready: bool,
@@ -98,7 +107,11 @@ impl<R> Agent<R> {
             now: Duration::ZERO,
             incarnation: random.u64(..),
             executors: BTreeMap::new(),
+            ended: VecDeque::new(),
+            senders: Senders::new(),
             runs: BTreeMap::new(),
+            outside: BTreeMap::new(),
+            last_outside: 0,
             schedulers: Schedulers::default(),
             askers: BTreeMap::new(),
             is_ready: true,
@@ -109,14 +122,22 @@ impl<R> Agent<R> {
         }
     }
 
-    /// Takes a request of an executor. The requests of one executor must come in the order in which it has sent them.
+    /// Keeps in touch with these schedulers, each `IP` or `IP:PORT`, even if no executor names them.
+    pub fn dial(&mut self, schedulers: &[String]) -> Result<(), String> {
+        self.schedulers.add_for_good(self.now, schedulers)
+    }
+
+    /// Takes a request of an executor. The requests of one sender must come in the order in which it has sent them.
     pub fn request(&mut self, now: Duration, route: R, request: ExecutorRequest) {
         self.now = now;
-        match request.request {
-            Some(Request::Next(next)) => self.take_next(request.executor, route, next),
-            Some(Request::Access(access)) => self.take_access(request.executor, route, access),
+        let ExecutorRequest { sender, executor, request } = request;
+        match request {
+            Some(Request::Next(next)) => self.take_next(executor, sender, route, next),
+            Some(Request::Access(access)) => self.take_access(executor, sender, route, access),
+            Some(Request::Inquiry(inquiry)) => self.take_inquiry(executor, route, inquiry),
             None => {
-                self.reply(route, Reply::Refusal("the request is neither next nor access".into()))
+                let why = "the request is none of next, access and inquiry";
+                self.reply(route, Reply::Refusal(why.into()));
             }
         }
     }
@@ -124,7 +145,7 @@ impl<R> Agent<R> {
     /// Takes a message of a scheduler.
     pub fn message(&mut self, now: Duration, message: ToSidecar) {
         self.now = now;
-        if self.schedulers.address_of(message.scheduler).is_none() {
+        if !self.schedulers.hear(message.scheduler, now) {
             return;
         }
         let order = OrderId { scheduler: message.scheduler, number: message.order };
@@ -137,6 +158,8 @@ impl<R> Agent<R> {
             Some(to_sidecar::Message::Ask(request)) => {
                 self.transact(Some(Asker::Scheduler(order)), request)
             }
+            Some(to_sidecar::Message::Needs(needs)) => self.take_needs(order.scheduler, needs),
+            Some(to_sidecar::Message::Mail(mail)) => self.take_mail(order.scheduler, mail),
             None => {}
         }
     }
@@ -146,6 +169,7 @@ impl<R> Agent<R> {
         self.now = now;
         match self.askers.remove(&ticket) {
             Some(Asker::Run(order)) => self.continue_run(order, response),
+            Some(Asker::Outside(number)) => self.continue_outside(number, response),
             Some(Asker::Scheduler(order)) => {
                 self.send(order, to_scheduler::Message::Response(response))
             }
@@ -159,12 +183,15 @@ impl<R> Agent<R> {
         self.is_ready = is_ready;
         self.check_executors();
         self.check_runs();
+        self.check_outside();
         self.check_schedulers();
-        let has_work = !self.runs.is_empty() || self.executors.values().any(Executor::has_task);
+        let has_work = !self.runs.is_empty()
+            || !self.outside.is_empty()
+            || self.executors.values().any(Executor::has_task);
         self.check_at = has_work.then(|| now + CHECK_EACH);
     }
 
-    /// When [`Self::tick`] should be called next. `None` for a sidecar without executors.
+    /// When [`Self::tick`] should be called next. `None` for a sidecar without executors and schedulers.
     pub fn next_deadline(&self) -> Option<Duration> {
         self.check_at.into_iter().chain(self.schedulers.next_status_at()).min()
     }
@@ -174,14 +201,9 @@ impl<R> Agent<R> {
         self.outputs.pop_front()
     }
 
-    /// Whether the agent has accepted this executor, and has not heard of its end.
-    pub fn has_executor(&self, executor: u64) -> bool {
-        self.executors.contains_key(&executor)
-    }
-
     /// Whether the agent works on no order.
     pub fn is_idle(&self) -> bool {
-        self.runs.is_empty() && self.askers.is_empty()
+        self.runs.is_empty() && self.askers.is_empty() && self.outside.is_empty()
     }
 
     pub(crate) fn check_soon(&mut self) {
@@ -200,6 +222,11 @@ impl<R> Agent<R> {
             self.askers.insert(ticket, asker);
         }
         self.outputs.push_back(Output::Transact { ticket, request });
+    }
+
+    /// Sends a message that answers no order.
+    pub(crate) fn tell(&mut self, scheduler: u32, message: to_scheduler::Message) {
+        self.send(OrderId { scheduler, number: 0 }, message);
     }
 
     pub(crate) fn send(&mut self, order: OrderId, message: to_scheduler::Message) {

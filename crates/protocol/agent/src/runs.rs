@@ -1,41 +1,47 @@
 //! Leads one run of a function from its order to its end.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
-use aft_api::v1::{Change, Failure, Retry, State, StepResult, TransactRequest, TransactResponse};
+use aft_api::v1::{Failure, Retry, State, TransactRequest, TransactResponse};
 use aft_calls::done::Ending;
 use aft_calls::executor_reply::Reply;
 use aft_calls::{
-    Access, Commit, Done, Finished, LINK_BYTES_MAX, Report, Task, Value, report, to_scheduler,
+    Commit, Done, Finished, LINK_BYTES_MAX, Report, Task, key_digest, report, to_scheduler,
 };
 use prost::Message;
 
+use crate::accesses::AccessId;
 use crate::agent::{Agent, Asker, OrderId};
-use crate::transaction::{Transaction, abort_of};
+use crate::transaction::{Reads, Transaction, Writes, abort_of, steps_of};
 
 /// How long an attempt waits for the order to commit. Until then, it keeps a question for its outcome from being answered.
 const HOLD_MAX: Duration = Duration::from_secs(5);
 /// The result travels to the scheduler, and back in the future. So the attempt waits a second longer for each of this many bytes.
 const HELD_BYTES_PER_S: usize = 2 << 20;
-/// An executor sends one request at a time, so only a faulty one reaches this limit.
-const WAITING_MAX: usize = 64;
+/// Each thread or child of a function has one access at a time.
+const WAITING_MAX: usize = 1_024;
+pub(crate) const RUN_IS_OVER: &str = "this run of the function is over";
 
 /// Something for which a run needs the door.
-enum Operation<R> {
+enum Operation {
     /// Joins the tokens, before the executor gets this task.
     Join(Task),
     Access {
-        route: R,
-        changes: Vec<Change>,
-        keys: Vec<String>,
+        id: AccessId,
+        writes: Writes,
+        reads: Reads,
     },
+    /// Reads a polled key outside of the transaction.
+    Look(String),
     /// Keeps the attempt of a long function from expiring.
     Renew,
+    /// `finished` has what the executor has reported.
     Finish {
-        changes: Vec<Change>,
-        results: Vec<Value>,
+        writes: Writes,
+        finished: Finished,
     },
     Commit(Option<Commit>),
 }
@@ -49,31 +55,38 @@ enum Phase {
     Committing,
 }
 
-pub(crate) struct Run<R> {
+pub(crate) struct Run {
     executor: u64,
     transaction: Transaction,
     phase: Phase,
     /// The door has the first of these. One at a time, because the first response names the attempt.
-    operations: VecDeque<Operation<R>>,
+    operations: VecDeque<Operation>,
     /// When the run began, or had its last response.
     active_at: Duration,
-    /// The number of the latest access, and its result once the door has responded.
-    last_access: u64,
-    last_read: Option<StepResult>,
+    has_side_effects: bool,
+    /// For how long the executor has had the task. Zero until it has reported.
+    took: Duration,
 }
 
-impl<R> Run<R> {
+impl Run {
     /// The request for the first operation. `None` if that needs none.
     fn request(&mut self) -> Option<TransactRequest> {
         let transaction = &mut self.transaction;
         match self.operations.front_mut()? {
             Operation::Join(_) | Operation::Renew => {
-                Some(transaction.access(Vec::new(), Vec::new()))
+                Some(transaction.access(Writes::default(), Reads::default()))
             }
-            Operation::Access { changes, keys, .. } => {
-                Some(transaction.access(std::mem::take(changes), std::mem::take(keys)))
+            Operation::Access { writes, reads, .. } => {
+                Some(transaction.access(std::mem::take(writes), std::mem::take(reads)))
             }
-            Operation::Finish { changes, .. } => transaction.finish(std::mem::take(changes)),
+            Operation::Look(key) => {
+                let reads = Reads { keys: vec![key.clone()], ..Reads::default() };
+                Some(TransactRequest {
+                    steps: steps_of(Writes::default(), reads),
+                    ..Default::default()
+                })
+            }
+            Operation::Finish { writes, .. } => transaction.finish(std::mem::take(writes)),
             Operation::Commit(order) => Some(transaction.commit(order.take()?)),
         }
     }
@@ -82,6 +95,8 @@ impl<R> Run<R> {
         Done {
             read: self.transaction.read.iter().copied().collect(),
             written: self.transaction.written.iter().copied().collect(),
+            has_side_effects: self.has_side_effects,
+            took_us: u64::try_from(self.took.as_micros()).unwrap_or(u64::MAX),
             ending: Some(ending),
         }
     }
@@ -100,8 +115,8 @@ impl<R> Agent<R> {
             phase: Phase::Working,
             operations: VecDeque::new(),
             active_at: self.now,
-            last_access: 0,
-            last_read: None,
+            has_side_effects: false,
+            took: Duration::ZERO,
         };
         let is_join = run.transaction.is_join();
         self.runs.insert(order, run);
@@ -114,52 +129,52 @@ impl<R> Agent<R> {
         }
     }
 
-    pub(crate) fn take_access(&mut self, executor: u64, route: R, access: Access) {
-        let Access { task, changes, keys, number } = access;
-        let order = self.executors.get(&executor).and_then(|executor| executor.order_of(task));
-        match order.and_then(|order| Some((order, self.runs.get_mut(&order)?))) {
-            // A second read of a missing key may find a value, and the transaction would then rest on what the function has not
-            // seen. So a repetition gets the result of the first copy, or leaves the reply to that copy.
-            Some((_, run)) if number != 0 && number == run.last_access => {
-                if let Some(read) = run.last_read.clone() {
-                    self.reply(route, Reply::Read(read));
-                }
-            }
-            Some((_, run)) if run.operations.len() >= WAITING_MAX => {}
-            Some((order, run)) => {
-                run.last_access = number;
-                run.last_read = None;
-                self.operate(order, Operation::Access { route, changes, keys });
-            }
-            None => self.reply(route, Reply::Ended("this run of the function is over".into())),
+    pub(crate) fn access_in_run(
+        &mut self,
+        order: OrderId,
+        id: AccessId,
+        writes: Writes,
+        reads: Reads,
+    ) {
+        let Some(run) = self.runs.get_mut(&order) else { return };
+        if run.operations.len() >= WAITING_MAX {
+            let why = format!("at most {WAITING_MAX} accesses of one function can wait at once");
+            return self.answer(id, Reply::Refusal(why));
+        }
+        if let Some(key) = run.transaction.polling.key_to_look_for(self.now, &reads.keys) {
+            self.operate(order, Operation::Look(key));
+        }
+        self.operate(order, Operation::Access { id, writes, reads });
+    }
+
+    pub(crate) fn note_side_effect(&mut self, order: Option<OrderId>) {
+        if let Some(run) = order.and_then(|order| self.runs.get_mut(&order)) {
+            run.has_side_effects = true;
         }
     }
 
-    pub(crate) fn take_report(&mut self, order: OrderId, report: Report) {
+    pub(crate) fn take_report(&mut self, order: OrderId, report: Report, took: Duration) {
         let Some(run) = self.runs.get_mut(&order) else { return };
-        let Report { changes, ending } = report;
-        let results = match ending {
-            Some(report::Ending::Returned(results)) => results.values,
-            Some(report::Ending::Fingerprint(fingerprint)) => {
-                run.transaction.fingerprint = fingerprint;
-                Vec::new()
-            }
-            Some(report::Ending::Raised(raised)) => {
-                return self.end_run(order, Ending::Raised(raised));
-            }
-            Some(report::Ending::LacksCode(mark)) => {
-                return self.end_run(order, Ending::LacksCode(mark));
-            }
-            Some(report::Ending::Missing(keys)) => {
-                return self.end_run(order, Ending::Missing(keys));
-            }
-            None => return self.end_run(order, Ending::Stopped(lost_report().into())),
+        run.took = took;
+        let Report { changes, merges, has_merged_output, ending } = report;
+        let finished = match finished_or_ending(ending) {
+            ControlFlow::Continue(finished) => Finished { has_merged_output, ..finished },
+            ControlFlow::Break(ending) => return self.end_run(order, ending),
         };
-        self.operate(order, Operation::Finish { changes, results });
+        run.transaction.fingerprint = finished.fingerprint.clone();
+        self.operate(order, Operation::Finish { writes: Writes { changes, merges }, finished });
     }
 
     pub(crate) fn take_commit(&mut self, order: OrderId, commit: Commit) {
         match self.runs.get_mut(&order).filter(|run| matches!(run.phase, Phase::Held(_))) {
+            Some(_) if self.schedulers.is_reserved(self.now, order.scheduler, &commit) => {
+                let why =
+                    "an older call of another scheduler has reserved a key that this call writes";
+                let failure = retryable(ErrorCode::Conflict, "reserved", why);
+                let response = TransactResponse { state: State::Aborted.into(), ..failure.into() };
+                self.send(order, to_scheduler::Message::Response(response));
+                self.drop_run(order, "");
+            }
             Some(run) => {
                 run.phase = Phase::Committing;
                 self.operate(order, Operation::Commit(Some(commit)));
@@ -173,7 +188,7 @@ impl<R> Agent<R> {
         }
     }
 
-    fn operate(&mut self, order: OrderId, operation: Operation<R>) {
+    fn operate(&mut self, order: OrderId, operation: Operation) {
         let Some(run) = self.runs.get_mut(&order) else { return };
         run.operations.push_back(operation);
         if run.operations.len() == 1 {
@@ -200,6 +215,10 @@ impl<R> Agent<R> {
             }
             return;
         };
+        // A look is no part of the attempt, and after a failure the next one serves as well.
+        if matches!(run.operations.front(), Some(Operation::Look(_))) {
+            return self.complete(order, response);
+        }
         run.transaction.note(&response);
         let is_stopped = response.error.is_some() || response.replayed;
         // The function may catch the exception of a failed get, but its attempt is over all the same.
@@ -216,13 +235,25 @@ impl<R> Agent<R> {
         let executor = run.executor;
         match run.operations.pop_front() {
             Some(Operation::Join(task)) => self.enqueue(executor, order, task),
-            Some(Operation::Access { route, .. }) => {
+            Some(Operation::Access { id, .. }) => {
                 let read = response.results.pop().unwrap_or_default();
-                run.last_read = Some(read.clone());
-                self.reply(route, Reply::Read(read));
+                // The commit that brought the key has also written one that the call had read. Only a new attempt can see both.
+                if run.transaction.note_entries(&read.entries) {
+                    let why =
+                        "the function waits for a key whose value is newer than its earlier reads";
+                    let failure = retryable(ErrorCode::Conflict, "hidden_key", why);
+                    self.end_run(order, Ending::Stopped(failure.into()));
+                    return self.answer(id, Reply::Ended(why.into()));
+                }
+                self.answer(id, Reply::Read(read));
             }
-            Some(Operation::Finish { results, .. }) => {
-                self.finish(order, results, response.next_token)
+            Some(Operation::Look(key)) => {
+                let mut entries = response.results.iter().flat_map(|result| &result.entries);
+                let is_found = entries.any(|entry| entry.value.is_some());
+                run.transaction.polling.found_outside = is_found.then(|| key_digest(&key));
+            }
+            Some(Operation::Finish { finished, .. }) => {
+                self.finish(order, Finished { token: response.next_token, ..finished })
             }
             Some(Operation::Commit(_)) => {
                 response.results.clear();
@@ -235,15 +266,11 @@ impl<R> Agent<R> {
     }
 
     /// Reports a function that has returned.
-    fn finish(&mut self, order: OrderId, results: Vec<Value>, token: String) {
+    fn finish(&mut self, order: OrderId, finished: Finished) {
         let Some(run) = self.runs.get_mut(&order) else { return };
         let is_held = run.transaction.has_attempt();
-        let done = run.done(Ending::Finished(Finished {
-            results,
-            fingerprint: run.transaction.fingerprint.clone(),
-            token,
-            held_id: if is_held { run.transaction.id.clone() } else { String::new() },
-        }));
+        let held_id = if is_held { run.transaction.id.clone() } else { String::new() };
+        let done = run.done(Ending::Finished(Finished { held_id, ..finished }));
         let bytes = done.encoded_len();
         if bytes > LINK_BYTES_MAX {
             let why = format!("the result has more than {LINK_BYTES_MAX} bytes");
@@ -264,7 +291,7 @@ impl<R> Agent<R> {
             Ending::Stopped(TransactResponse { error: Some(failure), .. }) => {
                 failure.detail.clone()
             }
-            _ => "this run of the function is over".to_owned(),
+            _ => RUN_IS_OVER.to_owned(),
         };
         self.send(order, to_scheduler::Message::Done(run.done(ending)));
         self.drop_run(order, &why);
@@ -277,8 +304,8 @@ impl<R> Agent<R> {
             executor.withdraw(order);
         }
         for operation in run.operations {
-            if let Operation::Access { route, .. } = operation {
-                self.reply(route, Reply::Ended(why.to_owned()));
+            if let Operation::Access { id, .. } = operation {
+                self.answer(id, Reply::Ended(why.to_owned()));
             }
         }
         if let Some(abort) = run.transaction.abort() {
@@ -288,7 +315,7 @@ impl<R> Agent<R> {
 
     pub(crate) fn check_runs(&mut self) {
         let renew_after = self.config.idle_max / 3;
-        let is_due = |run: &Run<R>| {
+        let is_due = |run: &Run| {
             let idle = self.now.saturating_sub(run.active_at);
             match run.phase {
                 _ if !run.operations.is_empty() => false,
@@ -308,10 +335,32 @@ impl<R> Agent<R> {
     }
 }
 
-fn lost_report() -> Failure {
-    let why = "the executor's report has not reached its sidecar";
-    Failure {
-        retry: Some(Retry::default()),
-        ..Failure::new(ErrorCode::Aborted, "lost_report", why)
-    }
+/// What a report says of a function that has returned, or else the ending that its run has at once.
+fn finished_or_ending(reported: Option<report::Ending>) -> ControlFlow<Ending, Finished> {
+    ControlFlow::Break(match reported {
+        Some(report::Ending::Returned(results)) => {
+            return ControlFlow::Continue(Finished {
+                results: results.values,
+                ..Finished::default()
+            });
+        }
+        Some(report::Ending::Fingerprint(fingerprint)) => {
+            return ControlFlow::Continue(Finished { fingerprint, ..Finished::default() });
+        }
+        Some(report::Ending::Raised(raised)) => Ending::Raised(raised),
+        Some(report::Ending::LacksCode(mark)) => Ending::LacksCode(mark),
+        Some(report::Ending::Missing(keys)) => Ending::Missing(keys),
+        Some(report::Ending::Invalid(mark)) => Ending::Invalid(mark),
+        Some(report::Ending::Batch(batch)) => Ending::Batch(batch),
+        Some(report::Ending::NeedsStore(mark)) => Ending::NeedsStore(mark),
+        None => {
+            let why = "the executor's report has not reached its sidecar";
+            Ending::Stopped(retryable(ErrorCode::Aborted, "lost_report", why).into())
+        }
+    })
+}
+
+/// A failure after which the scheduler runs the call again.
+pub(crate) fn retryable(code: ErrorCode, reason: &'static str, why: &str) -> Failure {
+    Failure { retry: Some(Retry::default()), ..Failure::new(code, reason, why) }
 }

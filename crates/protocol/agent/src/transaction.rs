@@ -4,11 +4,33 @@ use std::collections::BTreeSet;
 
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{
-    self, Begin, Change, Function, Get, Mark, Once, Put, Resume, Seal, State, TransactRequest,
-    TransactResponse, step,
+    self, Begin, Change, Entry, Function, Get, Mark, Merge, Once, Put, Resume, Seal, State,
+    TransactRequest, TransactResponse, step,
 };
 use aft_calls::{Commit, Handover, LAG_MAX, Run, key_digest};
 use bytes::Bytes;
+
+use crate::polling::{AskedKey, Polling};
+
+/// The writes of an access or of a report.
+#[derive(Default)]
+pub(crate) struct Writes {
+    pub(crate) changes: Vec<Change>,
+    pub(crate) merges: Vec<Merge>,
+}
+
+impl Writes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty() && self.merges.is_empty()
+    }
+}
+
+/// The reads of an access.
+#[derive(Default)]
+pub(crate) struct Reads {
+    pub(crate) keys: Vec<String>,
+    pub(crate) known_versions: Vec<u64>,
+}
 
 pub(crate) struct Transaction {
     /// The order, without its task.
@@ -21,6 +43,9 @@ pub(crate) struct Transaction {
     pub(crate) id: String,
     pub(crate) read: BTreeSet<u64>,
     pub(crate) written: BTreeSet<u64>,
+    /// The keys of the latest request.
+    asked: Vec<AskedKey>,
+    pub(crate) polling: Polling,
 }
 
 impl Transaction {
@@ -32,6 +57,8 @@ impl Transaction {
             id: String::new(),
             read: BTreeSet::new(),
             written: BTreeSet::new(),
+            asked: Vec::new(),
+            polling: Polling::default(),
         }
     }
 
@@ -48,37 +75,59 @@ impl Transaction {
         !self.attempt.is_empty()
     }
 
-    /// The request that writes and then reads. Without changes and keys, it only begins or renews the attempt.
-    pub(crate) fn access(&mut self, changes: Vec<Change>, keys: Vec<String>) -> TransactRequest {
-        self.written.extend(changes.iter().map(|change| key_digest(&change.key)));
-        self.read.extend(keys.iter().map(|key| key_digest(key)));
-        let put = (!changes.is_empty()).then_some(step::Step::Put(Put { changes }));
-        let get =
-            (!keys.is_empty()).then(|| step::Step::Get(Get { keys, sets: true, ..Get::default() }));
-        let steps = put.into_iter().chain(get).map(|step| v1::Step { step: Some(step) });
+    /// The request that writes and then reads. Without writes and reads, it only begins or renews the attempt.
+    pub(crate) fn access(&mut self, writes: Writes, reads: Reads) -> TransactRequest {
+        self.written.extend(writes.changes.iter().map(|change| key_digest(&change.key)));
+        self.written.extend(writes.merges.iter().map(|merge| key_digest(&merge.key)));
+        let versions = reads.known_versions.iter().copied().chain(std::iter::repeat(0));
+        let asked = reads.keys.iter().zip(versions);
+        self.asked.clear();
+        self.asked.extend(
+            asked.map(|(key, known_version)| AskedKey { digest: key_digest(key), known_version }),
+        );
+        self.read.extend(self.asked.iter().map(|key| key.digest));
         let start = if self.has_attempt() { self.continuation() } else { self.beginning() };
-        TransactRequest { steps: steps.collect(), ..start }
+        let fresh = start.fresh || self.needs_fresh_read();
+        TransactRequest { steps: steps_of(writes, reads), fresh, ..start }
+    }
+
+    fn needs_fresh_read(&self) -> bool {
+        // A branch prefers the versions from its start, but what it has waited for may rest on newer ones.
+        let is_behind = self.polling.has_waited && !self.run.branch.is_empty();
+        self.asked.iter().any(|key| is_behind || self.polling.has_missed(key.digest))
+    }
+
+    /// Notes the entries of the latest request. Returns `true` if the function polls a key whose value it can never see here.
+    pub(crate) fn note_entries(&mut self, entries: &[Entry]) -> bool {
+        let mut is_hidden = false;
+        for (key, entry) in self.asked.iter().zip(entries) {
+            // No commit of another call changes what the function reads of its own write.
+            if !self.written.contains(&key.digest) {
+                is_hidden |= self.polling.note(*key, entry);
+            }
+        }
+        is_hidden
     }
 
     /// The request that follows the function. `None` if the door has nothing to do.
-    pub(crate) fn finish(&mut self, changes: Vec<Change>) -> Option<TransactRequest> {
-        let is_used = self.has_attempt() || !changes.is_empty();
-        let has_written = !self.written.is_empty() || !changes.is_empty();
+    pub(crate) fn finish(&mut self, writes: Writes) -> Option<TransactRequest> {
+        let is_used = self.has_attempt() || !writes.is_empty();
+        let has_written = !self.written.is_empty() || !writes.is_empty();
         match self.run.handover() {
             Handover::SealIfUsed if !is_used => None,
             Handover::SealIfUsed | Handover::Seal => Some(TransactRequest {
                 end: Some(End::HandOn(Mark {})),
                 seal: Some(Seal { chars_max: self.run.token_chars_max, insists: false }),
-                ..self.access(changes, Vec::new())
+                ..self.access(writes, Reads::default())
             }),
             // A commit without writes has no effect, so it needs no order. At the level serializable, it checks the reads.
             Handover::HoldIfWritten if !has_written => self.has_begun().then(|| TransactRequest {
                 end: Some(End::Commit(v1::Commit::default())),
-                ..self.access(changes, Vec::new())
+                ..self.access(writes, Reads::default())
             }),
             Handover::HoldIfWritten | Handover::Hold => {
-                let is_complete = self.has_attempt() && changes.is_empty();
-                (!is_complete).then(|| self.access(changes, Vec::new()))
+                let is_complete = self.has_attempt() && writes.is_empty();
+                (!is_complete).then(|| self.access(writes, Reads::default()))
             }
         }
     }
@@ -125,6 +174,7 @@ impl Transaction {
         let mut request = TransactRequest {
             after: run.after.clone(),
             fresh: run.fresh,
+            isolation: run.isolation,
             lag_max_ms: u32::try_from(LAG_MAX.as_millis()).unwrap_or(u32::MAX),
             ..TransactRequest::default()
         };
@@ -150,6 +200,17 @@ impl Transaction {
         request.begin = (is_last && run.id.is_empty()).then(Begin::default);
         request
     }
+}
+
+/// The steps of an access. The get is the last one, so that it sees the writes.
+pub(crate) fn steps_of(writes: Writes, reads: Reads) -> Vec<v1::Step> {
+    let Writes { changes, merges } = writes;
+    let Reads { keys, known_versions } = reads;
+    let put = (!changes.is_empty()).then_some(step::Step::Put(Put { changes }));
+    let merges = merges.into_iter().map(step::Step::Merge);
+    let get = (!keys.is_empty())
+        .then(|| step::Step::Get(Get { keys, known_versions, sets: true, ..Get::default() }));
+    put.into_iter().chain(merges).chain(get).map(|step| v1::Step { step: Some(step) }).collect()
 }
 
 /// The request that ends an attempt. The id stays open, because another run may have the same tokens.

@@ -18,9 +18,10 @@ const FIELDS_PER_KEY: usize = 8;
 const OTHER_FIELDS_MAX: usize = 4_096;
 
 const ARGUMENTS: Nested = Nested(&[(1, FLAT)]);
-const REPORT: Nested = Nested(&[(1, FLAT), (2, ARGUMENTS)]);
+const BATCH: Nested = Nested(&[(1, ARGUMENTS)]);
+const REPORT: Nested = Nested(&[(1, FLAT), (2, ARGUMENTS), (7, FLAT), (10, BATCH)]);
 const NEXT: Nested = Nested(&[(1, FLAT), (3, REPORT)]);
-const ACCESS: Nested = Nested(&[(2, FLAT)]);
+const ACCESS: Nested = Nested(&[(2, FLAT), (5, FLAT)]);
 const REQUEST: Nested = Nested(&[(2, NEXT), (3, ACCESS)]);
 
 pub(super) fn receive(

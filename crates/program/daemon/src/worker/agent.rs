@@ -29,7 +29,7 @@ pub(super) struct AgentDriver {
 }
 
 impl AgentDriver {
-    /// `None` for a sidecar without executors.
+    /// `None` for a sidecar without executors and schedulers.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
         self.agent.next_deadline().into_iter().chain(self.checks.next_deadline()).min()
     }
@@ -44,10 +44,19 @@ impl AgentDriver {
 }
 
 impl Worker {
-    /// Lets the worker serve executors. `channels` must have a cluster key, and `node` is the address of this node.
-    pub(crate) fn start_agent(&mut self, channels: Channels, node: String, seed: u64) {
-        let agent = Agent::new(Config { node, idle_max: self.node.config().idle_max }, seed);
+    /// Lets the worker serve executors, and dial `schedulers` without any. `channels` must have a cluster key, and `node` is the
+    /// address of this node.
+    pub(crate) fn start_agent(
+        &mut self,
+        channels: Channels,
+        node: String,
+        schedulers: &[String],
+        seed: u64,
+    ) -> Result<(), String> {
+        let mut agent = Agent::new(Config { node, idle_max: self.node.config().idle_max }, seed);
+        agent.dial(schedulers)?;
         self.agent = Some(AgentDriver { agent, checks: ExecutorChecks::default(), channels });
+        Ok(())
     }
 
     pub(super) fn take_from_executor(
@@ -60,31 +69,32 @@ impl Worker {
         let Some(driver) = &mut self.agent else {
             return refuse_executor(&mut self.sockets, &route, NO_KEY.to_owned());
         };
-        let executor = request.executor;
-        let is_watched = driver.checks.note_request(now.elapsed, executor, &route.reply_to);
+        let ExecutorRequest { executor, sender, .. } = request;
+        let is_watched = driver.checks.note_request(now.elapsed, sender, &route.reply_to);
         let new_route = (!is_watched).then(|| route.reply_to.clone());
         self.tell_agent(now, |agent| agent.request(now.elapsed, route, request));
         if let Some(reply_to) = new_route {
-            self.watch_executor(now, executor, reply_to);
+            self.watch_executor(now, executor, sender, reply_to);
         }
     }
 
-    fn watch_executor(&mut self, now: Now, executor: u64, reply_to: ReplyTo) {
-        // Only accepted executors are watched, so the agent's limit holds here, too.
-        let accepting = self.agent.as_mut().filter(|driver| driver.agent.has_executor(executor));
+    fn watch_executor(&mut self, now: Now, executor: u64, sender: u64, reply_to: ReplyTo) {
+        // Only main processes and workers are watched. The end of a forked child or of a thread says nothing of its executor.
+        let accepting =
+            self.agent.as_mut().filter(|driver| driver.agent.has_process(executor, sender));
         let Some(driver) = accepting else { return };
         let process = match &reply_to {
             ReplyTo::Connection(handle) => self.sockets.process_of(*handle),
             ReplyTo::Endpoint(endpoint) => process_at(endpoint),
         };
-        driver.checks.watch(now.elapsed, executor, reply_to, process);
+        driver.checks.watch(now.elapsed, sender, reply_to, process);
     }
 
-    /// Tells the agent of the executors that a closed connection has carried.
+    /// Tells the agent of the processes that a closed connection has carried.
     pub(super) fn lose_executors(&mut self, now: Now, connection: u64) {
         let Some(driver) = &mut self.agent else { return };
-        for executor in driver.checks.closed(connection) {
-            self.tell_agent(now, |agent| agent.executor_is(now.elapsed, executor, Liveness::Gone));
+        for sender in driver.checks.closed(connection) {
+            self.tell_agent(now, |agent| agent.executor_is(now.elapsed, sender, Liveness::Gone));
         }
     }
 
@@ -119,8 +129,8 @@ impl Worker {
     pub(super) fn tick_agent(&mut self, now: Now) {
         let Some(driver) = &mut self.agent else { return };
         let is_due = driver.agent.next_deadline().is_some_and(|due| due <= now.elapsed);
-        for (executor, liveness) in driver.checks.check(now.elapsed) {
-            self.tell_agent(now, |agent| agent.executor_is(now.elapsed, executor, liveness));
+        for (sender, liveness) in driver.checks.check(now.elapsed) {
+            self.tell_agent(now, |agent| agent.executor_is(now.elapsed, sender, liveness));
         }
         if !is_due {
             return;
@@ -155,7 +165,7 @@ impl Worker {
         }
     }
 
-    /// The first message opens the link, so a sidecar without executors has none.
+    /// The first message opens the link, so a sidecar without schedulers has none.
     fn send_to_scheduler(&mut self, now: Now, to: SocketAddr, message: &ToScheduler) {
         // After a failure, the next status tries again.
         if self.sockets.scheduler_link().is_none()

@@ -68,7 +68,7 @@ impl Sidecar {
 }
 
 fn request_of(request: Request) -> ExecutorRequest {
-    ExecutorRequest { executor: 7, request: Some(request) }
+    ExecutorRequest { sender: 7, executor: 7, request: Some(request) }
 }
 
 fn next_with(report: Report) -> Request {
@@ -130,10 +130,10 @@ fn empty_elements_are_counted_before_they_are_decoded() {
         [
             Request::Access(Access { keys: vec![String::new(); elements], ..Access::default() }),
             Request::Access(Access { changes: changes.clone(), ..Access::default() }),
-            next_with(Report { changes, ending: None }),
+            next_with(Report { changes, ..Report::default() }),
             next_with(Report {
-                changes: Vec::new(),
                 ending: Some(report::Ending::Returned(results)),
+                ..Report::default()
             }),
         ]
     };

@@ -46,7 +46,12 @@ impl World<'_> {
                     Cause::Held(_) | Cause::Other => "run: is withdrawn",
                 }
             }
-            Some(to_sidecar::Message::Release(_)) | None => return,
+            Some(
+                to_sidecar::Message::Release(_)
+                | to_sidecar::Message::Needs(_)
+                | to_sidecar::Message::Mail(_),
+            )
+            | None => return,
         };
         self.report.counts.note(kind);
     }
@@ -65,7 +70,12 @@ impl World<'_> {
                 _ => None,
             },
             Some(to_scheduler::Message::Response(response)) => kind_of(response),
-            Some(to_scheduler::Message::Status(_)) | None => return,
+            Some(
+                to_scheduler::Message::Status(_)
+                | to_scheduler::Message::Mail(_)
+                | to_scheduler::Message::Committed(_),
+            )
+            | None => return,
         };
         self.doors.calls.open_runs.remove(&message.order);
         kind.into_iter().for_each(|kind| self.report.counts.note(kind));

@@ -137,6 +137,10 @@ impl World<'_> {
                 self.report.counts.note("executor: is told to stop its function");
                 self.ask_for_task(number, None);
             }
+            (Some(Reply::Keep(needed)), None) => {
+                executor.loaded.retain(|code| needed.ids.contains(code));
+                self.ask_for_task(number, None);
+            }
             (reply, _) => self.broken("a reply fits its request", format!("{reply:?}")),
         }
     }
@@ -162,7 +166,7 @@ impl World<'_> {
             self.doors.calls.executors[number].function = Some(function);
             return self.continue_function(number);
         };
-        self.ask_for_task(number, Some(Report { changes: Vec::new(), ending: Some(ending) }));
+        self.ask_for_task(number, Some(Report { ending: Some(ending), ..Report::default() }));
     }
 
     fn continue_function(&mut self, number: usize) {
@@ -190,6 +194,7 @@ impl World<'_> {
             name: format!("{}:{number}", self.sites[executor.site].address),
             schedulers: (0..count).map(|scheduler| address_of(scheduler).to_string()).collect(),
             protocol: PROTOCOL,
+            ..Hello::default()
         };
         let next = Next { hello: Some(hello), last_task: executor.last_task, report };
         self.ask_sidecar(number, Request::Next(next));
@@ -207,7 +212,8 @@ impl World<'_> {
         let executor = &self.doors.calls.executors[number];
         let route = Route { executor: number, wait: executor.wait };
         let request = executor.request.clone();
-        let request = ExecutorRequest { executor: executor.id.unwrap_or_default(), request };
+        let id = executor.id.unwrap_or_default();
+        let request = ExecutorRequest { sender: id, executor: id, request };
         if executor.uses_zeromq {
             let repeat = CallEvent::Executor(number, Input::Repeat(route.wait));
             self.schedule_call_event(REPEAT_AFTER, repeat);

@@ -77,7 +77,13 @@ impl Function {
                 let changes = std::mem::take(&mut self.changes);
                 self.accesses += 1;
                 let number = self.accesses;
-                return Action::Access(Access { task: self.task, changes, keys, number });
+                return Action::Access(Access {
+                    task: self.task,
+                    changes,
+                    keys,
+                    number,
+                    ..Access::default()
+                });
             }
             self.steps.pop_front();
             match step {
@@ -126,6 +132,10 @@ impl Function {
     }
 
     fn report(&mut self, ending: report::Ending) -> Action {
-        Action::Report(Report { changes: std::mem::take(&mut self.changes), ending: Some(ending) })
+        Action::Report(Report {
+            changes: std::mem::take(&mut self.changes),
+            ending: Some(ending),
+            ..Report::default()
+        })
     }
 }

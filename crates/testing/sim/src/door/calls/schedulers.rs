@@ -118,7 +118,7 @@ impl World<'_> {
             };
             let weight = match &output {
                 Output::Send { message, .. } => weight_of_order(message),
-                Output::Reply { .. } | Output::Respond { .. } => 1.0,
+                Output::Reply { .. } | Output::Respond { .. } | Output::Ended { .. } => 1.0,
             };
             let has_value = matches!(output, Output::Reply { reply: Reply::Entry(Some(_)), .. });
             self.carry_out(number, output);
@@ -150,6 +150,7 @@ impl World<'_> {
                 let request = request_at(&address);
                 self.record_calls(|calls| calls.requests[request].responses.push(response));
             }
+            Output::Ended { .. } => {}
         }
     }
 
