@@ -1,1 +1,0 @@
-"""Which executors have which functions."""

@@ -1,1 +1,0 @@
-"""Where each placed try is, and when the scheduler takes it away from its executors."""

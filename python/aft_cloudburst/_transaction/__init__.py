@@ -1,1 +1,0 @@
-"""The part that one function has in the transaction of its call."""

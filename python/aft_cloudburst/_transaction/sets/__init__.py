@@ -1,1 +1,0 @@
-"""Sets, whose members commit with their call unless another function needs them earlier."""
