@@ -4,7 +4,6 @@ import itertools
 import random
 
 import zmq
-from cloudburst import interface
 from cloudburst.shared.proto import cloudburst_pb2 as messages
 
 from anna.base_client import BaseAnnaClient
@@ -32,7 +31,7 @@ class AnnaTcpClient(BaseAnnaClient):
         self.response_puller = context.socket(zmq.PULL)
         self.key_address_puller = context.socket(zmq.PULL)
         for puller in (self.response_puller, self.key_address_puller):
-            puller.bind_to_random_port(f"tcp://{interface(ip)}")
+            puller.bind_to_random_port(f"tcp://{ip}")
 
     @property
     def response_address(self):

@@ -6,7 +6,6 @@ import importlib
 import zmq
 from anna.client import AnnaTcpClient
 
-from cloudburst import IS_ANNA_APART
 from cloudburst.shared.proto import cloudburst_pb2 as messages
 from cloudburst.shared.reference import CloudburstReference
 from cloudburst.shared.serializer import STRING, Serializer, pickled
@@ -20,7 +19,8 @@ from cloudburst.shared.utils import (
     LIST_PORT,
 )
 
-FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
+FunctionCall = messages.FunctionCall
+GenericResponse = messages.GenericResponse
 serializer = Serializer()
 
 
@@ -51,21 +51,19 @@ class CloudburstFuture(str):
 class CloudburstConnection:
     def __init__(self, func_addr, ip, tid=0, local=False):
         self._scheduler = func_addr
-        context = zmq.Context.instance()
-        anna = self._exchange(CONNECT_PORT, b"").decode() if IS_ANNA_APART else func_addr
-        self.kvs_client = AnnaTcpClient(anna, ip)
-        self.func_call_sock = context.socket(zmq.REQ)
-        self.func_call_sock.connect(f"tcp://{func_addr}:{FUNC_CALL_PORT}")
-        self.dag_call_sock = context.socket(zmq.REQ)
-        self.dag_call_sock.connect(f"tcp://{func_addr}:{DAG_CALL_PORT}")
-        self.response_sock = context.socket(zmq.PULL)
+        self.kvs_client = AnnaTcpClient(self._exchange(CONNECT_PORT, b"").decode(), ip)
+        self.func_call_sock = self._connect(FUNC_CALL_PORT)
+        self.dag_call_sock = self._connect(DAG_CALL_PORT)
+        self.dag_create_sock = self._connect(DAG_CREATE_PORT)
+        self.dag_delete_sock = self._connect(DAG_DELETE_PORT)
+        self.response_sock = zmq.Context.instance().socket(zmq.PULL)
         self.response_sock.rcvtimeo = 1000
         self.response_address = f"tcp://{ip}:{self.response_sock.bind_to_random_port(f'tcp://{ip}')}"
 
     def register(self, function, name):
         value = messages.Value(body=importlib.import_module("cloudpickle").dumps(function))
         request = messages.Function(name=name, body=value.SerializeToString())
-        self._ask(FUNC_CREATE_PORT, request.SerializeToString())
+        self._exchange(FUNC_CREATE_PORT, request.SerializeToString())
 
     def list(self, prefix=None):
         for name in self._functions(prefix or ""):
@@ -93,18 +91,24 @@ class CloudburstConnection:
             functions=[{"name": function} for function in functions],
             connections=[{"source": source, "sink": sink} for source, sink in connections],
         )
-        return self._ask(DAG_CREATE_PORT, dag.SerializeToString())
+        return self._ask(self.dag_create_sock, dag.SerializeToString())
 
     def delete_dag(self, dname):
-        return self._ask(DAG_DELETE_PORT, dname.encode())
+        return self._ask(self.dag_delete_sock, dname.encode())
 
-    def _ask(self, port, request):
-        response = GenericResponse.FromString(self._exchange(port, request))
+    def _ask(self, socket, request):
+        socket.send(request)
+        response = GenericResponse.FromString(socket.recv())
         return response.success, response.error
 
+    def _connect(self, port):
+        socket = zmq.Context.instance().socket(zmq.REQ)
+        socket.linger = 0
+        socket.connect(f"tcp://{self._scheduler}:{port}")
+        return socket
+
     def _exchange(self, port, request):
-        with zmq.Context.instance().socket(zmq.REQ) as socket:
-            socket.connect(f"tcp://{self._scheduler}:{port}")
+        with self._connect(port) as socket:
             socket.send(request)
             return socket.recv()
 

@@ -47,6 +47,8 @@ class Serializer:
         return Value(body=pickled(data)).SerializeToString()
 
     def load_lattice(self, lattice):
+        if lattice is None:
+            raise ValueError("Unsupported lattice type: the key has no value")
         if isinstance(lattice, SetLattice):
             return [self.load(element) for element in lattice.reveal()]
         return self.load(lattice.reveal())
