@@ -8,9 +8,6 @@ import signal
 import sys
 import time
 
-#: The inputs of the last call in this process.
-_last_inputs = []
-
 
 def obey(library, orders, *inputs):
     if isinstance(orders, list):
@@ -35,13 +32,26 @@ def obey(library, orders, *inputs):
             for key in words:
                 library.put(key, inputs[0])
             return inputs[0][0]
-        if verb == "compare input":
-            is_same = bool(_last_inputs) and _last_inputs[0] is inputs[0]
-            _last_inputs[:] = inputs
-            return os.getpid(), is_same, inputs[0][0]
         _take_step(library, read, verb, words)
     where = {"ip": library.executor_ip, "process": os.getpid()}
     return {"name": orders.get("name"), "read": read, "inputs": list(inputs), **where}
+
+
+def renewed(*_):
+    """Stands for the next version of `obey`."""
+    return "renewed"
+
+
+class Model:
+    """Counts the runs of its constructor under a key, and its own calls."""
+
+    def __init__(self, library, key):
+        library.put(key, (library.get(key) or 0) + 1)
+        self._calls = 0
+
+    def run(self, library, *arguments):
+        self._calls += 1
+        return dict(obey(library, *arguments), calls=self._calls)
 
 
 def _take_step(library, read, verb, words):
@@ -78,6 +88,14 @@ def _take_step(library, read, verb, words):
         library.put(words[0], (library.get(words[0]) or 0) + 1)
     elif verb == "send":
         library.send((library.executor_ip, 0), b"")
+    elif verb == "put address":
+        library.put(words[0], library.getid())
+    elif verb == "send to":
+        library.send(read[words[0]], words[1])
+    elif verb == "receive":
+        while len(read.setdefault("inbox", [])) < words[0]:
+            read["inbox"] += library.recv()
+            time.sleep(0.01)
     elif verb == "note":
         with open(words[0], "a") as notes:
             notes.write(f"{os.getpid()}\n")
@@ -105,13 +123,3 @@ def _take_step(library, read, verb, words):
         raise GeneratorExit
     elif verb == "exit":
         sys.exit(3)
-    elif verb == "depart on signal":
-        signal.signal(signal.SIGUSR1, _depart)
-
-
-def _depart(_number, frame):
-    """Leave the main loop between two calls, as Cloudburst does when its node is removed."""
-    if frame.f_code.co_name == "poll":
-        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
-        sys.stderr.write("the executor departs\n")
-        sys.exit(1)

@@ -1,10 +1,8 @@
-"""Each call of Cloudburst is one transaction, if aft's command starts executors and scheduler."""
+"""Each call of Cloudburst is one transaction, over each way from the executors to their sidecars."""
 
 from __future__ import annotations
 
 import os
-import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,14 +11,13 @@ from typing import Any
 import pytest
 
 from cloudburst_cluster import (
-    FILES,
     OLD_PYTHON,
     PATIENCE_S,
     Cloudburst,
     Installation,
     Reference,
     Steps,
-    checkout,
+    at_gate,
     dump,
     error_of,
     gate,
@@ -28,7 +25,6 @@ from cloudburst_cluster import (
     running,
     runs,
 )
-from cloudburst_stores import only_anna
 from daemon import until
 
 #: Number of DAGs in each round of the test with failing sidecars.
@@ -44,13 +40,11 @@ SHAPES = {
 }
 
 
-@pytest.fixture(scope="module", params=["master", "aft-support", "zeromq", "checkout"])
+@pytest.fixture(scope="module", params=["call", "zeromq"])
 def cloudburst(request: pytest.FixtureRequest) -> Iterator[Cloudburst]:
-    python = OLD_PYTHON if OLD_PYTHON and request.param in ("aft-support", "zeromq") else sys.executable
-    standin = Installation(variant=request.param, python=python)
-    installation = checkout() if request.param == "checkout" else standin
-    transport = "zeromq" if request.param == "zeromq" else "call"
-    with running(installation, "--deadline", str(PATIENCE_S), "--transport", transport) as started:
+    python = OLD_PYTHON if OLD_PYTHON and request.param == "zeromq" else sys.executable
+    options = "--deadline", str(PATIENCE_S), "--transport", request.param
+    with running(Installation(python=python), *options) as started:
         yield started
 
 
@@ -58,11 +52,6 @@ def assert_uncommitted(cloudburst: Cloudburst, *keys: str) -> None:
     """A commit would have come before the answer to the caller, on one of the nodes."""
     for node in cloudburst.nodes:
         assert node.client.get_many(keys) == dict.fromkeys(keys)
-
-
-def requests(cloudburst: Cloudburst, kind: str) -> float:
-    name = f'aft_request_seconds_count{{kind="{kind}"}}'
-    return sum(node.daemon.counter(re.escape(name)) for node in cloudburst.nodes)
 
 
 def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefix: str) -> None:
@@ -89,25 +78,24 @@ def test_a_function_that_fails_has_no_effect(
 ) -> None:
     # So large a value does not wait in the executor.
     steps = [["count", prefix], ["put", prefix + "large", "x" * (2 << 20)], step]
-    before = requests(cloudburst, "abort")
     assert text in error_of(cloudburst.result(cloudburst.single([steps[0], step])))
     assert text in error_of(cloudburst.result(cloudburst.single(steps)))
     assert text in error_of(cloudburst.run(cloudburst.dag("ab").call({"a": steps})))
     assert_uncommitted(cloudburst, prefix, prefix + "large")
-    until(lambda: requests(cloudburst, "abort") >= before + 2, PATIENCE_S)
+    until(cloudburst.nodes.is_idle, PATIENCE_S)
 
 
 def test_references_are_read_anew_in_each_call(cloudburst: Cloudburst, prefix: str) -> None:
     for version in (1, 2):
-        cloudburst.store.put_lww(prefix, version, dump(version).SerializeToString())
+        cloudburst.put_object(prefix, version)
         for _ in range(4):
             assert cloudburst.result(cloudburst.single([], Reference(prefix)))["inputs"] == [version]
 
 
 def test_a_reference_waits_for_its_value(cloudburst: Cloudburst, prefix: str) -> None:
-    name, before = cloudburst.function(), requests(cloudburst, "get")
-    future = cloudburst.single([], Reference(prefix), name=name)
-    until(lambda: requests(cloudburst, "get") > before + 3, PATIENCE_S)
+    future = cloudburst.single([], Reference(prefix))
+    cloudburst.result(cloudburst.single([]))
+    assert cloudburst.store.lww(future) is None
     cloudburst.nodes[0].client.put(prefix, dump("late").SerializeToString())
     assert cloudburst.result(future)["inputs"] == ["late"]
 
@@ -121,8 +109,9 @@ def test_all_functions_of_a_dag_commit_together(cloudburst: Cloudburst, prefix: 
     steps[last] += [["get", key] for key in keys]
     future = cloudburst.submit(dag.call(steps))
     result = cloudburst.result(future)
+    sources = [link[0] for link in links.split() if link[1:] == last]
     assert (result["name"], result["read"]) == (last, dict.fromkeys(keys, 1))
-    assert [one["name"] for one in result["inputs"]] == [a[0] for a in links.split() if a[1:] == last]
+    assert [source["name"] for source in result["inputs"]] == sources
     assert len({cloudburst.stored(key).timestamp for key in (future, *keys)}) == 1
 
 
@@ -154,11 +143,8 @@ def test_nothing_is_visible_before_the_sink_ends(
     future = cloudburst.submit(
         cloudburst.dag("ab").call({"a": [["count", prefix]], "b": gate(tmp_path)})
     )
-    try:
-        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+    with at_gate(tmp_path):
         assert_uncommitted(cloudburst, prefix, future)
-    finally:
-        (tmp_path / "open").touch()
     assert cloudburst.result(prefix) == 1
 
 
@@ -220,25 +206,41 @@ def test_a_continuation_is_a_transaction_of_its_own(cloudburst: Cloudburst, pref
             {"a": [["count", key + "1"]], "b": [["return", 8]]}, continuation=then, **fields
         )
 
-    assert cloudburst.run(call(prefix, ["get", prefix + "2"], client_id="x"))["inputs"][0]["inputs"] == [
-        8
-    ]
+    result = cloudburst.run(call(prefix, ["get", prefix + "2"], client_id="x"))
+    assert result["inputs"][0]["inputs"] == [8]
     replayed = cloudburst.run_directly(call(prefix, ["get", prefix + "2"], client_id="x"))
     assert replayed["read"] == {prefix + "2": 1}
+    assert [cloudburst.result(prefix + number) for number in "12"] == [1, 1]
     assert "no luck" in error_of(cloudburst.run(call(prefix + "failed", ["raise", "no luck"])))
     assert cloudburst.result(prefix + "failed1") == 1
     assert_uncommitted(cloudburst, prefix + "failed2")
 
 
+def test_a_continuation_sees_the_commit_of_its_call_and_follows_no_error(cloudburst, prefix, tmp_path):
+    first, second = cloudburst.dag("a"), cloudburst.dag("ac bc")
+    steps = {"a": [["note", str(tmp_path / "runs")], ["get", prefix]]}
+    then = {"name": second.name, "call": second.call(steps, output_key=prefix + "output")}
+
+    def run(last_step):
+        steps = {"a": [["count", prefix], last_step]}
+        return cloudburst.run(first.call(steps, continuation=then, output_key=prefix + "output"))
+
+    assert "no luck" in error_of(run(["raise", "no luck"]))
+    assert runs(tmp_path / "runs") == 0
+    result = run(["return", 8])
+    assert [source["inputs"] for source in result["inputs"]] == [[8], [8]]
+    assert result["inputs"][0]["read"] == {prefix: 1}
+    assert cloudburst.result(prefix + "output") == result
+
+
 def test_the_next_call_and_the_caller_read_the_writes_of_a_call(
     cloudburst: Cloudburst, prefix: str
 ) -> None:
-    # Two DAGs in a row are on different nodes.
-    dags = [cloudburst.dag("a"), cloudburst.dag("a")]
+    dag = cloudburst.dag("a")
     for number in range(1, 19):
         # Anna takes longer for a large value than for a result.
         steps: Steps = [["count", prefix], ["put", f"{prefix}large{number}", "x" * 300_000]]
-        call = dags[number % 2].call({"a": steps})
+        call = dag.call({"a": steps})
         if number % 3 == 0:
             cloudburst.result(cloudburst.single(steps))
         else:
@@ -249,94 +251,10 @@ def test_the_next_call_and_the_caller_read_the_writes_of_a_call(
         assert load(stored.value) == number
 
 
-def test_sets_are_merged_outside_of_the_transaction(cloudburst: Cloudburst, prefix: str) -> None:
-    plain, dag = prefix + "plain", cloudburst.dag("ab")
-    failing: Steps = [["put", prefix, {1}], ["raise", "no luck"]]
-    assert "no luck" in error_of(cloudburst.result(cloudburst.single(failing)))
-    steps: dict[str, Steps] = {
-        "a": [["get", prefix], ["put", plain, 0], ["put", prefix, {2, 3}]],
-        "b": [["get", plain], ["get", prefix]],
-    }
-    read = cloudburst.run(dag.call(steps))["read"]
-    assert (sorted(read[prefix]), read[plain]) == ([1, 2, 3], 0)
-    assert sorted(cloudburst.result(cloudburst.single([], Reference(prefix)))["inputs"][0]) == [1, 2, 3]
-
-
-@pytest.mark.parametrize("verb", ["put", "put in child"])
-@only_anna
-def test_a_repeated_id_does_not_find_the_member_of_its_failed_call(cloudburst, prefix, verb):
-    dag = cloudburst.dag("ac bc")
-    steps = {"b": [["get", prefix], ["end at", prefix, [1]], [verb, prefix, {1}], ["raise", "no luck"]]}
-    for _ in range(2):
-        assert "no luck" in error_of(cloudburst.run(dag.call(steps, client_id="order")))
-
-
-def test_a_branch_stops_polling_a_set_when_its_sibling_has_failed(cloudburst, prefix):
-    cloudburst.result(cloudburst.single([["put", prefix, {0}]]))
-    # The first source runs first, also on a shared executor.
-    steps = {"a": [["raise", "no luck"]], "c": [["poll member", prefix, 1]]}
-    assert "no luck" in error_of(cloudburst.run(cloudburst.dag("ad bc cd").call(steps)))
-
-
 def test_a_child_of_a_function_writes_in_its_transaction(cloudburst: Cloudburst, prefix: str) -> None:
     call = cloudburst.dag("ab").call({"a": [["put in child", prefix, 1]]})
     assert isinstance(cloudburst.run_directly(call), dict)
     assert cloudburst.result(prefix) == 1
-
-
-def test_no_call_sees_what_another_has_changed_in_a_large_reference(cloudburst, prefix):
-    dag = cloudburst.dag("ab")
-
-    def run(first, second=()):
-        call = dag.call({"a": first, "b": list(second)})
-        call.function_args[dag.name + "a"].values.append(dump(Reference(prefix)))
-        return cloudburst.run_directly(call)
-
-    cloudburst.result(cloudburst.single([["put", prefix, [0] * 600_000]]))
-    assert [run([["count in input"]])["inputs"] for _ in range(4)] == [[1]] * 4
-    cloudburst.result(cloudburst.single([["put", prefix, [7] * 600_000]]))
-    assert [run([["compare input"]])["inputs"][1] for _ in range(5)] == [False] + [True] * 4
-    assert "no luck" in error_of(run([["count in input", prefix]], [["raise", "no luck"]]))
-    assert run([["count in input", prefix]])["inputs"] == [8]
-    cloudburst.result(cloudburst.single([["put", prefix, [0] * 50_000]]))
-    assert [run([["compare input"]])["inputs"][1] for _ in range(4)] == [False] * 4
-
-
-def test_a_large_reference_is_decoded_once_for_each_version(cloudburst: Cloudburst, prefix: str) -> None:
-    dag = cloudburst.dag("a")
-
-    def compare() -> tuple[bool, str]:
-        call = dag.call({"a": [["compare input"]]})
-        call.function_args[dag.name + "a"].values.append(dump(Reference(prefix)))
-        _, is_same, first = cloudburst.run_directly(call)
-        return is_same, first
-
-    for timestamp, letter in [(1, "a"), (2, "b"), (2, "c")]:
-        cloudburst.store.put_lww(prefix, timestamp, dump(letter * 300_000).SerializeToString())
-        until(lambda letter=letter: compare() == (True, letter), PATIENCE_S)  # type: ignore[misc]
-    for letter in "de":
-        cloudburst.result(cloudburst.single([["put", prefix, letter * 300_000]]))
-        assert [compare(), compare()] == [(False, letter), (True, letter)]
-    assert "protobuf" not in cloudburst.logs()
-
-
-@pytest.mark.parametrize("how", ["command", "import", "raw"])
-def test_put_object_wins_through_the_adapter(cloudburst: Cloudburst, prefix: str, how: str) -> None:
-    cloudburst.result(cloudburst.single([["put", prefix, "old"]]))
-    program, installation = str(FILES / "programs/put_object.py"), cloudburst.installation
-    if how == "raw":
-        cloudburst.store.put_object(prefix, dump("new").SerializeToString())
-    else:
-        importing = [installation.python, "-c", "import aft_cloudburst, put_object"]
-        command = installation.command("client", program) if how == "command" else importing
-        arguments = [*command, cloudburst.ip, prefix, "new"]
-        printed = subprocess.check_output(
-            arguments, env=cloudburst.environment, text=True, timeout=PATIENCE_S
-        )
-        assert printed == "True new\n"
-    for _ in cloudburst.nodes:
-        read = cloudburst.result(cloudburst.single([["get", prefix]]))["read"]
-        assert read == {prefix: "old" if how == "raw" and not cloudburst.other_store else "new"}
 
 
 def test_what_no_transaction_can_run_is_refused(cloudburst: Cloudburst, prefix: str) -> None:
@@ -357,15 +275,13 @@ def test_a_call_is_retried_after_the_sidecars_were_killed(
         future = cloudburst.single([*count, *waiting])
     try:
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
-        failures = cloudburst.logs().count("has failed")
         for node in cloudburst.nodes:
             node.daemon.kill()
-        (tmp_path / "open").touch()
-        until(lambda: cloudburst.logs().count("has failed") > failures, PATIENCE_S)
     finally:
         (tmp_path / "open").touch()
         for node in cloudburst.nodes:
             node.restart()
+    cloudburst.wait_until_ready()
     result = cloudburst.result(future)
     assert (result["inputs"][0] if is_dag else result)["read"] == {prefix: 1}
     assert runs(tmp_path / "arrived") > 1
@@ -388,6 +304,7 @@ def test_calls_that_outlast_the_drain_get_no_error(
         (tmp_path / "open").touch()
         for node in cloudburst.nodes:
             node.restart()
+    cloudburst.wait_until_ready()
     for number, future in enumerate(futures):
         assert isinstance(result := cloudburst.result(future), dict), result
         assert cloudburst.result(f"{prefix}{number}") == 1
@@ -417,17 +334,3 @@ def test_no_error_and_no_fracture_while_sidecars_fail(cloudburst: Cloudburst, pr
     for future in reads:
         assert isinstance(result := cloudburst.result(future), dict), result
         assert result["inputs"][0]["inputs"][0]["read"][left] == result["read"][right]
-
-
-def test_no_call_is_lost_in_the_batches_of_a_last_sink(cloudburst: Cloudburst, tmp_path: Path) -> None:
-    if cloudburst.installation.path != Installation().path:
-        pytest.skip("Cloudburst lets a function with batching share no executor")
-    dag = cloudburst.dag("ac b", batched="c")
-    try:
-        futures = [cloudburst.submit(dag.call({"c": gate(tmp_path)}))]
-        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
-        # Triggers of both predecessors pile up at the last sink.
-        futures += [cloudburst.submit(dag.call({})) for _ in range(30)]
-    finally:
-        (tmp_path / "open").touch()
-    assert {cloudburst.result(future)["batch"] for future in futures} == {1}

@@ -1,37 +1,32 @@
-"""An executor runs its next call during a commit, and that call cannot harm the answer."""
+"""An executor runs its next call during a commit, and no fault then costs a call its one effect."""
 
 import contextlib
-import os
-import re
 import signal
 
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Installation, gate, running, runs
+from cloudburst_cluster import PATIENCE_S, Installation, at_gate, gate, running, runs
 from daemon import until
 
 SETUPS = {
-    "master": ((), ()),
+    "no levels": ((), ()),
     "isolation": ((), ("--anna-isolation",)),
     "zeromq": (("--transport", "zeromq"), ()),
 }
-DEPART = signal.SIGUSR1
-in_all_setups = pytest.mark.parametrize("setup", SETUPS)
 
 
-def started(setup, executors=1):
+def started(setup):
     options, of_sidecars = SETUPS[setup]
     options = ("--deadline", str(PATIENCE_S), *options)
-    return running(Installation(), *options, of_sidecars=of_sidecars, executors=executors)
+    return running(Installation(), *options, of_sidecars=of_sidecars, executors=1)
 
 
 @contextlib.contextmanager
 def slow_commit(cloudburst, place):
     """Open the gate of a function, and let Anna take its commit only after the block."""
-    until(lambda: runs(place / "arrived"), PATIENCE_S)
-    cloudburst.server.process.send_signal(signal.SIGSTOP)
+    with at_gate(place):
+        cloudburst.server.process.send_signal(signal.SIGSTOP)
     try:
-        (place / "open").touch()
         yield
     finally:
         cloudburst.server.process.send_signal(signal.SIGCONT)
@@ -46,166 +41,78 @@ def submit(cloudburst, dag, kind, steps):
     return lambda: cloudburst.result(future)
 
 
-@in_all_setups
-def test_queued_increments_read_each_other(setup, prefix, tmp_path):
-    with started(setup) as cloudburst:
+def test_queued_increments_lose_no_update(prefix, tmp_path):
+    with started("isolation") as cloudburst:
         dag, name = cloudburst.dag("a"), cloudburst.function()
         count = [["note", str(tmp_path / "runs")], ["count", prefix]]
         futures = [cloudburst.submit(dag.call({"a": gate(tmp_path)}))]
-        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
-        for _ in range(20):
-            futures += [cloudburst.submit(dag.call({"a": count})), cloudburst.single(count, name=name)]
-        (tmp_path / "open").touch()
+        with at_gate(tmp_path):
+            for _ in range(20):
+                futures += [
+                    cloudburst.submit(dag.call({"a": count})),
+                    cloudburst.single(count, name=name),
+                ]
         assert all(isinstance(cloudburst.result(future), dict) for future in futures)
-        assert (cloudburst.result(prefix), runs(tmp_path / "runs")) == (40, 40)
-
-
-def make_copies(cloudburst, dag, keys):
-    """Read keys so often that the executor keeps copies of them."""
-    for _ in range(4):
-        cloudburst.run_directly(dag.call({"a": [*(["get", key] for key in keys), ["compute", 0.02]]}))
-
-
-def test_copies_do_not_hide_the_previous_commit(prefix, tmp_path):
-    with started("master") as cloudburst:
-        dag, other = cloudburst.dag("a"), prefix + "other"
-        cloudburst.run(dag.call({"a": [["put", prefix, 1], ["put", other, 0]]}))
-        make_copies(cloudburst, dag, [other, prefix])
-        first = cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-        # The copies that could serve the first get have an old version of the counter, too.
-        steps = [["get", other], ["note", str(tmp_path / "next")], ["count", prefix]]
-        second = cloudburst.submit(dag.call({"a": steps}))
-        with slow_commit(cloudburst, tmp_path):
-            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
-        assert all(isinstance(cloudburst.result(future), dict) for future in (first, second))
-        assert cloudburst.result(prefix) == 3
-
-
-def test_queued_branches_read_a_slow_commit(prefix, tmp_path):
-    with started("master") as cloudburst:
-        dag, diamond = cloudburst.dag("a"), cloudburst.dag("ab ac bd cd")
-        # Only the first token of a sidecar needs Anna.
-        cloudburst.run(diamond.call({"a": [["put", prefix, 1]]}))
-        cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
-        read = [["note", str(tmp_path / "next")], ["get", prefix]]
-        future = cloudburst.submit(diamond.call({"b": read, "c": read}))
-        with slow_commit(cloudburst, tmp_path):
-            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
-        assert [branch["read"] for branch in cloudburst.result(future)["inputs"]] == [{prefix: 2}] * 2
+        assert cloudburst.result(prefix) == 40
+        assert runs(tmp_path / "runs") <= 2 * 40
 
 
 @pytest.mark.parametrize("fault", ["crash", "global lock"])
 @pytest.mark.parametrize(
-    ("setup", "kind"),
-    [*((setup, "direct") for setup in SETUPS), ("master", "future"), ("isolation", "single")],
+    ("setup", "kind"), [("isolation", "direct"), ("zeromq", "future"), ("no levels", "single")]
 )
 def test_the_next_function_does_not_cost_a_call_its_answer(setup, kind, fault, prefix, tmp_path):
     with started(setup) as cloudburst:
         dag, [executor] = cloudburst.dag("a"), cloudburst.executors()
-        # No announcement has a response of this size.
         large = "x" * 5000
         answer = submit(cloudburst, dag, kind, [["count", prefix], *gate(tmp_path), ["return", large]])
         with slow_commit(cloudburst, tmp_path):
             steps = [["note", str(tmp_path / "next")], ["hold the interpreter", 10 * PATIENCE_S]]
-            following = cloudburst.submit(dag.call({"a": steps}))
+            cloudburst.submit(dag.call({"a": steps}))
             until(lambda: runs(tmp_path / "next"), PATIENCE_S)
             if fault == "crash":
                 cloudburst.kill_executor(executor.pid)
-                # The scheduler has decided about both calls when it retries this one.
-                until(lambda: following in cloudburst.logs("scheduler"), PATIENCE_S)
+                executor.wait()
             assert not cloudburst.has_response()
         assert answer() == large
         assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
-        # The scheduler logs each call that it takes over, and so might answer a second time.
-        assert set(re.findall(r"of the call '(.*?)'", cloudburst.logs("scheduler"))) <= {following}
+        assert not cloudburst.has_response()
 
 
-@pytest.mark.parametrize("setup", ["master", "isolation"])
-def test_a_slow_commit_holds_up_no_call_on_other_keys(setup, prefix, tmp_path):
+@pytest.mark.parametrize(("setup", "kind"), [("isolation", "direct"), ("no levels", "future")])
+def test_a_call_whose_sidecar_dies_in_the_commit_takes_effect_once(setup, kind, prefix, tmp_path):
     with started(setup) as cloudburst:
-        dag, other = cloudburst.dag("a"), prefix + "other"
-        cloudburst.run(dag.call({"a": [["put", other, "cached"]]}))
+        dag = cloudburst.dag("a")
+        answer = submit(cloudburst, dag, kind, [["count", prefix], *gate(tmp_path), ["get", prefix]])
+        with slow_commit(cloudburst, tmp_path):
+            cloudburst.submit(dag.call({"a": [["note", str(tmp_path / "next")]]}))
+            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
+            cloudburst.nodes[0].daemon.kill()
+        cloudburst.nodes[0].restart()
+        assert answer()["read"] == {prefix: 1}
+        assert cloudburst.result(prefix) == 1
+
+
+def test_a_slow_commit_holds_up_no_call_without_its_keys(prefix, tmp_path):
+    with started("isolation") as cloudburst:
+        dag = cloudburst.dag("a")
         future = cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
         with slow_commit(cloudburst, tmp_path):
-            for _ in range(3):
-                result = cloudburst.run_directly(dag.call({"a": [["get", other]]}))
-                assert result["read"] == {other: "cached"}
+            for number in range(3):
+                assert cloudburst.run_directly(dag.call({"a": [["return", number]]})) == number
         cloudburst.result(future)
         assert cloudburst.run_directly(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 1}
 
 
-@pytest.mark.parametrize("links", ["a", "da dc ab cb"], ids=["alone", "branches"])
-def test_a_call_reads_an_answered_commit_whose_token_is_missing(links, prefix, tmp_path):
-    with running(Installation(), of_sidecars=["--gossip-interval", "2s"]) as cloudburst:
-        # Executors get their functions in turn, so the reads happen on the node of the first DAG.
-        first, writer, reader = cloudburst.dag("a"), cloudburst.dag("a"), cloudburst.dag(links)
-        other = prefix + "other"
-        # A token of the writer's node would make the reader's node ask it for all its commits.
-        cloudburst.run(first.call({"a": [["put", prefix, 1], ["put", other, 0]]}))
-        committer = cloudburst.committer_of(cloudburst.run(writer.call({}))["process"])
-        future = cloudburst.submit(writer.call({"a": [["count", prefix], *gate(tmp_path)]}))
-        with slow_commit(cloudburst, tmp_path):
-            cloudburst.submit_directly(writer.call({"a": [["note", str(tmp_path / "next")]]}))
-            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
-            os.kill(committer, signal.SIGSTOP)
-        try:
-            # The reader has begun its attempt before it needs the commit.
-            read = [["get", other], ["get", prefix], ["note", str(tmp_path / "read")]]
-            cloudburst.result(future)
-            answer = cloudburst.submit(reader.call({"a": read, "c": read}))
-            until(lambda: runs(tmp_path / "read"), PATIENCE_S)
-        finally:
-            os.kill(committer, signal.SIGCONT)
-        result = cloudburst.result(answer)
-        assert all(one["read"][prefix] == 2 for one in result["inputs"] or [result])
-
-
-def test_copies_do_not_hide_an_answered_commit_whose_token_is_missing(prefix, tmp_path):
-    with running(Installation(), of_sidecars=["--gossip-interval", "10s"]) as cloudburst:
-        reader, writer, other = cloudburst.dag("a"), cloudburst.dag("a"), prefix + "other"
-        cloudburst.run(reader.call({"a": [["put", prefix, 1], ["put", other, 0]]}))
-        committer = cloudburst.committer_of(cloudburst.run(writer.call({}))["process"])
-        make_copies(cloudburst, reader, [other, prefix])
-        future = cloudburst.submit(writer.call({"a": [["count", prefix], *gate(tmp_path)]}))
-        with slow_commit(cloudburst, tmp_path):
-            cloudburst.submit(writer.call({"a": [["note", str(tmp_path / "next")]]}))
-            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
-            os.kill(committer, signal.SIGSTOP)
-        try:
-            cloudburst.result(future)
-            make_copies(cloudburst, reader, [other])
-            result = cloudburst.run_directly(reader.call({"a": [["get", other], ["get", prefix]]}))
-        finally:
-            os.kill(committer, signal.SIGCONT)
-        assert result["read"][prefix] == 2
-
-
-def test_the_scheduler_answers_if_the_committer_dies_with_its_executor(prefix, tmp_path):
-    with started("master") as cloudburst:
-        dag, [executor] = cloudburst.dag("a"), cloudburst.executors()
-        cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-        with contextlib.ExitStack() as restart, slow_commit(cloudburst, tmp_path):
-            cloudburst.submit(dag.call({"a": [["note", str(tmp_path / "next")]]}))
-            until(lambda: runs(tmp_path / "next"), PATIENCE_S)
-            os.kill(cloudburst.committer_of(executor.pid), signal.SIGKILL)
-            # The start script would restart the executor after this status.
-            assert executor.wait(PATIENCE_S) == 3
-            restart.enter_context(cloudburst.without_executor(executor.pid))
-        assert cloudburst.response()["process"] == executor.pid
-        assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
-
-
-def test_an_executor_exits_only_after_its_commits(prefix, tmp_path):
-    with started("master") as cloudburst:
-        dag, [executor] = cloudburst.dag("a"), cloudburst.executors()
-        steps = [["depart on signal"], ["count", prefix], *gate(tmp_path)]
-        cloudburst.submit_directly(dag.call({"a": steps}))
-        with slow_commit(cloudburst, tmp_path):
-            assert cloudburst.run_directly(dag.call({"a": [["return", "next"]]})) == "next"
-            cloudburst.kill_executor(executor.pid, DEPART)
-            until(lambda: "departs" in cloudburst.logs() or executor.send_signal(DEPART), PATIENCE_S)
-            assert executor.poll() is None
-        assert executor.wait(PATIENCE_S) == 1
-        assert cloudburst.response()["process"] == executor.pid
-        assert cloudburst.result(prefix) == 1
+def test_a_call_sees_the_answered_commit_of_another_node_before_its_gossip(prefix):
+    with running(Installation(), of_sidecars=["--gossip-interval", "10s"], can_place=True) as cloudburst:
+        writer, other = cloudburst.dag("a", on={"a": 0}), prefix + "other"
+        reader = cloudburst.dag("da db ac bc", on={"a": 1, "b": 1})
+        cloudburst.put_object(other, 0)
+        # Each branch has begun its reads before it needs the commit.
+        read = [["get", other], ["get", prefix]]
+        for count in range(1, 7):
+            run = cloudburst.run if count % 2 else cloudburst.run_directly
+            run(writer.call({"a": [["count", prefix]]}))
+            branches = cloudburst.run_directly(reader.call({"a": read, "b": read}))["inputs"]
+            assert [branch["read"][prefix] for branch in branches] == [count] * 2

@@ -5,7 +5,6 @@ import pytest
 from cloudburst_cluster import (
     PATIENCE_S,
     Installation,
-    checkout,
     dump,
     error_of,
     gate,
@@ -18,17 +17,16 @@ from daemon import until
 NO = [["return", "no"]]
 
 
-@pytest.fixture(scope="module", params=["master", "checkout"])
-def cloudburst(request):
-    installation = checkout() if request.param == "checkout" else Installation()
-    with running(installation, "--deadline", str(PATIENCE_S)) as started:
+@pytest.fixture(scope="module")
+def cloudburst():
+    with running(Installation(), "--deadline", str(PATIENCE_S)) as started:
         yield started
 
 
 def conditional(cloudburst, links, letters):
-    # The stand-in pickles a text, and Cloudburst gives it a type of its own.
-    forms = dump("no"), messages().Value(body=b"no", type=2)
-    member = {"type": 1, "invalid_results": [one.SerializeToString() for one in forms]}
+    # Cloudburst's client gives a text a type of its own.
+    invalid = messages().Value(body=b"no", type=2), dump(None)
+    member = {"type": 1, "invalid_results": [value.SerializeToString() for value in invalid]}
     return cloudburst.dag(links, special=dict.fromkeys(letters, member))
 
 
@@ -46,7 +44,7 @@ def marking(prefix, **further):
 def test_a_branch_with_an_invalid_result_has_no_effect(cloudburst, prefix, refused, taken, fields):
     dag = conditional(cloudburst, "ab ac bd cd", "bcd")
     result = cloudburst.run(dag.call(marking(prefix, **{refused: NO}), **fields))
-    assert [one["name"] for one in result["inputs"]] == [taken]
+    assert [source["name"] for source in result["inputs"]] == [taken]
     assert written(cloudburst, prefix) == f"a{taken}d"
 
 
@@ -65,9 +63,17 @@ def test_the_sink_that_is_taken_answers(cloudburst, prefix, refused, taken):
 
 def test_a_call_without_a_valid_result_gets_an_error(cloudburst, prefix):
     dag = conditional(cloudburst, "ab ac bd cd", "bcd")
-    assert "no branch" in error_of(cloudburst.run(dag.call(marking(prefix, b=NO, c=NO))))
+    assert "no branch" in error_of(cloudburst.run(dag.call(marking(prefix, b=NO, c=[["return", None]]))))
     failing = marking(prefix, b=NO, c=[["raise", "out of stock"]])
     assert "out of stock" in error_of(cloudburst.run(dag.call(failing)))
+    assert written(cloudburst, prefix) == ""
+
+
+def test_branches_of_a_conditional_dag_that_update_one_key_name_it(cloudburst, prefix):
+    steps = {letter: [["count", prefix + "a"]] for letter in "bc"}
+    error = error_of(cloudburst.run(conditional(cloudburst, "ab ac bd cd", "b").call(steps)))
+    assert "parallel branches update the key" in error
+    assert prefix + "a" in error
     assert written(cloudburst, prefix) == ""
 
 

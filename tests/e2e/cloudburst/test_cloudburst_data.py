@@ -3,18 +3,14 @@
 import aft
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Installation, Reference, checkout, error_of, running
+from cloudburst_cluster import PATIENCE_S, Installation, Reference, error_of, running
 from daemon import until
 
 
-@pytest.fixture(
-    scope="module", params=["master", pytest.param("checkout", marks=pytest.mark.own_network)]
-)
-def cloudburst(request):
-    installation = checkout() if request.param == "checkout" else Installation()
-    options = "--deadline", str(PATIENCE_S)
+@pytest.fixture(scope="module")
+def cloudburst():
     how = {"of_sidecars": ["--anna-isolation"], "of_executors": ["--outside-prefix", "outside/"]}
-    with running(installation, *options, **how) as started:
+    with running(Installation(), "--deadline", str(PATIENCE_S), **how) as started:
         yield started
 
 

@@ -7,21 +7,20 @@ import sys
 from pathlib import Path
 
 import pytest
-from aft_cloudburst._sidecar.requests import Sidecar
 
 from cloudburst_cluster import (
     PATIENCE_S,
     Cloudburst,
     Installation,
-    dump,
     error_of,
     messages,
     running,
 )
 from cloudburst_habits import run
 from cloudburst_stores import only_anna
+from daemon import until
 
-_CALL_FUNCTION, _CALL_DAG = 5002, 5005
+_CALL_DAG = 5005
 
 
 @pytest.fixture(scope="module")
@@ -35,14 +34,14 @@ def cloudburst():
 @pytest.mark.parametrize("writer", ["the source", "each branch"])
 def test_a_wide_dag_commits_at_each_size_of_its_puts(cloudburst, prefix, size, writer):
     branches = string.ascii_uppercase[:20]
-    dag = cloudburst.dag(" ".join(f"a{one} {one}z" for one in branches))
+    dag = cloudburst.dag(" ".join(f"a{branch} {branch}z" for branch in branches))
     # The branches together put as much as four sources.
     own_size = size // 5 if writer == "each branch" else 1
-    steps = {one: [["put", prefix + one, bytes(own_size)]] for one in branches}
+    steps = {branch: [["put", prefix + branch, bytes(own_size)]] for branch in branches}
     steps["a"] = [["put", prefix, bytes(size if writer == "the source" else 1)]]
     steps["z"] = [["get many", [prefix]], ["return", "joined"]]
     assert cloudburst.run(dag.call(steps)) == "joined"
-    assert len(cloudburst.result(prefix + "T")) == own_size
+    assert messages().Value.FromString(cloudburst.stored(prefix + "T").value).body == bytes(own_size)
 
 
 def test_a_put_above_the_size_of_a_request_is_refused(cloudburst, prefix):
@@ -53,37 +52,45 @@ def test_an_output_key_that_is_too_long_is_refused_at_once(cloudburst, prefix):
     dag, longest = cloudburst.dag("a"), prefix.ljust(32 << 10, "k")
     key = longest[:-1] + "ü"
     continuation = {"name": dag.name, "call": dag.call({}, output_key=key)}
-    single = messages().FunctionCall(name="any", response_key=key, arguments={"values": [dump(0)]})
-    for port, call in [
-        (_CALL_DAG, dag.call({}, output_key=key)),
-        (_CALL_DAG, dag.call({}, continuation=continuation)),
-        (_CALL_FUNCTION, single),
-    ]:
-        response = cloudburst._ask(port, call)
-        assert (response.success, "32769 bytes" in response.response_id) == (False, True)
+    for call in dag.call({}, output_key=key), dag.call({}, continuation=continuation):
+        response = cloudburst.ask(_CALL_DAG, call)
+        assert (response.success, "32769 bytes" in response.response_id) == (False, True), response
+    # For a single function, Cloudburst's client takes each reply for a future.
+    assert "32769 bytes" in error_of(cloudburst.result(cloudburst.single([], response_key=key)))
     assert cloudburst.run(dag.call({"a": [["return", 7]]}, output_key=longest)) == 7
 
 
 def test_the_text_of_an_error_stays_on_its_lines_of_the_log(cloudburst):
     error_of(cloudburst.result(cloudburst.single([["raise", "lamp\nforged \x1b[2J"]])))
-    assert "ValueError: lamp\\nforged \\x1b[2J" in cloudburst.logs()
-    assert "\nforged" not in cloudburst.logs()
+    until(lambda: "lamp\\nforged" in cloudburst.logs("scheduler"), PATIENCE_S)
+    for logged in cloudburst.logs("scheduler"), cloudburst.logs("executor"):
+        assert "\nforged" not in logged
+        assert "\x1b[2J" not in logged
 
 
-@pytest.mark.parametrize("start", ["..", "~"])
-def test_an_executor_finds_its_sidecar_after_a_change_of_the_directory(prefix, start):
+def test_a_successful_call_leaves_no_line_in_a_log(cloudburst, prefix):
+    dag = cloudburst.dag("ab")
+    before = [cloudburst.logs(role) for role in ("scheduler", "executor")]
+    for _ in range(20):
+        cloudburst.run(dag.call({"a": [["count", prefix]]}))
+    after = [cloudburst.logs(role) for role in ("scheduler", "executor")]
+    # A busy machine can cause a retry.
+    assert "".join(after).count("\n") - "".join(before).count("\n") < 10
+    assert not list(cloudburst.place.glob("*/log_*"))
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["../my sockets", "~/my sockets", "~/" + "long" * 30],
+    ids=["relative", "home", "longer than an address"],
+)
+def test_an_executor_finds_its_sidecar_after_a_change_of_the_directory(prefix, path):
     with contextlib.ExitStack() as cleanup:
         cloudburst = Cloudburst(Installation(), cleanup)
         cloudburst.environment["HOME"] = str(cloudburst.place)
-        (cloudburst.place / "my sockets").symlink_to(cloudburst.nodes[0].daemon.ipc)
-        cloudburst.start(executors=1, of_executors=["--ipc-dir", f"{start}/my sockets"])
+        (cloudburst.place / Path(path).name).symlink_to(cloudburst.nodes[0].daemon.ipc)
+        cloudburst.start(executors=1, of_executors=["--ipc-dir", path])
         assert run(cloudburst, "get_elsewhere", prefix) == "child"
-
-
-def test_a_directory_may_be_longer_than_the_address_of_a_socket(start, tmp_path):
-    link = tmp_path / ("long" * 30)
-    link.symlink_to(start("--storage=memory").ipc)
-    assert Sidecar(str(link)).get(["key"])[0].key == "key"
 
 
 @pytest.mark.parametrize("path", ["~someone/sockets", "$HOME/sockets"])

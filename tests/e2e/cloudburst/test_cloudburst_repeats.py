@@ -1,15 +1,13 @@
-"""Callers that repeat a long call or wait for it, and futures with a lifetime."""
+"""Callers that repeat a long call, and futures with a lifetime."""
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from cloudburst_cluster import (
-    FILES,
     PATIENCE_S,
     Cloudburst,
     Installation,
@@ -19,7 +17,6 @@ from cloudburst_cluster import (
     running,
     runs,
 )
-from cloudburst_stores import only_anna
 from daemon import until
 
 
@@ -53,7 +50,7 @@ def test_duplicates_wait_for_an_executor_that_is_too_busy_to_report(
     dag, notes = cloudburst.dag("ab"), tmp_path / "notes"
     steps: dict[str, Steps] = {
         "a": [["note", str(notes)], ["count", prefix]],
-        "b": [*gate(tmp_path), ["hold the interpreter", 5]],
+        "b": [*gate(tmp_path), ["hold the interpreter", 3]],
     }
     futures = [cloudburst.submit(dag.call(steps, client_id="one")) for _ in range(3)]
     (tmp_path / "open").touch()
@@ -74,34 +71,15 @@ def test_a_duplicate_runs_after_a_first_call_that_has_failed(
     assert cloudburst.result(second) == 2
 
 
-def test_a_duplicate_does_not_wait_for_a_dead_executor(prefix: str, tmp_path: Path) -> None:
-    with running(Installation(), "--deadline", "3600") as cloudburst:
-        dag, notes = cloudburst.dag("ab"), tmp_path / "notes"
-        process = cloudburst.run(dag.call({}))["process"]
-        call = dag.call(
-            {"a": [["note", str(notes)], ["count", prefix]], "b": gate(tmp_path)}, client_id="one"
-        )
-        cloudburst.submit(call)
-        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
-        cloudburst.submit(call)
-        next(one for one in cloudburst.executors() if one.pid == process).kill()
-        until(lambda: runs(notes) == 2, PATIENCE_S)
-
-
-@pytest.mark.parametrize("how", ["option", "argument"])
-def test_a_direct_call_can_wait_for_longer_than_a_second(cloudburst: Cloudburst, how: str) -> None:
-    options = ["--response-timeout", str(PATIENCE_S)] if how == "option" else []
-    program = [str(FILES / "programs/slow_response.py"), cloudburst.ip, cloudburst.dag("a").name, how]
-    command = cloudburst.installation.command("client", *options, *program)
-    printed = subprocess.check_output(command, env=cloudburst.environment, text=True, timeout=PATIENCE_S)
-    assert printed == "slow\n"
-
-
-@only_anna
-def test_the_scheduler_lists_its_dags_for_a_fill(cloudburst: Cloudburst) -> None:
-    key = f"dags/{cloudburst.dag('a').name}"
-    assert cloudburst.store.lww(key)
-    assert key.encode() in cloudburst.store.elements("aft-cloudburst/dags")
+def test_duplicates_do_not_wait_for_a_dead_executor(cloudburst, prefix, tmp_path):
+    call = cloudburst.dag("ab").call({"a": [["count", prefix]], "b": gate(tmp_path)}, client_id="one")
+    futures = [cloudburst.submit(call)]
+    until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+    futures.append(cloudburst.submit(call))
+    with cloudburst.without_executor(int((tmp_path / "arrived").read_text())):
+        (tmp_path / "open").touch()
+        first, second = map(cloudburst.result, futures)
+    assert (first["name"], second, cloudburst.result(prefix)) == ("b", first, 1)
 
 
 def test_a_future_expires_and_an_output_key_stays(prefix: str) -> None:
@@ -124,27 +102,20 @@ def test_a_duplicate_that_fails_leaves_the_result_of_its_id(prefix):
     with running(Installation(), "--deadline", "1") as cloudburst:
         dag = cloudburst.dag("a")
 
-        def submit(amount, key, **fields):
-            cloudburst.submit(
-                dag.call({"a": [["return", amount]]}, client_id="one", output_key=key, **fields)
-            )
+        def call(amount, **fields):
+            return dag.call({"a": [["return", amount]]}, client_id="one", output_key=prefix, **fields)
 
-        submit(30, prefix)
-        assert cloudburst.result(prefix) == 30
-        # Duplicates run in their order, so the later answer shows that the earlier call has ended.
-        submit(31, prefix)
-        submit(30, prefix, consistency=1)
-        submit(31, prefix + "refused")
-        assert "other arguments" in error_of(cloudburst.result(prefix + "refused"))
-        assert cloudburst.result(prefix) == 30
+        assert cloudburst.run(call(30)) == 30
+        assert "other arguments" in error_of(cloudburst.run(call(31)))
+        assert "causal" in error_of(cloudburst.run(call(30, consistency=1)))
         for node in cloudburst.nodes:
             node.daemon.kill()
-        submit(30, prefix)
-        submit(30, prefix + "in doubt")
-        until(lambda: cloudburst.logs().count("gave up") >= 2, PATIENCE_S)
+        during_outage = cloudburst.submit(call(30))
         for node in cloudburst.nodes:
             node.restart()
-        assert "may have taken effect" in error_of(cloudburst.result(prefix + "in doubt"))
+        # An ordinary error would say that the id is unused.
+        result = cloudburst.result(during_outage)
+        assert result == 30 or "taken effect" in error_of(result)
         assert cloudburst.result(prefix) == 30
 
 

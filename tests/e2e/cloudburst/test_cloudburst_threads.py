@@ -34,7 +34,7 @@ def test_a_thread_that_outlives_its_function_is_refused(cloudburst, prefix, tmp_
 
 def test_the_threads_of_a_running_function_share_its_transaction(cloudburst, prefix):
     for call in "ab":
-        assert run(cloudburst, "put_in_threads", [prefix + call + one for one in "123"]) == 3
+        assert run(cloudburst, "put_in_threads", [prefix + call + digit for digit in "123"]) == 3
         assert cloudburst.result(prefix + call + "3") == "thread"
 
 

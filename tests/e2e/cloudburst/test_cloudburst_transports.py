@@ -1,57 +1,60 @@
-"""Both ways to the sidecar notice its death, and find its successor."""
+"""Both ways from an executor to its sidecar notice the sidecar's death, and find its successor."""
 
 import os
-import socket
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from aft_cloudburst._protocol import wire
-from aft_cloudburst._protocol.errors import SidecarAway
-from aft_cloudburst._sidecar.requests import TRANSPORTS, Sidecar
 
+from cloudburst_cluster import PATIENCE_S, Installation, at_gate, gate, running, runs
 from daemon import until
 
-#: Longer than a test may run, so that only the death itself can end a request.
-NEVER_S = 3600
+
+@pytest.fixture(scope="module", params=["call", "zeromq"])
+def cloudburst(request):
+    options = "--deadline", str(PATIENCE_S), "--transport", request.param
+    with running(Installation(), *options, executors=1) as started:
+        yield started
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-def test_a_request_ends_with_its_sidecar_and_does_not_reach_the_next_one(start, transport):
-    daemon = start("--storage=memory")
-    sidecar = Sidecar(str(daemon.ipc), transport)
-    sidecar.put("key", b"first", ())
-    request, sent = wire.TransactRequest(), []
-    request.steps.add().put.changes.add(key="key", value=b"late")
-    daemon.pause()
-    with ThreadPoolExecutor(1) as thread:
-        asking = thread.submit(sidecar.ask, request, NEVER_S, lambda: sent.append(True))
-        until(lambda: sent)
-        daemon.kill()
-        assert isinstance(asking.exception(), SidecarAway)
-    with pytest.raises(SidecarAway, match="no sidecar answers"):
-        sidecar.ask(request, NEVER_S)
-    assert start("--storage=memory").ipc == daemon.ipc
-    assert not sidecar.get(["key"])[0].HasField("value")
+def test_a_request_ends_with_its_sidecar_and_does_not_reach_the_next_one(cloudburst, prefix, tmp_path):
+    node = cloudburst.nodes[0]
+    # So large a value does not wait in the executor.
+    put = [["note", str(tmp_path / "putting")], ["put", prefix + "large", "x" * (2 << 20)]]
+    future = cloudburst.single([["end at", prefix, "over"], *gate(tmp_path), *put])
+    with at_gate(tmp_path):
+        cloudburst.put_object(prefix, "over")
+        node.daemon.pause()
+    until(lambda: runs(tmp_path / "putting"), PATIENCE_S)
+    node.restart()
+    assert cloudburst.result(future) == "ended"
+    assert cloudburst.store.lww(prefix + "large") is None
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-def test_a_restart_between_two_requests_fails_none(start, transport):
-    daemon = start("--storage=memory")
-    sidecar = Sidecar(str(daemon.ipc), transport)
-    sidecar.put("key", b"first", ())
-    daemon.kill()
-    start("--storage=memory")
-    sidecar.put("key", b"second", ())
-    assert sidecar.get(["key"])[0].value == b"second"
+def test_a_restart_between_two_calls_repeats_no_function(cloudburst, prefix, tmp_path):
+    steps = [["note", str(tmp_path / "runs")], ["count", prefix]]
+    cloudburst.result(cloudburst.single(steps))
+    cloudburst.nodes[0].restart()
+    cloudburst.wait_until_ready()
+    cloudburst.result(cloudburst.single(steps))
+    assert (cloudburst.result(prefix), runs(tmp_path / "runs")) == (2, 2)
 
 
-def test_only_the_reply_sockets_of_dead_processes_are_removed(start):
-    daemon = start("--storage=memory")
-    dead, living = (daemon.ipc / f"cloudburst-{digit * 16}" for digit in "01")
-    with socket.socket(socket.AF_UNIX) as closed, socket.socket(socket.AF_UNIX) as listener:
-        for one, path in (closed, dead), (listener, living):
-            one.bind(str(path))
-            os.utime(path, (0, 0))
-        listener.listen()
-        Sidecar(str(daemon.ipc), "zeromq").get(["key"])
-    assert (dead.exists(), living.exists()) == (False, True)
+def test_a_function_that_polls_a_key_learns_of_the_death(cloudburst, prefix, tmp_path):
+    future = cloudburst.single([["get", prefix], ["note", str(tmp_path / "runs")], ["poll", prefix]])
+    until(lambda: runs(tmp_path / "runs"), PATIENCE_S)
+    cloudburst.nodes[0].restart()
+    until(lambda: runs(tmp_path / "runs") > 1, PATIENCE_S)
+    cloudburst.put_object(prefix, 1)
+    assert cloudburst.result(future)["read"] == {prefix: 1}
+
+
+def test_killed_executors_leave_no_growing_number_of_sockets(cloudburst):
+    ipc = cloudburst.nodes[0].daemon.ipc
+    cloudburst.result(cloudburst.single([]))
+    before = set(ipc.iterdir())
+    for path in before:
+        # A new socket may belong to a process that is about to listen.
+        os.utime(path, (0, 0))
+    with cloudburst.without_executor(cloudburst.executors()[0].pid):
+        pass
+    cloudburst.result(cloudburst.single([]))
+    until(lambda: len(list(ipc.iterdir())) <= len(before))

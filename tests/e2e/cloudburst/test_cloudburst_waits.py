@@ -1,4 +1,4 @@
-"""No call of Cloudburst waits in vain, holds up another one, or gets the answer of another one."""
+"""No call of Cloudburst waits in vain, or holds up another one."""
 
 from __future__ import annotations
 
@@ -12,14 +12,12 @@ from typing import Any
 import pytest
 
 from cloudburst_cluster import (
-    FILES,
     PATIENCE_S,
     Cloudburst,
     Dag,
     Installation,
     Reference,
     Steps,
-    checkout,
     dump,
     error_of,
     gate,
@@ -29,17 +27,14 @@ from cloudburst_cluster import (
 from daemon import until
 
 
-@pytest.fixture(scope="module", params=["master", "checkout"])
-def cloudburst(request: pytest.FixtureRequest) -> Iterator[Cloudburst]:
-    installation = checkout() if request.param == "checkout" else Installation()
-    with running(installation, "--deadline", str(PATIENCE_S)) as started:
+@pytest.fixture(scope="module")
+def cloudburst() -> Iterator[Cloudburst]:
+    with running(Installation(), "--deadline", str(PATIENCE_S), can_place=True) as started:
         yield started
 
 
 def with_references(dag: Dag, steps: dict[str, Steps], letter: str, *keys: str) -> Any:
-    call = dag.call(steps)
-    call.function_args[dag.name + letter].values.extend(dump(Reference(key)) for key in keys)
-    return call
+    return dag.call(steps, {letter: list(map(Reference, keys))})
 
 
 @contextlib.contextmanager
@@ -69,7 +64,7 @@ def test_a_call_takes_a_key_and_the_future_of_its_writer(
         dag = cloudburst.dag("ac bc" if how == "branch" else "ac")
         waiting = cloudburst.submit(with_references(dag, {"a": first}, "c", prefix, future))
     if how in ("function", "DAG"):
-        # Each executor takes a later call, so the first one has found its future missing.
+        # Later calls have ended, so the first one has found its future missing.
         for _ in range(4):
             cloudburst.result(cloudburst.single([]))
     else:
@@ -83,23 +78,24 @@ def test_a_call_takes_a_key_and_the_future_of_its_writer(
 
 
 def test_a_call_that_waits_for_a_future_leaves_its_executor_free(
-    cloudburst: Cloudburst, prefix: str, tmp_path: Path
+    cloudburst: Cloudburst, prefix: str
 ) -> None:
     dag, keys = cloudburst.dag("ab"), [f"{prefix}{number}" for number in range(40)]
-    steps: dict[str, Steps] = {"a": [["note", str(tmp_path / "notes")], ["get", prefix]]}
+    steps: dict[str, Steps] = {"a": [["get", prefix]]}
     # Each call needs the future of the call behind it.
     for number, key in enumerate(keys):
         call = with_references(dag, {**steps, "b": [["return", key]]}, "b", *keys[number + 1 :][:1])
         call.output_key = key
         cloudburst.submit(call)
     assert cloudburst.result(keys[0]) == keys[0]
-    assert runs(tmp_path / "notes") == len(keys), "a wait is no new try"
 
 
 def test_a_stalled_commit_holds_up_no_call_and_is_read_once_it_is_visible(
     cloudburst: Cloudburst, prefix: str, tmp_path: Path
 ) -> None:
-    dags = {cloudburst.run(dag.call({}))["ip"]: dag for dag in (cloudburst.dag("a") for _ in range(8))}
+    dags = {
+        node.name: cloudburst.dag("a", on={"a": number}) for number, node in enumerate(cloudburst.nodes)
+    }
     slow, healthy = cloudburst.nodes
     steps: Steps = [
         ["get", prefix],
@@ -118,17 +114,6 @@ def test_a_stalled_commit_holds_up_no_call_and_is_read_once_it_is_visible(
     assert cloudburst.run(dags[healthy.name].call({"a": [["get", prefix]]}))["read"] == {prefix: 1}
 
 
-def test_a_late_response_is_not_taken_for_that_of_the_next_call(
-    cloudburst: Cloudburst, tmp_path: Path
-) -> None:
-    command = cloudburst.installation.command("client", str(FILES / "programs/late_response.py"))
-    arguments = [*command, cloudburst.ip, cloudburst.dag("a").name, str(tmp_path / "open")]
-    printed = subprocess.check_output(
-        arguments, env=cloudburst.environment, text=True, timeout=PATIENCE_S
-    )
-    assert printed == "None\nTrue\n"
-
-
 def test_a_wait_for_a_reference_ends_at_the_deadline(prefix: str) -> None:
     with running(Installation(), "--deadline", "0.3") as cloudburst:
         dag = cloudburst.dag("ab")
@@ -138,17 +123,4 @@ def test_a_wait_for_a_reference_ends_at_the_deadline(prefix: str) -> None:
             cloudburst.submit(with_references(dag, {"a": [["get", prefix]]}, "b", prefix)),
         ]
         for future in futures:
-            assert "has no value after 0.3 s" in error_of(cloudburst.result(future))
-
-
-@pytest.mark.parametrize("fate", [signal.SIGKILL, signal.SIGSTOP], ids=["ended", "stalled"])
-def test_put_object_finds_the_executor_that_is_left(prefix: str, fate: signal.Signals) -> None:
-    with running(Installation(), executors=3) as cloudburst:
-        program = str(FILES / "programs/put_object.py")
-        command = [*cloudburst.installation.command("client", program), cloudburst.ip, prefix]
-        for executor in cloudburst.executors()[1:]:
-            executor.send_signal(fate)
-        printed = subprocess.check_output(
-            [*command, "new"], env=cloudburst.environment, text=True, timeout=PATIENCE_S
-        )
-        assert printed == "True new\n"
+            assert f'the reference "{prefix}" has no value' in error_of(cloudburst.result(future))

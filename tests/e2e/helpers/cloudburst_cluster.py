@@ -19,7 +19,7 @@ import tempfile
 import textwrap
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar
@@ -50,6 +50,8 @@ _DAG_ALREADY_EXISTS = 6
 _DONE, _PENDING = 1, 3
 _NODES, _SCHEDULERS_MAX = 2, 2
 _LOG_CHARACTERS_SHOWN = 4000
+#: The letters of the functions that a test can tie to a node.
+_PLACEABLE = "abc"
 _CONNECT = """
 import sys
 import aft_cloudburst
@@ -111,6 +113,8 @@ class Reference:
 
 def dump(value: object) -> Any:
     """Make a `Value` that Python 3.6 can load."""
+    if isinstance(value, bytes):
+        return messages().Value(body=value)
     if isinstance(value, Reference):
         call = f"ccloudburst.shared.reference\nCloudburstReference\n(V{value.key}\nI01\ntR."
         return messages().Value(body=call.encode())
@@ -133,15 +137,24 @@ class Dag:
 
     name: str
     letters: str
-    #: What precedes the letters in the names of the functions, if that is not the DAG's name.
-    prefix: str = ""
+    #: The functions that are not named after the DAG and their letter.
+    names: Mapping[str, str] = field(default_factory=dict, compare=False)
 
-    def call(self, steps: Mapping[str, Steps], **fields: Any) -> Any:
-        """Make a `DagCall`."""
+    def function(self, letter: str) -> str:
+        return self.names.get(letter, self.name + letter)
+
+    def call(
+        self,
+        steps: Mapping[str, Steps],
+        inputs: Mapping[str, Sequence[object]] | None = None,
+        **fields: Any,
+    ) -> Any:
+        """Make a `DagCall`. `inputs` has the arguments that follow a function's steps."""
         call = messages().DagCall(name=self.name, **fields)
         for letter in self.letters:
             orders = {"name": letter, "steps": steps.get(letter, [])}
-            call.function_args[(self.prefix or self.name) + letter].values.append(dump(orders))
+            arguments = [orders, *(inputs or {}).get(letter, ())]
+            call.function_args[self.function(letter)].values.extend(map(dump, arguments))
         return call
 
 
@@ -228,16 +241,20 @@ class Cloudburst:
         schedulers: int = 1,
         gpus: Sequence[int] = (),
         waits: bool = True,
+        can_place: bool = False,
     ) -> None:
         """Start the schedulers and the executors, and with `waits`, wait until they know each other.
 
         Executor `n` has the thread id `n`, runs on node `n % 2`, and has a GPU if `n` is in `gpus`.
-        `scheduler_at` is the address under which the executors know the scheduler.
+        `scheduler_at` is the address under which the executors know the scheduler. With `can_place`,
+        `dag` can tie functions to nodes.
         """
         conf = {"mgmt_ip": None if is_local else self.ip}
         self.schedulers = self._scheduler_ips[:schedulers]
         self._gpus = gpus
         of_each = ["--cluster-key", self.cluster_key, *["--clients-use-anna"] * self.clients_use_anna]
+        for number, node in enumerate(self.nodes if can_place else ()):
+            of_each += [f"--place={letter}@{number}={node.name}" for letter in _PLACEABLE]
         for ip in self.schedulers:
             routing = self.nodes[0].name if self.clients_use_anna else ip
             own = {"routing_address": routing, "policy": "locality"}
@@ -351,22 +368,28 @@ class Cloudburst:
         return bool(self.ask(_CREATE_FUNCTION, function).success)
 
     def dag(
-        self, links: str, batched: str = "", special: Mapping[str, Any] | None = None, **member: Any
+        self,
+        links: str,
+        batched: str = "",
+        special: Mapping[str, Any] | None = None,
+        on: Mapping[str, int] | None = None,
+        **member: Any,
     ) -> Dag:
         """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d.
 
-        `special` has further fields of single members.
+        `special` has further fields of single members, and `on` the number of the node that runs them.
         """
-        dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
+        names = {letter: f"{letter}@{node}" for letter, node in (on or {}).items()}
+        dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})), names)
         message = messages().Dag(name=dag.name)
         for letter in dag.letters:
             own = {**member, "batching": True} if letter in batched else member
             message.functions.add(
-                name=self.function(dag.name + letter), **own, **(special or {}).get(letter, {})
+                name=self.function(dag.function(letter)), **own, **(special or {}).get(letter, {})
             )
         for link in links.split():
             if len(link) == 2:
-                message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])
+                message.connections.add(source=dag.function(link[0]), sink=dag.function(link[1]))
         self.register_dag(message)
         return dag
 
@@ -377,7 +400,7 @@ class Cloudburst:
         for member in message.functions if batching is not None else ():
             member.batching = batching
         self.register_dag(message)
-        return Dag(message.name, dag.letters, dag.prefix or dag.name)
+        return Dag(message.name, dag.letters, {letter: dag.function(letter) for letter in dag.letters})
 
     def register_dag(self, message: Any) -> None:
         """Register a `Dag` at each scheduler. A further one may have found it in the store."""
@@ -539,6 +562,11 @@ def error_of(result: Any) -> str:
     return str(text)
 
 
+def members(cloudburst: Cloudburst, key: str) -> set[Any]:
+    """The members of a set, as `get_object` finds them."""
+    return set(map(load, cloudburst.store.elements(key)))
+
+
 def runs(notes: Path) -> int:
     """How often a step has noted a run in this file."""
     return len(notes.read_text().splitlines()) if notes.exists() else 0
@@ -547,6 +575,16 @@ def runs(notes: Path) -> int:
 def gate(place: Path) -> Steps:
     """Steps that note a run in `arrived`, and then wait for the file `open`."""
     return [["note", str(place / "arrived")], ["wait for", str(place / "open")]]
+
+
+@contextlib.contextmanager
+def at_gate(place: Path, calls: int = 1) -> Iterator[None]:
+    """Run the block while functions stand at their `gate`, and then let them go on."""
+    try:
+        until(lambda: runs(place / "arrived") >= calls, PATIENCE_S)
+        yield
+    finally:
+        (place / "open").touch()
 
 
 @contextlib.contextmanager
