@@ -896,6 +896,35 @@ pub struct DeployedDag {
     #[prost(fixed64, repeated, tag = "4")]
     pub registrations: ::prost::alloc::vec::Vec<u64>,
 }
+/// A function, as the adapter's client writes it into a release or into the body of a registration. This is a Value with further
+/// fields, so a Value from Cloudburst's own client, or from a version of 0.9.0, is one, too. Only executors read it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Code {
+    /// The pickle of a function, or of a class and its arguments.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub body: ::prost::bytes::Bytes,
+    /// The Python that has made the bytecode in the pickles, such as `CPython 3.11`. An executor with another one refuses the function.
+    /// Empty if there is no bytecode, or if the client has not recorded it.
+    #[prost(string, tag = "2001")]
+    pub python: ::prost::alloc::string::String,
+    /// Values name the classes of the main script, and do not copy them. Each pickle is then a pair: what it would be otherwise, and a
+    /// dict with the script's classes that it defines, by their qualified names.
+    #[prost(bool, tag = "2002")]
+    pub names_classes: bool,
+    /// The script's classes that `body` does not define. An executor loads one when a value needs it.
+    #[prost(message, repeated, tag = "2003")]
+    pub spare_classes: ::prost::alloc::vec::Vec<SpareClass>,
+}
+/// A class of a main script that a function does not mention.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpareClass {
+    /// Its qualified name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A pickle.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
+}
 /// How far a command is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
