@@ -2,15 +2,16 @@
 
 if __name__ == "__main__":
     from importlib import import_module
+    from runpy import run_path
 
     setuptools = import_module("setuptools")
     setuptools.setup(
         name="aft-cloudburst",
-        version="0.9.0",
-        description="Runs Cloudburst's executors and schedulers on the aft sidecar",
+        version=run_path("_version.py")["VERSION"],
+        description="Runs Cloudburst's functions as transactions of aft",
         license="Apache-2.0",
         python_requires=">=3.6",
-        packages=["aft_cloudburst", *(f"aft_cloudburst.{one}" for one in setuptools.find_packages())],
+        packages=["aft_cloudburst", *(f"aft_cloudburst.{name}" for name in setuptools.find_packages())],
         package_dir={"aft_cloudburst": "."},
         package_data={"aft_cloudburst": ["py.typed"]},
         install_requires=["protobuf>=3.6.1", "pyzmq>=17.1.2"],

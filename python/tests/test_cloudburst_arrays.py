@@ -4,9 +4,9 @@ import pickle
 
 import cloudpickle
 
-from aft_cloudburst._upstream.compat import _pickling_arrays
+from aft_cloudburst._client.serializer import pickling_arrays
 
-pickle_array = _pickling_arrays(cloudpickle)
+pickle_array = pickling_arrays(cloudpickle)
 
 
 def test_an_array_may_hold_objects_of_a_class_that_no_module_has():

@@ -17,7 +17,6 @@ import pytest
 import aft
 import aft.aio
 from aft import dag
-from aft_cloudburst._sidecar.requests import Sidecar as CloudburstSidecar
 from tests.sidecar import BINARY, Sidecar
 
 pytestmark = pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
@@ -41,11 +40,6 @@ def decorated():
 def awaiting():
     client = aft.aio.AsyncClient()
     return lambda name: asyncio.run(client.get(name))
-
-
-def adapter():
-    sidecar = CloudburstSidecar(os.environ["AFT_IPC_DIR"].removeprefix("unix://"))
-    return lambda name: sidecar.get([name])[0].value
 
 
 def on(platform):
@@ -117,8 +111,8 @@ def wait_for_other_threads():
     [
         *((user, way, "libc") for user in ("blocking", "awaiting") for way in ("call", "http")),
         *((user, "grpc", "libc") for user in ("blocking", "awaiting")),
-        *((user, "call", "libc") for user in ("decorated", "adapter", "invoker", "processes")),
-        *((user, "call", "python") for user in ("adapter", "invoker", "processes")),
+        *((user, "call", "libc") for user in ("decorated", "invoker", "processes")),
+        *((user, "call", "python") for user in ("invoker", "processes")),
     ],
 )
 def test_each_process_gets_its_own_answers(ipc_dir, user, way, fork):

@@ -1,18 +1,18 @@
-"""Gives a direct call a timeout and its own response, and logs why the scheduler refuses a request.
+"""Gives a direct call a timeout and its own response, and logs why the scheduler refuses a call.
 
 The scheduler acknowledges a direct call after it has sent the response. Cloudburst's client waits for
 the acknowledgement without a limit, and then takes the next message on its port for the response.
 """
 
-import contextlib
 import functools
 import logging
 import time
-from typing import Any, Callable, Iterator, Optional
+from typing import Any, Callable, Optional
 
 import zmq
 
 from .channel import DirectResponse, GenericResponse
+from .sockets import replaced
 
 _TIMEOUT_MAX_S = 3600
 #: A response that has not come this long after its acknowledgement is lost.
@@ -53,51 +53,13 @@ def with_own_response(original: Callable[..., Any]) -> Callable[..., Any]:
         call = _Call(connection.dag_call_sock, dname, timeout_s)
         responses = _Responses(connection.response_sock, call)
         try:
-            with _replaced(connection, dag_call_sock=call, response_sock=responses):
+            with replaced(connection, dag_call_sock=call, response_sock=responses):
                 return original(connection, dname, arg_map, direct_response, *arguments, **named)
         except _TimeIsOver:
             _log.error("the call of the DAG %r has timed out, but it may still commit", dname)
             return None
 
     return call_dag
-
-
-def logging_refusals(socket_name: str, original: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a method that uses the socket with this name, and that returns only an error's number."""
-
-    @functools.wraps(original)
-    def method(connection: Any, *arguments: Any, **named: Any) -> Any:
-        with _replaced(connection, **{socket_name: _Logging(getattr(connection, socket_name))}):
-            return original(connection, *arguments, **named)
-
-    return method
-
-
-@contextlib.contextmanager
-def _replaced(connection: Any, **sockets: Any) -> Iterator[None]:
-    originals = {name: getattr(connection, name) for name in sockets}
-    vars(connection).update(sockets)
-    try:
-        yield
-    finally:
-        vars(connection).update(originals)
-
-
-class _Logging:
-    """Stands in for a socket to the scheduler."""
-
-    def __init__(self, socket: Any) -> None:
-        self._socket = socket
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._socket, name)
-
-    def recv(self) -> bytes:
-        reply: bytes = self._socket.recv()
-        parsed = GenericResponse.FromString(reply)
-        if not parsed.success and parsed.response_id:
-            _log.error("%s", parsed.response_id)
-        return reply
 
 
 class _Call:

@@ -55,6 +55,7 @@ SCHEMA: wire.Schema = {
     "Connection": [("source", 1, "string"), ("sink", 2, "string")],
     "Names": [("names", 1, "*string")],
     "Value": [("body", 1, "bytes"), ("encoding", 2, "int32")],
+    "Function": [("name", 1, "string"), ("body", 2, "bytes")],
     "GenericResponse": [("success", 1, "bool"), ("response_id", 2, "string"), ("error", 3, "int32")],
     "DirectResponse": [("call_id", 2000, "string")],
 }
@@ -67,6 +68,7 @@ Dag = _CLASSES["Dag"]
 DagFunction = _CLASSES["DagFunction"]
 DeployedDag = _CLASSES["DeployedDag"]
 DirectResponse = _CLASSES["DirectResponse"]
+Function = _CLASSES["Function"]
 GenericResponse = _CLASSES["GenericResponse"]
 Put = _CLASSES["Put"]
 Registration = _CLASSES["Registration"]

@@ -17,7 +17,7 @@ def install() -> None:
 
 
 def repair_serializer() -> None:
-    """Make Cloudburst's serializer usable, for a program that imports it without Cloudburst's client.
+    """Make Cloudburst's serializer usable. The import of Cloudburst's client does this, too.
 
     - The branch aft-support imports a message of the original AFT, which a checkout does not contain.
       With the original's message, protobuf logs an error for nearly each value.

@@ -1,22 +1,24 @@
-"""What Cloudburst's serializer needs to run with newer libraries, and without the original AFT."""
+"""Makes Cloudburst's serializer resolve the classes of releases, and run with newer libraries."""
 
 import functools
-import logging
 import pickle
-import re
 import sys
 import types
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, Callable
+from typing import Any, Callable, NamedTuple
 
+from .._code import client
 from .anna_messages import KeyValuePair
 from .foreign_values import naming_keys
 
 _AFT_MESSAGES = "cloudburst.shared.proto.aft_pb2"
-#: How a pickle of the protocols 2 to 5 begins.
-_PICKLE = re.compile(b"\x80[\x02-\x05]")
-_log = logging.getLogger("aft_cloudburst")
+
+
+class _Unloadable(NamedTuple):
+    """Carries an error past Cloudburst's ``load``, which would swallow it and give the pickle."""
+
+    error: Exception
 
 
 @functools.lru_cache(maxsize=None)
@@ -33,7 +35,8 @@ def repair() -> None:
     if not hasattr(module.pa, "serialize"):
         serializer._dump_numpy = pickling_arrays(getattr(module, "cp", pickle))
         serializer._load_numpy = _unpickle_array
-    serializer._load_default = warning_of_lost_objects(serializer._load_default)
+    serializer._load_default = _load_pickle
+    serializer.load = _raising(serializer.load)
     serializer.load_lattice = naming_keys(serializer.load_lattice)
 
 
@@ -49,23 +52,22 @@ def pickling_arrays(pickler: Any) -> Callable[[Any, Any], bytes]:
 
 
 def _unpickle_array(_serializer: Any, data: bytes) -> Any:
-    return pickle.loads(data) if data else data
+    return client.load(data)
 
 
-def warning_of_lost_objects(load: Callable[[Any, bytes], Any]) -> Callable[[Any, bytes], Any]:
-    """Cloudburst gives the bytes of what it cannot decode. That may be meant, so it is no error."""
-
-    def load_or_warn(serializer: Any, data: bytes) -> Any:
-        try:
-            return load(serializer, data)
-        except Exception as error:
-            if _PICKLE.match(data) and data.endswith(pickle.STOP):
-                _warn_of_pickle(repr(error)[:200])
-            raise
-
-    return load_or_warn
+def _load_pickle(_serializer: Any, data: bytes) -> Any:
+    try:
+        return client.load(data)
+    except Exception as error:
+        return _Unloadable(error)
 
 
-@functools.lru_cache(maxsize=100)
-def _warn_of_pickle(cause: str) -> None:
-    _log.warning("a value cannot be decoded, so Cloudburst gives the bytes of its pickle: %s", cause)
+def _raising(original: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+    @functools.wraps(original)
+    def load(serializer: Any, data: Any) -> Any:
+        value = original(serializer, data)
+        if isinstance(value, _Unloadable):
+            raise value.error
+        return value
+
+    return load

@@ -409,6 +409,7 @@ impl Cluster {
     fn trimmer_command(&self) -> Result<Command> {
         let mut command = Command::new(network::this_program()?);
         command.args(["cluster", "trim-logs", "--dir"]).arg(self.directory.path());
+        command.current_dir(self.place(Member::LogTrimmer));
         Ok(command)
     }
 

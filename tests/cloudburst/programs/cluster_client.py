@@ -9,7 +9,6 @@ import time
 import aft_cloudburst  # noqa: F401
 from cloudburst.client.client import CloudburstConnection
 
-RESTART_WAIT_S = 5
 connection = CloudburstConnection(os.environ["CLOUDBURST_SCHEDULER"], "127.0.0.1", tid=os.getpid() % 90)
 
 
@@ -42,25 +41,19 @@ def count(stop_file):
 
 def replace():
     """Replace the code of a DAG twice, without a pause."""
-    deleted_at = None
     for version in range(3):
 
         def answer(_, version=version):
             return version
 
         connection.register(answer, "answer")
-        # On a busy machine, the executors may take longer to restart than a registration waits for them.
-        while not connection.register_dag("versions", ["answer"], [])[0]:
-            assert deleted_at is not None
-            assert time.monotonic() - deleted_at >= RESTART_WAIT_S
-            time.sleep(0.1)
+        assert connection.register_dag("versions", ["answer"], [])[0]
         print({connection.call_dag("versions", {}).get() for _ in range(10)})
-        deleted_at = time.monotonic()
         assert connection.delete_dag("versions")[0]
 
 
-def hold(place):
-    """Run a call that starts a process, notes its node, and waits for a file."""
+def start_held(place):
+    """Start a call that starts a process, notes its node, and waits for a file."""
 
     def wait(library):
         subprocess.Popen(["sleep", "3600"])
@@ -71,6 +64,18 @@ def hold(place):
         return "done"
 
     register("held", wait)
+    return connection.call_dag("held", {})
+
+
+def hold(place):
+    print(start_held(place).get())
+
+
+def hold_and_repeat(place):
+    """Call again once the file exists, because the first call may be lost with its scheduler."""
+    start_held(place)
+    while not os.path.exists(f"{place}/open"):
+        time.sleep(0.01)
     print(connection.call_dag("held", {}).get())
 
 

@@ -7,10 +7,6 @@ import aft
 import aft.aio
 import pytest
 from aft import dag
-from aft_cloudburst._protocol.call_context import CallContext, CallId, Handover
-from aft_cloudburst._protocol.errors import AlreadyCommitted, TemporaryError
-from aft_cloudburst._sidecar.requests import Sidecar
-from aft_cloudburst._transaction.transaction import Transaction
 
 
 @pytest.fixture
@@ -113,17 +109,3 @@ def test_a_join_on_a_third_node_learns_of_the_commit(cluster):
     # The node may not have heard of the commit yet. Then the store tells it at the commit.
     assert cluster[2].client.finish(first.token, lambda txn: txn.put("k", b"2")).replayed
     assert cluster[2].client.get("k", fresh=True) == b"1"
-
-
-def test_an_executor_of_cloudburst_finds_the_commit_with_its_next_try(cluster):
-    sidecar = Sidecar(str(cluster[0].daemon.ipc))
-    first, second = (
-        Transaction(sidecar, CallContext(CallId(transaction_id="call")), Handover()) for _ in range(2)
-    )
-    first.open()
-    duplicate(cluster, "call")
-    first.put("k", b"second")
-    with pytest.raises(TemporaryError):
-        first.flush()
-    with pytest.raises(AlreadyCommitted):
-        second.open()

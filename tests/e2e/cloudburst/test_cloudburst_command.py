@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 from pathlib import Path
 
 import aft
 import pytest
-import zmq
 
 from cloudburst_cluster import (
     FILES,
@@ -18,27 +18,9 @@ from cloudburst_cluster import (
     Installation,
     Reference,
     checkout,
-    messages,
     running,
 )
 from daemon import until
-
-
-@pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
-def test_an_empty_receive_searches_no_module(tmp_path: Path) -> None:
-    program = """
-import contextlib, sys, types, zmq
-from aft_cloudburst._upstream.compat import repair_empty_receives
-sys.meta_path.insert(0, types.SimpleNamespace(find_spec=lambda name, *_: print("search", name)))
-for repair in (print, repair_empty_receives):
-    repair()
-    with contextlib.suppress(zmq.Again), zmq.Context.instance().socket(zmq.PULL) as socket:
-        socket.recv(zmq.DONTWAIT)
-    print("end")
-"""
-    environment = Installation().environment(tmp_path)
-    printed = subprocess.check_output([OLD_PYTHON, "-c", program], env=environment, text=True)
-    assert ["search" in part for part in printed.split("end\n")] == [True, False, False]
 
 
 def refusal(installation: Installation, place: Path, role: str = "executor") -> str:
@@ -57,38 +39,27 @@ def refusal(installation: Installation, place: Path, role: str = "executor") -> 
 
 
 @pytest.mark.parametrize(
-    ("role", "file", "addition", "text"),
+    ("role", "conf", "field"),
     [
-        ("executor", "setup.py", "setup(version='0.2.0')", "has the version 0.2.0"),
-        (
-            "executor",
-            "cloudburst/server/executor/call.py",
-            "def _exec_func_normal(x): pass",
-            "takes (x)",
-        ),
-        ("scheduler", "cloudburst/server/scheduler/server.py", "del call_dag", "call_dag is missing"),
-        (
-            "scheduler",
-            "cloudburst/server/scheduler/server.py",
-            "del delete_dag",
-            "delete_dag is missing",
-        ),
-        ("executor", "cloudburst/server/executor/server.py", "del pin", "pin is missing"),
+        ("executor", {"executor": {"thread_id": 0, "scheduler_ips": "127.0.0.1"}}, "scheduler_ips"),
+        ("scheduler", {"scheduler": {"policy": "nearest"}}, "scheduler.policy"),
     ],
 )
-def test_an_unknown_variant_is_refused(
-    place: Path, role: str, file: str, addition: str, text: str
-) -> None:
-    changed = shutil.copytree(Installation().path, place / "changed")
-    with (changed / file).open("a") as source:
-        source.write(addition)
-    said = refusal(Installation(str(changed)), place, role)
-    assert text in said
-    assert "aft knows Cloudburst 0.1.0" in said
+def test_a_mistake_in_the_file_gets_one_line_that_names_the_field(place, role, conf, field):
+    (place / "conf").mkdir()
+    (place / "conf/cloudburst-config.yml").write_text(json.dumps({"ip": "127.0.0.1", **conf}))
+    [line] = refusal(Installation(), place, role).splitlines()
+    assert field in line
 
 
-def test_a_missing_cloudburst_is_named(place: Path) -> None:
-    assert "PYTHONPATH" in refusal(Installation(str(place)), place)
+def test_neither_the_package_nor_its_command_imports_what_only_a_client_needs(place):
+    program = (
+        "import sys, aft_cloudburst._commands.servers\n"
+        "print({'cloudburst', 'anna', 'zmq', 'cloudpickle'} & set(sys.modules))"
+    )
+    installation = Installation()
+    command = [installation.python, "-c", program]
+    assert subprocess.check_output(command, env=installation.environment(place), text=True) == "set()\n"
 
 
 @pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
@@ -116,7 +87,7 @@ def test_pip_installs_the_adapter_into_the_old_python(place: Path) -> None:
 
 
 def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:
-    with running(Installation(), "--deadline", "0.3", is_local=False) as cloudburst:
+    with running(Installation(), "--deadline", "0.3") as cloudburst:
         dag = cloudburst.dag("ab")
 
         def is_answered(text: str, future: str) -> bool:
@@ -127,35 +98,14 @@ def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:
         until(lambda: is_answered("no function", cloudburst.single([], name=prefix)), PATIENCE_S)
         polls = [["poll", prefix]]
         until(lambda: is_answered("--outside-function", cloudburst.single(polls)), PATIENCE_S)
-        assert "--outside-prefix" in cloudburst.logs()
         for node in cloudburst.nodes:
             node.daemon.kill()
         text, _ = cloudburst.run_directly(dag.call({"a": [["get", prefix]]}))
         assert "gave up after" in text
-        assert "no sidecar answers" in text
-
-
-def test_a_dag_from_a_scheduler_without_the_command_is_refused(prefix: str) -> None:
-    with running(Installation(), is_local=False) as cloudburst:
-        name, executor = cloudburst.function(), f"tcp://{cloudburst.nodes[0].name}"
-        with cloudburst.store.context.socket(zmq.REQ) as pin:
-            pin.connect(f"{executor}:4000")
-            pin.send(messages().Member(name=name).SerializeToString())
-            assert pin.poll(PATIENCE_S * 1000)
-        step = {"id": prefix, "target_function": name}
-        schedule = messages().DagSchedule(
-            dag={"functions": [{"name": name}]}, triggers=["BEGIN"], **step
-        )
-        trigger = messages().DagTrigger(source="BEGIN", **step)
-        cloudburst.store.send(f"{executor}:4030", schedule.SerializeToString())
-        cloudburst.store.send(f"{executor}:4040", trigger.SerializeToString())
-        assert "aft_cloudburst scheduler" in cloudburst.result(prefix)[0]
 
 
 def test_a_program_with_cloudbursts_own_client() -> None:
-    # Outside of local mode, an executor holds one function.
-    with running(checkout(), executors=3, is_local=False) as cloudburst:
-        until(lambda: len(cloudburst.reports()) == 3, PATIENCE_S)
+    with running(checkout()) as cloudburst:
         program = [
             cloudburst.installation.python,
             str(FILES / "programs/client_program.py"),

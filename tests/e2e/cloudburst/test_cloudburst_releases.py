@@ -1,106 +1,85 @@
-"""An adapter of this release meets the processes and the commits of earlier ones."""
+"""This release meets the clients of 0.9.0, and the local cluster that it has left."""
 
-import contextlib
+import json
 import pickle
+import subprocess
+from pathlib import Path
 
 import pytest
 
-from cloudburst_cluster import PATIENCE_S, Cloudburst, Installation, dump, error_of
-from cloudburst_stores import only_anna
-from daemon import until
+from cloudburst_cluster import Installation, dump, error_of, running
+from daemon import BINARY
 from releases import extract
+from test_cloudburst_up import CONNECT, Cluster
+
+OLD_CLIENT = """
+assert aft_cloudburst.__file__.startswith(sys.argv[2])
+
+def double(cloudburst):
+    cloudburst.put("lamps", 2 * cloudburst.get("lamps"))
+    return "doubled"
+
+connection.register(double, "double")
+assert connection.register_dag("doubling", ["double"], [])[0]
+for lamps in (1, 5):
+    connection.put_object("lamps", lamps)
+    print(connection.call_dag("doubling", {}, True), connection.call_dag("doubling", {}).get(60))
+    print(connection.get_object("lamps"))
+"""
 
 
-class Mixed(Cloudburst):
-    """The processes whose folders are named in `old` run the adapter of a release."""
-
-    old = ()
-    adapter = ""
-
-    def _spawn(self, home, command):
-        own = self.environment["PYTHONPATH"]
-        if home.name in self.old:
-            self.environment["PYTHONPATH"] = f"{self.adapter}:{own}"
-        super()._spawn(home, command)
-        self.environment["PYTHONPATH"] = own
-
-    def _wait_for(self, executors):
-        """No call succeeds, so a test waits for a line of the log."""
+def test_a_client_with_the_adapter_of_0_9_0_puts_and_calls(tmp_path):
+    adapter = str(extract("0.9.0", tmp_path, "python/aft_cloudburst") / "python")
+    with running(Installation(), executors=1) as cloudburst:
+        cloudburst.environment["PYTHONPATH"] = f"{adapter}:{cloudburst.environment['PYTHONPATH']}"
+        ended = cloudburst.python(OLD_CLIENT, adapter)
+    assert ended.stdout == "doubled doubled\n4\ndoubled doubled\n20\n", ended.stderr
 
 
-@pytest.fixture
-def mixed(tmp_path):
-    with contextlib.ExitStack() as cleanup:
+def test_a_call_can_be_repeated_with_the_pickles_of_another_python(prefix):
+    with running(Installation(), executors=1) as cloudburst:
+        dag = cloudburst.dag("a")
 
-        def start(version, *old, executors=1):
-            cloudburst = Mixed(Installation(), cleanup)
-            extract(version, tmp_path, "python/aft_cloudburst")
-            cloudburst.old, cloudburst.adapter = old, tmp_path / "python"
-            cloudburst.start(executors=executors)
-            return cloudburst
+        def pay(order, protocol):
+            call = dag.call({"a": [["count", prefix], ["return", "paid"]]}, client_id="order")
+            value = dump(None)
+            value.body = pickle.dumps(order, protocol)
+            call.function_args[dag.name + "a"].values.append(value)
+            return cloudburst.run_directly(call)
 
-        yield start
-
-
-def assert_refused(cloudburst, prefix, refused):
-    dag, steps = cloudburst.dag("ab"), [["count", prefix]]
-    for result in (
-        cloudburst.run(dag.call({"a": steps})),
-        cloudburst.run_directly(dag.call({"a": steps}, client_id="one")),
-        cloudburst.result(cloudburst.single(steps)),
-    ):
-        assert f"{refused} has the release 0.8.0 or older" in error_of(result)
-        assert "may have taken effect" not in error_of(result)
-    assert cloudburst.store.lww(prefix) is None
+        assert pay({"price": 30, "count": 1}, protocol=4) == "paid"
+        assert pay({"count": 1, "price": 30}, protocol=3) == "paid"
+        assert "other arguments" in error_of(pay({"count": 2, "price": 30}, protocol=4))
+        assert cloudburst.result(prefix) == 1
 
 
-@pytest.mark.parametrize("version", ["0.7.0", "0.8.0"])
-def test_a_scheduler_refuses_an_earlier_executor_until_it_is_upgraded(mixed, prefix, version):
-    cloudburst = mixed(version, "executor1")
-    assert_refused(cloudburst, prefix, f"the executor {cloudburst.ip}:0")
-    assert cloudburst.logs("scheduler").count("an executor gets no calls") == 1
-    with cloudburst.without_executor(cloudburst.executors()[0].pid):
-        cloudburst.old = ()
-    until(lambda: cloudburst.result(cloudburst.single([["return", 7]])) == 7, PATIENCE_S)
+def rewrite_as_of_0_9_0(cluster, processes):
+    file = cluster.directory / "cluster.json"
+    state = json.loads(file.read_text())
+    del state["cloudburst"]["release"]
+    state["cloudburst"]["installation"]["variant"] = "master"
+    state["processes"] |= processes
+    file.write_text(json.dumps(state))
 
 
-@pytest.mark.parametrize("version", ["0.7.0", "0.8.0"])
-@only_anna
-def test_an_executor_refuses_an_earlier_scheduler(mixed, prefix, version):
-    cloudburst = mixed(version, "scheduler0")
-    assert_refused(cloudburst, prefix, f"the scheduler {cloudburst.ip}")
-    assert cloudburst.logs().count("this executor refuses calls") == 1
+@pytest.mark.own_network
+def test_a_local_cluster_of_0_9_0_has_to_stop_and_then_continues_with_its_data(place):
+    cluster = Cluster(place, Installation())
+    with subprocess.Popen(["sleep", "3600"]) as sidecar_of_scheduler:
+        try:
+            scheduler = cluster.up(1)["cloudburst"]["scheduler"]
+            cluster.output_of(CONNECT + "connection.put_object('lamps', 12)")
+            ticks = int(Path(f"/proc/{sidecar_of_scheduler.pid}/stat").read_text().split()[21])
+            process = {"pid": sidecar_of_scheduler.pid, "start_ticks": ticks}
+            rewrite_as_of_0_9_0(cluster, {"scheduler/sidecar": process})
+            assert "run aft cluster stop" in cluster.refusal("up")
+            cluster.state("stop")
+            assert sidecar_of_scheduler.poll() is not None
 
-
-def test_calls_avoid_an_earlier_executor(mixed):
-    cloudburst = mixed("0.8.0", "executor1", executors=2)
-    until(lambda: "an executor gets no calls" in cloudburst.logs("scheduler"), PATIENCE_S)
-    new = cloudburst.executors()[1].pid
-    until(lambda: isinstance(cloudburst.result(cloudburst.single([])), dict), PATIENCE_S)
-    dag = cloudburst.dag("ab")
-    assert {cloudburst.run(dag.call({}))["process"] for _ in range(10)} == {new}
-
-
-@only_anna
-def test_a_call_can_be_repeated_after_an_upgrade_and_with_other_pickles(mixed, prefix):
-    cloudburst = mixed("0.8.0", "scheduler0", "executor1")
-    dag = cloudburst.dag("a")
-
-    def pay(client_id, order, protocol=4):
-        call = dag.call({"a": [["count", prefix], ["return", "paid"]]}, client_id=client_id)
-        value = dump(None)
-        value.body = pickle.dumps(order, protocol)
-        call.function_args[dag.name + "a"].values.append(value)
-        return cloudburst.run_directly(call)
-
-    assert pay("before", {"price": 30}) == "paid"
-    with cloudburst.without_executor(cloudburst.executors()[0].pid):
-        cloudburst.old = ()
-        cloudburst.restart_scheduler()
-    until(lambda: cloudburst.register_again(dag), PATIENCE_S)
-    assert pay("before", {"price": 30}) == "paid"
-    assert "other arguments" in error_of(pay("before", {"price": 31}))
-    assert pay("after", {"price": 30, "count": 1}) == "paid"
-    assert pay("after", {"count": 1, "price": 30}, protocol=3) == "paid"
-    assert "other arguments" in error_of(pay("after", {"count": 2, "price": 30}))
-    assert cloudburst.result(prefix) == 2
+            (cluster.directory / "cluster.pem").unlink()
+            assert cluster.state("up")["cloudburst"]["scheduler"] == scheduler
+            assert scheduler.endswith(".254"), "programs may have saved the address of 0.9.0"
+            assert cluster.output_of(CONNECT + "print(connection.get_object('lamps'))") == ["12"]
+        finally:
+            sidecar_of_scheduler.kill()
+            cluster.run(BINARY, "cluster", "down")

@@ -13,8 +13,6 @@ import sys
 from pathlib import Path
 
 import pytest
-import zmq
-from aft_cloudburst._protocol import control
 
 from cloudburst_cluster import FILES, OLD_PYTHON, PATIENCE_S, ROOT, Installation, checkout, running
 from cloudburst_stores import only_anna
@@ -23,6 +21,13 @@ from local_cluster import LocalCluster, column
 
 # Cloudburst's client listens on all interfaces, and so would the cluster if `--bind` failed.
 pytestmark = pytest.mark.own_network
+CONNECT = """
+import os
+import aft_cloudburst
+from cloudburst.client.client import CloudburstConnection
+connection = CloudburstConnection(os.environ["CLOUDBURST_SCHEDULER"], "127.0.0.1")
+"""
+WITH_VARIABLES = 'eval "$("$0" cluster env)" && exec "$@"'
 
 
 class Cluster(LocalCluster):
@@ -32,7 +37,6 @@ class Cluster(LocalCluster):
         self.checkout, *others = installation.path.split(os.pathsep)
         own = installation.environment(place)
         self.environment |= {name: text for name, text in own.items() if name.startswith("STANDIN_")}
-        self.environment["STANDIN_ALL_INTERFACES"] = "1"
         self.environment["PYTHONPATH"] = os.pathsep.join([*others, str(ROOT / "python")])
 
     @property
@@ -45,15 +49,23 @@ class Cluster(LocalCluster):
     def executors(self, *command: str):
         return column(self.state(*command)["cloudburst"]["processes"][1:], "state")
 
+    def output_of(self, program):
+        """Run a program's text with the variables that the cluster prints, and give its words."""
+        (self.place / "client.py").write_text(program)
+        command = ["sh", "-c", WITH_VARIABLES, BINARY, self.python, "client.py"]
+        environment = {**self.environment, "PATH": f"{Path(BINARY).parent}:{self.environment['PATH']}"}
+        return subprocess.check_output(
+            command, env=environment, cwd=self.place, text=True, timeout=PATIENCE_S
+        ).split()
+
     @contextlib.contextmanager
     def client(self, *arguments: str):
         """Run a program with the variables that the cluster prints. Gives the file of its output."""
-        script = 'eval "$("$0" cluster env)" && unset STANDIN_ALL_INTERFACES && exec "$@"'
         program = [self.python, str(FILES / "programs/cluster_client.py"), *arguments]
         output = self.place / "output"
         with output.open("w") as file:
             process = subprocess.Popen(
-                ["sh", "-c", script, BINARY, *program], env=self.environment, stdout=file
+                ["sh", "-c", WITH_VARIABLES, BINARY, *program], env=self.environment, stdout=file
             )
         with process:
             try:
@@ -65,13 +77,12 @@ class Cluster(LocalCluster):
 
 @pytest.fixture
 def cluster(request, place):
-    kind = getattr(request, "param", "master")
-    made = Cluster(place, checkout() if kind == "checkout" else Installation(variant=kind))
+    made = Cluster(place, checkout() if getattr(request, "param", "") == "checkout" else Installation())
     yield made
     made.run(BINARY, "cluster", "down")
 
 
-on_both = pytest.mark.parametrize("cluster", ["master", "checkout"], indirect=True)
+on_both = pytest.mark.parametrize("cluster", ["stand-in", "checkout"], indirect=True)
 
 
 def listening(pids):
@@ -115,33 +126,54 @@ def test_a_counter_stays_exact_while_nodes_are_killed_added_and_drained(cluster)
     assert sorted(column(results, "count")) == list(range(1, total + 1))
 
     addresses = [one for one in listening(cluster.processes()).values() if one]
-    assert len(addresses) == 8, "the store, the scheduler, three sidecars and three executors"
+    assert len(addresses) == 5, "the store, the scheduler and three sidecars"
     assert [one for some in addresses for one in some if not one.is_loopback] == []
-    assert "no isolation levels" not in (cluster.directory / "scheduler/log").read_text()
     cluster.state("down")
     assert (cluster.processes(), cluster.directory.exists()) == ([], False)
 
 
-@pytest.mark.parametrize("cluster", ["aft-support"], indirect=True)
-def test_a_scheduler_that_needs_a_sidecar_has_its_own(cluster):
+def test_a_cluster_needs_no_checkout_and_lists_and_rolls_back_versions(cluster):
+    del cluster.environment["PYTHONPATH"]
+    # The tests' binary may be anywhere, so it gets its adapter as pip would install it.
+    binary = install_binary(cluster)
+    install_adapter(cluster)
+    up = [binary, "cluster", "up", "1", "--cloudburst", "--python", cluster.python, "--executors", "1"]
+    assert cluster.run(*up).stderr == ""
+    client = f"import sys; sys.path.append({cluster.checkout!r})" + CONNECT
+    deploy = "aft_cloudburst.deploy(connection, '-shop', {{'price': lambda cloudburst: {}}})\n"
+    call = "print(connection.call_dag('-shop', {}).get())"
+    assert cluster.output_of(client + deploy.format(30) + deploy.format(35) + call) == ["35"]
+    assert "-shop" in cluster.run(BINARY, "cluster", "versions").stdout
+    assert "-shop" in json.dumps(json.loads(cluster.run(BINARY, "cluster", "versions", "--json").stdout))
+    assert cluster.run(BINARY, "cluster", "rollback", "--", "-shop").returncode == 0
+    assert cluster.output_of(client + call) == ["30"]
+    assert "cannot roll back '-shop'" in cluster.refusal("rollback", "--", "-shop", "7")
+
+
+def test_the_log_of_a_talkative_function_stays_small(cluster):
+    program = """
+def talk(cloudburst, mebibytes):
+    print("." * (mebibytes << 20) + "end", flush=True)
+
+talk = connection.register(talk, "talk") or connection.get_function("talk")
+talk({}).get()
+"""
     cluster.up(1)
-    processes = cluster.state("kill", "1")["cloudburst"]["processes"]
-    states = [(one["role"], one["state"]) for one in processes]
-    assert states == [("scheduler", "up"), ("sidecar", "up"), ("executor", "dead")]
-    cluster.state("down")
-    assert (cluster.processes(), cluster.directory.exists()) == ([], False)
+    log = cluster.directory / "1/executor-0/log"
+    cluster.output_of(CONNECT + program.format(17))
+    until(log.with_suffix(".1").exists, PATIENCE_S)
+    cluster.output_of(CONNECT + program.format(0))
+    assert log.read_text().endswith("end\n")
+    assert log.stat().st_size < 2 << 20
 
 
 @on_both
 def test_a_drain_waits_for_a_call_and_ends_its_children(cluster):
-    scheduler = cluster.up(2)["cloudburst"]["scheduler"]
+    cluster.up(2)
     arrived = cluster.place / "arrived"
 
     def is_draining():
-        with control.connect(zmq.Context.instance(), scheduler) as socket:
-            control.send(socket, control.WANTS_EXECUTORS, b"name")
-            assert socket.poll(PATIENCE_S * 1000)
-            return control.DRAINING in control.unpack(socket.recv_multipart()[2]).values()
+        return "draining" in json.dumps(cluster.state("calls")["executors"])
 
     with cluster.client("hold", str(cluster.place)) as output:
         node = until(lambda: arrived.exists() and arrived.read_text().strip(), PATIENCE_S).split(".")[3]
@@ -152,13 +184,13 @@ def test_a_drain_waits_for_a_call_and_ends_its_children(cluster):
             (cluster.place / "open").touch()
     assert (drain.returncode, output.read_text(), arrived.read_text().count("\n")) == (0, "done\n", 1)
     assert len(cluster.processes()) == 6, (
-        "the store, the scheduler, a sidecar, an executor, its parent and its committer"
+        "the store, the scheduler, a sidecar, an executor, its parent and the trimmer of the logs"
     )
 
 
 def test_the_scheduler_restarts_while_a_function_runs(cluster):
     cluster.up(1)
-    with cluster.client("hold", str(cluster.place)) as output:
+    with cluster.client("hold_and_repeat", str(cluster.place)) as output:
         until((cluster.place / "arrived").exists, PATIENCE_S)
         processes = cluster.state("restart", "scheduler")["cloudburst"]["processes"]
         assert set(column(processes, "state")) == {"up"}
@@ -167,7 +199,7 @@ def test_the_scheduler_restarts_while_a_function_runs(cluster):
 
 
 @on_both
-def test_executors_come_back_after_a_deletion_and_the_scheduler_after_a_kill(cluster):
+def test_the_scheduler_comes_back_after_a_kill_and_a_dag_can_be_replaced(cluster):
     printed = cluster.run(
         BINARY, "cluster", "up", "1", "--cloudburst", cluster.checkout, "--python", cluster.python
     )
@@ -197,7 +229,6 @@ def test_a_crashed_executor_comes_back_and_ends_with_its_parent(cluster):
                 found |= {pid} if Path(f"/proc/{pid}/cwd").readlink() == place else set()
         return found
 
-    # The executor's committer works in the same place, but is no child of the parent.
     before = children()
     (first,) = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
     os.kill(int(first), signal.SIGKILL)
@@ -208,11 +239,12 @@ def test_a_crashed_executor_comes_back_and_ends_with_its_parent(cluster):
 
 
 @pytest.mark.own_network(alone=True)
-def test_without_the_option_a_scheduler_listens_where_cloudburst_does(monkeypatch):
-    monkeypatch.setenv("STANDIN_ALL_INTERFACES", "1")
-    with running(Installation(), executors=0) as cloudburst:
+@pytest.mark.parametrize("bind", ["", "0.0.0.0"])
+def test_a_scheduler_listens_only_on_its_ip_unless_an_option_says_otherwise(bind):
+    options = ["--bind", bind] if bind else []
+    with running(Installation(), *options, executors=1) as cloudburst:
         pid = cloudburst.scheduler().pid
-        assert {str(one) for one in until(lambda: listening([pid])[pid], PATIENCE_S)} == {"0.0.0.0"}
+        assert set(map(str, listening([pid])[pid])) == {bind or cloudburst.ip}
 
 
 @only_anna
@@ -226,9 +258,7 @@ def test_all_missing_parts_are_named_at_once(cluster):
     fresh = cluster.place / "fresh"
     shutil.copytree(FILES / "standin/cloudburst", fresh / "cloudburst")
     (fresh / "cloudburst/shared/proto/cloudburst_pb2.py").unlink()
-    (fresh / "cloudburst/server/scheduler/needs.py").write_text(
-        "import absent_one\nfrom absent_two import x\n"
-    )
+    (fresh / "cloudburst/shared/needs.py").write_text("import absent_one\nfrom absent_two import x\n")
     said = cluster.refusal("up", "--cloudburst", str(fresh), "--python", sys.executable)
     for part in (
         "client/python",
@@ -255,8 +285,8 @@ def test_all_missing_parts_are_named_at_once(cluster):
     ("options", "says"),
     [
         (["--namespaces"], "does not work with --namespaces"),
-        (["/nonexistent"], "has no folder cloudburst/server"),
-        ([], "name its checkout"),
+        (["/nonexistent"], "has no folder cloudburst/client"),
+        (["--store", "redis", "--", "--clients-use-anna"], "whose store is Anna"),
         (["--python", "/nonexistent"], "with --python"),
     ],
 )
@@ -265,27 +295,36 @@ def test_what_cannot_work_starts_nothing(cluster, options, says):
     assert not cluster.directory.exists()
 
 
-@pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
-def test_an_installed_binary_finds_the_adapter_or_names_it(cluster):
+def install_binary(cluster):
     binary = cluster.place / "prefix/bin/aft"
     binary.parent.mkdir(parents=True)
-    shutil.copy(BINARY, binary)
+    return shutil.copy(BINARY, str(binary))
+
+
+def install_adapter(cluster):
+    folder = cluster.place / "prefix/lib/python3.12/site-packages/aft_cloudburst"
+    without = shutil.ignore_patterns("setup.py", "__pycache__")
+    return shutil.copytree(ROOT / "python/aft_cloudburst", folder, ignore=without)
+
+
+@pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
+def test_an_installed_binary_finds_the_adapter_or_names_it(cluster):
     del cluster.environment["PYTHONPATH"]
-    up = [str(binary), "cluster", "up", "1", "--cloudburst", cluster.checkout, "--python", OLD_PYTHON]
+    up = [install_binary(cluster), "cluster", "up", "1", "--cloudburst", "--python", OLD_PYTHON]
     assert "pip install ./python/aft_cloudburst" in cluster.run(*up).stderr
-    shutil.copytree(
-        ROOT / "python/aft_cloudburst",
-        cluster.place / "prefix/lib/python3.12/site-packages/aft_cloudburst",
-    )
+    cluster.environment["PYTHONPATH"] = str(install_adapter(cluster).parent)
     assert cluster.run(*up).stderr == ""
     assert cluster.executors("status") == ["up", "up"]
 
 
 def test_an_executor_that_cannot_start_leaves_nothing(cluster):
-    broken = shutil.copytree(FILES / "standin", cluster.place / "broken")
-    with (broken / "cloudburst/server/executor/server.py").open("a") as source:
-        source.write("def executor(ip, mgmt_ip, schedulers, thread_id): raise OSError('no luck')")
-    said = cluster.refusal("up", "1", "--cloudburst", str(broken), "--python", sys.executable)
+    python = cluster.place / "broken"
+    python.mkdir()
+    (python / "sitecustomize.py").write_text(
+        "import os, sys\nif 'executor' in sys.orig_argv: print('no luck', flush=True); os._exit(1)"
+    )
+    cluster.environment["PYTHONPATH"] += f"{os.pathsep}{python}"
+    said = cluster.refusal("up", "1", *cluster.options)
     assert "of node 1 has exited" in said
     assert "no luck" in said
     assert (cluster.processes(), cluster.directory.exists()) == ([], False)

@@ -4,26 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import stat
-import subprocess
 from pathlib import Path
 
 import pytest
 
 import cloudburst_stores
-from cloudburst_cluster import PATIENCE_S, Installation, checkout
+from cloudburst_cluster import Installation, checkout
 from daemon import BINARY
 from local_cluster import column
 from pages import blocks_of
-from test_cloudburst_up import Cluster
+from test_cloudburst_up import CONNECT, Cluster
 
 pytestmark = [pytest.mark.own_network, cloudburst_stores.in_one_run]
 PASSWORD = "sesame-1234"
-CONNECT = """
-import os
-import aft_cloudburst
-from cloudburst.client.client import CloudburstConnection
-connection = CloudburstConnection(os.environ["CLOUDBURST_SCHEDULER"], "127.0.0.1")
-"""
 SUBMIT = """
 def visit(cloudburst):
     cloudburst.put("visits", (cloudburst.get("visits") or 0) + 1)
@@ -33,7 +26,6 @@ assert connection.register_dag("count", ["visit"], [])[0]
 print([connection.call_dag("count", {}) for _ in range(300)] and "submitted")
 """
 CONTINUE = """
-assert connection.register_dag("count", ["visit"], [])[0]
 connection.call_dag("count", {}).get()
 print(connection.get_object("visits"))
 """
@@ -61,16 +53,6 @@ def url_of(place):
         yield start
 
 
-def output_of(cluster, program):
-    (cluster.place / "client.py").write_text(program)
-    script = 'eval "$("$0" cluster env)" && unset STANDIN_ALL_INTERFACES && exec "$@"'
-    command = ["sh", "-c", script, BINARY, cluster.python, "client.py"]
-    environment = {**cluster.environment, "PATH": f"{Path(BINARY).parent}:{cluster.environment['PATH']}"}
-    return subprocess.check_output(
-        command, env=environment, cwd=cluster.place, text=True, timeout=PATIENCE_S
-    ).split()
-
-
 def command_lines():
     for process in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
@@ -80,12 +62,12 @@ def command_lines():
 @pytest.mark.parametrize("store", ["anna", "redis"])
 def test_stop_finishes_the_calls_and_up_continues_with_their_data(cluster, store):
     cluster.up(2, "--store", store)
-    assert output_of(cluster, CONNECT + SUBMIT) == ["submitted"]
+    assert cluster.output_of(CONNECT + SUBMIT) == ["submitted"]
     stopped = cluster.state("stop")
     assert (column(stopped["nodes"], "state"), cluster.processes()) == (["stopped"] * 2, [])
     assert "run aft cluster up" in cluster.run(BINARY, "cluster", "status").stdout
     assert column(cluster.nodes("up"), "state") == ["up"] * 2
-    assert output_of(cluster, CONNECT + CONTINUE) == ["301"]
+    assert cluster.output_of(CONNECT + CONTINUE) == ["301"]
 
 
 @pytest.mark.parametrize("cluster", ["stand-in", "checkout"], indirect=True)
@@ -96,12 +78,12 @@ def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, 
         one.text for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# ")
     )
     shown = str(cluster.up(3))
-    assert output_of(cluster, sell) == ["12", "0", "360"]
-    assert output_of(cluster, count) == ["True", "300"]
+    assert cluster.output_of(sell) == ["12", "0", "360"]
+    assert cluster.output_of(count) == ["True", "300"]
 
     for command in (["status"], ["env"], ["up", "--help"]):
         shown += cluster.run(BINARY, "cluster", *command).stdout
-    logs = "".join(log.read_text() for log in cluster.directory.rglob("log*"))
+    logs = "".join(log.read_text() for log in cluster.directory.rglob("log"))
     assert PASSWORD not in shown + logs + "".join(command_lines())
     assert stat.S_IMODE((cluster.directory / "cluster.json").stat().st_mode) == 0o600
     if kind == "redis":
@@ -114,7 +96,7 @@ def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, 
     cluster.state("down")
     assert (cluster.processes(), cluster.directory.exists()) == ([], False)
     cluster.up(1)
-    assert output_of(cluster, visit) == ["301"]
+    assert cluster.output_of(visit) == ["301"]
 
 
 def test_two_prefixes_keep_two_applications_apart(cluster, url_of):
@@ -124,9 +106,23 @@ def test_two_prefixes_keep_two_applications_apart(cluster, url_of):
         program = (
             "print(int(connection.kvs_client.get('k')['k'] is not None)); connection.put_object('k', 1)"
         )
-        assert output_of(cluster, CONNECT + program) == [expected]
+        assert cluster.output_of(CONNECT + program) == [expected]
         assert prefix in cluster.refusal("up", "--redis-prefix", "other:")
         cluster.state("down")
+
+
+def test_a_backup_and_clients_can_use_the_clusters_anna_directly(cluster):
+    state = cluster.up(1, "--", "--clients-use-anna")["cloudburst"]
+    program = """
+import subprocess
+connection.put_object("lamps", 12)
+anna = os.environ["CLOUDBURST_ANNA"]
+backup = ["backup", "--known-keys-only", "--storage", "anna", "--anna-routing", anna, "--ip", "127.0.0.1"]
+subprocess.run(["aft", *backup, "backup"], stdout=subprocess.DEVNULL, check=True)
+print(connection.get_object("lamps"), anna, *connection.kvs_client.address_cache["lamps"])
+"""
+    lamps, anna, replica = cluster.output_of(CONNECT + program)
+    assert (lamps, anna, f"//{anna}:" in replica) == ("12", state["anna"], True)
 
 
 def test_each_role_gets_its_options_of_the_adapter(cluster):
@@ -142,11 +138,11 @@ future.get()
 print(str(future)[:16], connection.get_object("log/entry"))
 """
     cluster.up(1, "--store", "redis", "--", "--future-lifetime", "60", "--outside-prefix", "log/")
-    assert output_of(cluster, CONNECT + program) == ["aft-future-60000", "kept"]
+    assert cluster.output_of(CONNECT + program) == ["aft-future-60000", "kept"]
     assert "run aft cluster stop first" in cluster.refusal("up", "--", "--future-lifetime", "70")
     cluster.state("stop")
     cluster.state("up", "--", "--future-lifetime", "70")
-    assert output_of(cluster, CONNECT + program) == ["aft-future-70000", "kept"]
+    assert cluster.output_of(CONNECT + program) == ["aft-future-70000", "kept"]
 
 
 @pytest.mark.parametrize(

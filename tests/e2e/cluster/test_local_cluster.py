@@ -53,7 +53,7 @@ def test_a_cluster_is_run(local: LocalCluster) -> None:
     assert local.nodes("restart", "3")[2]["pid"] not in (None, first[2]["pid"])
     ended = local.run(sys.executable, str(ROOT / "python/examples/chain.py"))
     assert ended.returncode == 0, ended.stderr
-    assert len(local.processes()) == 4
+    assert len(local.processes()) == 5, "the store, three sidecars and the trimmer of their logs"
     assert local.nodes("down") == []
     assert local.processes() == []
     assert not local.directory.exists()

@@ -92,7 +92,7 @@ def check_wheels(out: Path, target: Path) -> None:
             dev.kill()
     assert said.split() == ["90", "110", str(target / "aft/__init__.py")]
     assert (target / "aft_cloudburst/__main__.py").exists()
-    assert (target / "aft_cloudburst/_scheduler/admission/windows.py").exists()
+    assert (target / "aft_cloudburst/_runner/command.py").exists()
     assert (target / "aft/py.typed").exists()
     (notices,) = target.glob("*.dist-info/licenses/THIRD-PARTY-NOTICES")
     assert notices.read_bytes() == NOTICES

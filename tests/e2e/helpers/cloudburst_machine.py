@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ipaddress
 import json
 import os
 import signal
@@ -13,34 +14,40 @@ from daemon import BINARY
 
 
 class Deployment:
-    """A sidecar, a scheduler and an executor on one machine."""
+    """A sidecar, a scheduler and an executor on one machine. Anna may have the address `ip`."""
 
     def __init__(self, installation, place, ip, other_store=()):
         place.mkdir()
         self.installation, self.place, self.ip = installation, place, ip
         self.store = [*(other_store or ["--storage", "anna", "--anna-routing", ip]), "--ip", ip]
         self.levels = [] if other_store else ["--anna-isolation"]
-        self.options = {"scheduler": ["--serve-anna"] if other_store else [], "executor": []}
-        own = {"AFT_IPC_DIR": str(place / "ipc"), "CLOUDBURST_SCHEDULER": ip}
-        own |= {"STANDIN_SCHEDULER": ip, "STANDIN_ANNA_APART": "1"}
+        #: The scheduler has Anna's ports, and so needs an address of its own.
+        self.scheduler = str(ipaddress.ip_address(ip) + 256)
+        self.options = {"scheduler": [], "executor": []}
+        self._cluster_key = str(place / "cluster.pem")
+        subprocess.run([BINARY, "keys", "new", self._cluster_key], check=True, capture_output=True)
+        own = {"AFT_IPC_DIR": str(place / "ipc"), "CLOUDBURST_SCHEDULER": self.scheduler}
         self.environment = installation.environment(place) | own
 
     @contextlib.contextmanager
     def running(self, *of_sidecar, **variables):
         """Yields the process of the sidecar, which gets these further options and variables."""
-        roles = {
-            "scheduler": {"routing_address": self.ip, "policy": "locality"},
-            "executor": {"scheduler_ips": [self.ip], "thread_id": 0},
+        confs = {
+            "scheduler": {"ip": self.scheduler},
+            "executor": {"ip": self.ip, "executor": {"scheduler_ips": [self.scheduler], "thread_id": 0}},
         }
+        key = {"AFT_CLUSTER_KEY": self._cluster_key}
         with contextlib.ExitStack() as cleanup:
             sidecar = [BINARY, "sidecar", *self.store, *self.levels, *of_sidecar]
-            started = self._start(cleanup, sidecar, variables, stdout=subprocess.PIPE)
+            started = self._start(cleanup, sidecar, key | variables, stdout=subprocess.PIPE)
             assert started.stdout.readline().startswith(b"ready")
-            for role, settings in roles.items():
+            for role, conf in confs.items():
                 file = self.place / f"{role}.yml"
-                file.write_text(json.dumps({"ip": self.ip, "mgmt_ip": None, role: settings}))
-                self._start(cleanup, self.installation.command(role, str(file), *self.options[role]))
-            self.run(self.installation.command("wait", self.ip, f"{self.ip}:0"))
+                file.write_text(json.dumps(conf))
+                self._start(
+                    cleanup, self.installation.command(role, str(file), *self.options[role]), key
+                )
+            self.run(self.installation.command("wait", self.scheduler, f"{self.ip}:0"))
             yield started
 
     def run(self, command, given=b""):
@@ -58,7 +65,7 @@ class Deployment:
             command, cwd=self.place, env=environment, start_new_session=True, **options
         )
         cleanup.enter_context(process)
-        # The executor's committer is in the same process group.
+        # The executor's workers are in the same process group.
         cleanup.callback(_kill_group, process)
         return process
 

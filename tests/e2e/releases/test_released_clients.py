@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 import releases
-from cloudburst_cluster import Installation, running
 from releases import LAST, PROGRAMS, ROOT
 from restarts import Site
 
@@ -45,14 +44,3 @@ def test_the_programs_of_the_last_release_work(run):
 
 def test_functions_take_effect_once_over_restarts(run):
     assert run("over_restarts.py") == ["kill"] * 4 + ["terminate", "kill"]
-
-
-def test_the_adapter_of_the_last_release_commits_a_dag_once(place):
-    """An upgrade of Cloudburst begins with its sidecars."""
-    tree = releases.extract(LAST, place / "release", "python")
-    installation = Installation(path=f"{tree}/python:{Installation.path}")
-    with running(installation, of_sidecars=["--anna-isolation"]) as cloudburst:
-        steps = {letter: [["count", letter]] for letter in "abcd"}
-        call = cloudburst.dag("ab ac bd cd").call(steps, client_id="order 1")
-        assert cloudburst.run(call) == cloudburst.run(call)
-        assert [cloudburst.result(letter) for letter in "abcd"] == [1] * 4

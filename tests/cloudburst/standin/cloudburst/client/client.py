@@ -52,6 +52,7 @@ class CloudburstConnection:
     def __init__(self, func_addr, ip, tid=0, local=False):
         self._scheduler = func_addr
         self.kvs_client = AnnaTcpClient(self._exchange(CONNECT_PORT, b"").decode(), ip)
+        self.func_create_sock = self._connect(FUNC_CREATE_PORT)
         self.func_call_sock = self._connect(FUNC_CALL_PORT)
         self.dag_call_sock = self._connect(DAG_CALL_PORT)
         self.dag_create_sock = self._connect(DAG_CREATE_PORT)
@@ -63,7 +64,7 @@ class CloudburstConnection:
     def register(self, function, name):
         value = messages.Value(body=importlib.import_module("cloudpickle").dumps(function))
         request = messages.Function(name=name, body=value.SerializeToString())
-        self._exchange(FUNC_CREATE_PORT, request.SerializeToString())
+        self._ask(self.func_create_sock, request.SerializeToString())
 
     def list(self, prefix=None):
         for name in self._functions(prefix or ""):
